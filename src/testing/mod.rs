@@ -70,6 +70,8 @@ mod rules;
 
 pub mod timeline;
 
+mod comparison;
+
 mod model;
 
 mod trace;

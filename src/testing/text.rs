@@ -66,12 +66,6 @@ impl Line {
     pub fn caution(word: &'static str, text: impl fmt::Display) -> Line {
         Line::verdict("", (Tone::Caution, word), format!(": {text}"))
     }
-
-    /// The same line, indented, behind a label in a column of this width. The label can be empty.
-    pub(crate) fn labelled(self, label: &str, width: usize) -> Line {
-        let label = if label.is_empty() { String::new() } else { format!("{label}:") };
-        Line { margin: format!("  {label:width$}"), ..self }
-    }
 }
 
 impl fmt::Display for Line {

@@ -4,8 +4,8 @@ ETCD_ENDPOINTS=http://127.0.0.1:2379,... python3 services.py cache --without res
 
 Unit tests judge the files in traces/. To record one, run the service under `kvorum failover --within 10s
 --endpoints-variable ETCD_ENDPOINTS --save-traces DIRECTORY`, the election also with `--clients a,b`.
-`retry` and `forget-deleted` need a --probe that compares the keys. `pause` matters only during a fault,
-which `failover` does not judge.
+`retry`, `resume-revision` and `forget-deleted` fail only with a --probe that compares the keys.
+`pause` matters only during a fault, which `failover` does not judge.
 """
 
 import argparse

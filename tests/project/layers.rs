@@ -30,8 +30,23 @@ const LEVELS: &[&[&str]] = &[
 
 /// The modules of `testing`, from the top down.
 const TESTING: &[&str] = &[
-    "explore", "failover", "schedule", "cluster", "members", "faults", "report", "timeline",
-    "rules", "model", "trace", "actions", "error", "state", "text", "wait",
+    "explore",
+    "failover",
+    "schedule",
+    "cluster",
+    "members",
+    "faults",
+    "report",
+    "timeline",
+    "rules",
+    "comparison",
+    "model",
+    "trace",
+    "actions",
+    "error",
+    "state",
+    "text",
+    "wait",
 ];
 
 /// A module, modules it never names though they lie below it, and why.

@@ -5,9 +5,9 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::baseline::Baseline;
-use super::calls::{BYTES_MAX, CALLS_MAX};
-use super::trial::Trial;
+use crate::testing::comparison::baseline::{Baseline, Variation};
+use crate::testing::comparison::calls::{BYTES_MAX, CALLS_MAX};
+use crate::testing::comparison::test_run::TestRun;
 use crate::testing::error::{Error, GIVE_ENDPOINTS};
 
 /// The least number of clean runs at the usual pace.
@@ -16,6 +16,7 @@ const CLEAN_RUNS: usize = 3;
 pub(super) const FOR_SERVICES: &str =
     "A command for explore must exit; test a service with `kvorum failover`";
 const SHARED: &str = "Turn off the cache of test results, in Go with -count=1, and keep files in $KVORUM_TEST_DIRECTORY";
+const OWN_FILES: &str = "Let each run keep its files in a directory of its own";
 
 /// One clean run is slow, so that what depends on the time varies.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -33,9 +34,9 @@ pub(super) struct CleanRuns {
 
 /// Makes the runs that follow the first one.
 pub(super) async fn record(
-    first: Trial,
+    first: TestRun,
     parallel: usize,
-    run: impl AsyncFn(Pace) -> Result<Trial, Error>,
+    run: impl AsyncFn(Pace) -> Result<TestRun, Error>,
 ) -> Result<CleanRuns, Error> {
     let (mut baseline, has_calls) = (Baseline::default(), !first.calls.is_empty());
     baseline.add(checked(first, 0)?);
@@ -44,7 +45,7 @@ pub(super) async fn record(
     }
     let paces =
         [Pace::Usual; CLEAN_RUNS - 1].into_iter().chain([Pace::Slow]).filter(|_| parallel > 1);
-    let together: Vec<Trial> =
+    let together: Vec<TestRun> =
         stream::iter(paces).map(|pace| run(pace)).buffered(parallel).try_collect().await?;
     let mut together = Vec::from_iter(together.into_iter().map(|run| checked(run, 0).ok()));
     let slow = together.pop().flatten();
@@ -58,23 +59,41 @@ pub(super) async fn record(
     }
     let mut are_disturbed = !agree(&baseline);
     together.into_iter().flatten().filter(|_| !are_disturbed).for_each(|run| baseline.add(run));
-    let warning = match baseline.variation() {
-        Some((text, true)) => return Err(Error::Untested(format!("{text}. {SHARED}"))),
-        other => other.map(|(text, _)| format!("{text}, which may get no faults. {SHARED}")),
-    };
+    let warning = check_variation(&baseline)?;
     let mut slow = slow.filter(|run| baseline.agrees_with(run));
     if slow.is_none() {
         slow = checked(run(Pace::Slow).await?, 0).ok();
         are_disturbed |= slow.as_ref().is_some_and(|run| baseline.agrees_with(run));
     }
-    let usual = baseline.runs.iter().map(Trial::given_up).max();
+    let usual = baseline.runs.iter().map(TestRun::given_up).max();
     slow.into_iter().filter(|run| Some(run.given_up()) <= usual).for_each(|run| baseline.add(run));
     Ok(CleanRuns { baseline, are_disturbed, warning })
 }
 
-/// Checks that a run without faults can be compared with others. So many have passed before it.
-fn checked(run: Trial, passed: usize) -> Result<Trial, Error> {
+/// Fails if the clean runs differ too much. Returns a warning if they differ a little.
+fn check_variation(baseline: &Baseline) -> Result<Option<String>, Error> {
+    let Some(Variation { is_too_large, lacking, writes, example }) = baseline.variation() else {
+        return Ok(None);
+    };
+    let text = format!(
+        "the runs without faults differ: one lacks {lacking} of the {writes} writes of another, such as that of {example:?}"
+    );
+    // A framework that runs one test for kvorum has no cache of results.
+    let has_framework = baseline.runs.iter().any(|run| run.has_framework);
+    let advice = if has_framework { OWN_FILES } else { SHARED };
+    if is_too_large {
+        return Err(Error::Untested(format!("{text}. {advice}")));
+    }
+    Ok(Some(format!("{text}, which may get no faults. {advice}")))
+}
+
+/// Checks that a run without faults can be compared with others. This many have passed before it.
+fn checked(run: TestRun, passed: usize) -> Result<TestRun, Error> {
     let mut why = match (run.code, &run.check) {
+        (None, _) if run.has_framework => format!(
+            "the test did not end within {:.1?} without faults; give a longer --timeout",
+            run.length
+        ),
         (None, _) => format!(
             "the test did not end within {:.1?} without faults; give a longer --timeout. {FOR_SERVICES}",
             run.length

@@ -12,12 +12,13 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 
-use super::judge::kinds;
-use super::outcome::{Report, Symptom};
+use super::outcome::Report;
 use super::plan::Plan;
 use crate::config::decode_text;
 use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
+use crate::testing::rules::Kind;
+use crate::testing::rules::explore::TestSymptom;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -74,16 +75,17 @@ impl Known {
             match (&*word.to_lowercase(), first_word(rest)) {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 ("accept", (kind, subject)) if !subject.is_empty() => {
-                    let (kind, kinds) = (kind.to_lowercase(), kinds());
+                    let kind = kind.to_lowercase();
+                    let kinds = Kind::OF_EXPLORE.map(Kind::name);
                     if !kinds.iter().any(|known| matches(&kind, known)) {
                         return Err(format!(
                             "line {number}: {}",
                             unknown("kind of bug", &kind, &kinds)
                         ));
                     }
-                    known
-                        .accepted
-                        .extend(applies.then(|| (kind, unquoted(subject).to_owned(), is_exact)));
+                    if applies {
+                        known.accepted.push((kind, unquoted(subject).to_owned(), is_exact));
+                    }
                 }
                 ("accept", _) => {
                     return Err(wrong("a kind and a subject, as in `accept other-data jobs/*`"));
@@ -91,7 +93,9 @@ impl Known {
                 ("failed", _) => {
                     let plan = Plan::read(unquoted(rest))
                         .ok_or_else(|| wrong("the schedule of a report"))?;
-                    known.failed.extend(applies.then_some(plan));
+                    if applies {
+                        known.failed.push(plan);
+                    }
                 }
                 _ => return Err(wrong("`accept`, `failed` or `#` at its beginning")),
             }
@@ -99,7 +103,7 @@ impl Known {
         Ok(Known { text, test: test.to_owned(), ..known })
     }
 
-    pub(super) fn accepts(&self, symptom: &Symptom) -> bool {
+    pub(super) fn accepts(&self, symptom: &TestSymptom) -> bool {
         self.accepted.iter().any(|(kind, subject, is_exact)| {
             matches(kind, symptom.kind)
                 && (*subject == symptom.subject || !is_exact && matches(subject, &symptom.subject))

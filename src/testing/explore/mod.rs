@@ -28,27 +28,20 @@
 //! | Module | Job |
 //! |---|---|
 //! | `search`, `clean` | the order of the runs, and of the clean ones |
-//! | `trial`, `calls`, `output` | one run on a new cluster, and what its trace tells |
+//! | `trial` | one run on a new cluster, and the reader of its trace |
 //! | `plan` | which faults to try at which requests |
-//! | `judge`, `proof` | the rules: which symptoms are bugs |
-//! | `baseline`, `crash` | their evidence: how a run differs from the clean ones, and whether it has crashed |
-//! | `data`, `mask` | compare keys and values, without what varies |
 //! | `known` | the file with accepted symptoms and earlier failures |
-//! | `results`, `outcome`, `render` | group the verdicts; the result, and its formats |
+//! | `results`, `outcome` | group the verdicts; the result |
+//! | `document`, `json` | its formats |
+//!
+//! `testing::comparison` tells how a run differs from the clean ones, and `testing::rules` which differences are bugs.
 
-mod baseline;
-mod calls;
 mod clean;
-mod crash;
-mod data;
-mod judge;
+mod document;
+mod json;
 mod known;
-mod mask;
 mod outcome;
-mod output;
 mod plan;
-mod proof;
-mod render;
 mod results;
 mod search;
 #[cfg(test)]
@@ -64,13 +57,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
-pub use self::outcome::{Exploration, Group, Report, Symptom, Verdict};
+pub use self::outcome::{Exploration, Group, PlanVerdict as Verdict, Report};
 use self::plan::Plan;
 #[doc(hidden)]
 pub use self::trial::Test;
 use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
+use crate::testing::comparison::fault;
 use crate::testing::error::Error;
+pub use crate::testing::rules::explore::TestSymptom as Symptom;
 use crate::testing::schedule::select;
 use crate::testing::text::Line;
 
@@ -99,7 +94,7 @@ impl Default for Explorer {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Explorer {
             builder: Cluster::builder().members(1).kvorum_errors(),
-            faults: plan::usual_kinds(),
+            faults: fault::usual_kinds(),
             parallel: (2 * processors).clamp(PARALLEL.0, PARALLEL.1),
             budget: BUDGET,
             timeout: None,
@@ -114,7 +109,7 @@ impl Default for Explorer {
 
 impl Explorer {
     /// The kinds of [`Explorer::faults`], each with its group.
-    pub const FAULTS: [(&str, &str); 9] = plan::KINDS;
+    pub const FAULTS: [(&str, &str); 9] = fault::KINDS;
 
     /// Starts the cluster of each run with these settings. The default has one member, which starts fastest.
     pub fn cluster(self, builder: Builder) -> Explorer {
@@ -127,7 +122,7 @@ impl Explorer {
     /// # Errors
     /// [`Error::Invalid`] for an unknown name.
     pub fn faults(self, list: &str) -> Result<Explorer, Error> {
-        Ok(Explorer { faults: select(list, &plan::KINDS, plan::usual_kinds())?, ..self })
+        Ok(Explorer { faults: select(list, &fault::KINDS, fault::usual_kinds())?, ..self })
     }
 
     /// Tries only the plan with this schedule, as a [`Report`] has it. If that meets no request, it tries all plans

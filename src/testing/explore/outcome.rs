@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::testing::rules::explore::TestSymptom;
+
 /// What an [`Explorer`](super::Explorer) has tried and found. Its text is a report for a terminal.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -20,7 +22,7 @@ pub struct Exploration {
     /// See [`Explorer::strict`](super::Explorer::strict).
     pub is_strict: bool,
     /// The schedule of each plan, with its verdict.
-    pub plans: Vec<(String, Verdict)>,
+    pub plans: Vec<(String, PlanVerdict)>,
     /// The number of requests in a clean run.
     pub requests: usize,
     /// The number of runs, with the clean and the repeated ones.
@@ -48,13 +50,13 @@ pub struct Group {
     /// The output of the first one if it is undecided, and otherwise its difference.
     pub example: String,
     /// The differences of undecided runs, which the user can accept.
-    pub(super) symptoms: Vec<Symptom>,
+    pub(super) symptoms: Vec<TestSymptom>,
 }
 
 /// What a plan has shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum PlanVerdict {
     /// The test succeeded as in the clean runs.
     Passed,
     /// It is undecided: the test failed or stored other data, as it may after this fault.
@@ -80,7 +82,7 @@ pub enum Verdict {
 #[non_exhaustive]
 pub struct Report {
     /// What differs from the clean runs. There is at least one.
-    pub symptoms: Vec<Symptom>,
+    pub symptoms: Vec<TestSymptom>,
     /// The request, with its result.
     pub request: String,
     /// What happened to it.
@@ -97,53 +99,22 @@ pub struct Report {
     pub length: Duration,
 }
 
-/// What a run with a fault shows, and the clean runs do not.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Symptom {
-    /// `crash`, `failed-assertion`, `wrong-answer`, `hang`, `failed-check`, `late-failure`, `other-data`, or the kind
-    /// of a [finding](crate::testing::timeline::Finding).
-    pub kind: &'static str,
-    /// The keys and the field, or the request, without what varies: `jobs/* .owner`, `put jobs/*`.
-    pub subject: String,
-    /// What it is, in sentences.
-    pub text: String,
-    /// The place of a crash in the program. It can be empty.
-    pub(super) origin: String,
-    /// Whether it is a bug by itself. Otherwise its run is undecided.
-    pub(super) is_certain: bool,
-}
-
-impl Symptom {
-    pub(super) fn title(&self) -> String {
-        format!("{} {}", self.kind, self.subject)
-    }
-
-    pub(super) fn has_origin_of(&self, other: &Symptom) -> bool {
-        !self.origin.is_empty() && self.origin == other.origin
-    }
-
-    pub(super) fn is_like(&self, other: &Symptom) -> bool {
-        (self.kind, &self.subject) == (other.kind, &other.subject)
-    }
-}
-
 impl Report {
     pub(super) fn title(&self) -> String {
-        self.symptoms.first().map(Symptom::title).unwrap_or_default()
+        self.symptoms.first().map(TestSymptom::title).unwrap_or_default()
     }
 }
 
-impl Verdict {
+impl PlanVerdict {
     pub(super) fn is_tried(self) -> bool {
-        !matches!(self, Verdict::MetNothing | Verdict::Trouble | Verdict::Left)
+        !matches!(self, PlanVerdict::MetNothing | PlanVerdict::Trouble | PlanVerdict::Left)
     }
 }
 
 impl Exploration {
     /// The number of plans whose faults have met the test.
     pub fn tried(&self) -> usize {
-        self.count(Verdict::is_tried)
+        self.count(PlanVerdict::is_tried)
     }
 
     /// Whether a plan was tried, all could run, and no bug was found. A strict exploration must also have no
@@ -151,7 +122,7 @@ impl Exploration {
     pub fn has_passed(&self) -> bool {
         !self.has_failed()
             && self.tried() > 0
-            && self.count(|verdict| verdict == Verdict::Trouble) == 0
+            && self.count(|verdict| verdict == PlanVerdict::Trouble) == 0
     }
 
     /// Whether there is a report, or in a strict exploration an undecided run or a plan that is left.
@@ -160,7 +131,19 @@ impl Exploration {
         !self.reports.is_empty() || self.is_strict && is_open
     }
 
-    pub(super) fn count(&self, counts: impl Fn(Verdict) -> bool) -> usize {
+    /// The other plans that belong to the report with this index.
+    pub(super) fn other_schedules(
+        &self,
+        index: usize,
+        report: &Report,
+    ) -> impl Iterator<Item = String> {
+        let others = self.plans.iter().filter(move |(schedule, verdict)| {
+            *verdict == PlanVerdict::Reported(index) && *schedule != report.schedule
+        });
+        others.map(|(schedule, _)| schedule.clone())
+    }
+
+    pub(super) fn count(&self, counts: impl Fn(PlanVerdict) -> bool) -> usize {
         self.plans.iter().filter(|(_, verdict)| counts(*verdict)).count()
     }
 }

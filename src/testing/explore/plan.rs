@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::calls::Call;
-use super::mask::Mask;
 use crate::error::Error;
 use crate::testing::actions::Action;
 use crate::testing::actions::Target;
 use crate::testing::actions::method::{Method, Methods};
 use crate::testing::actions::selector::Selector;
+use crate::testing::comparison::calls::Call;
+use crate::testing::comparison::fault::PlannedFault;
+use crate::testing::comparison::mask::Mask;
 use crate::testing::faults::layer::{ETCD_TIMEOUT, Point, REPEAT_TIME, REPEATS_MAX};
 use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::schedule::Schedule;
@@ -28,78 +29,14 @@ const EXPIRY: Duration = Duration::from_secs(3);
 /// A write has had its event after this time.
 const EVENT_TIME: Duration = Duration::from_millis(100);
 
-/// The names of the faults, with their groups. Those that find most bugs come first.
-pub(super) const KINDS: [(&str, &str); 9] = [
-    ("lose-response", "requests"),
-    ("fail-request", "requests"),
-    ("hold-response", "requests"),
-    ("cancel-watch", "watchers"),
-    ("compact", "watchers"),
-    ("hold-renewals", "sessions"),
-    ("kill", "members"),
-    ("late-write", "requests"),
-    ("restart-command", "command"),
-];
-
-/// In the order of [`KINDS`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fault {
-    Lose,
-    Fail,
-    Silence,
-    Cancel,
-    Compact,
-    Expire,
-    Kill,
-    Late,
-    Restart,
-    /// It follows [`Fault::Fail`] if the client has repeated the read.
-    Outage,
-}
-
 /// One fault at one request.
 #[derive(Clone)]
 pub(super) struct Plan {
     pub(super) schedule: Schedule,
     pub(super) point: Point,
-    pub(super) fault: Fault,
+    pub(super) fault: PlannedFault,
     /// How long the fault holds up the test.
     pub(super) wait: Duration,
-}
-
-pub(super) fn usual_kinds() -> BTreeSet<&'static str> {
-    KINDS.iter().take(Fault::Restart as usize).map(|(kind, _)| *kind).collect()
-}
-
-impl Fault {
-    pub(super) fn kind(self) -> &'static str {
-        KINDS
-            .get(if self == Fault::Outage { Fault::Fail } else { self } as usize)
-            .map_or("", |(kind, _)| kind)
-    }
-
-    pub(super) fn explanation(self) -> &'static str {
-        match self {
-            Fault::Lose => "the write was applied, and its response was lost",
-            Fault::Kill => "the write was applied, and the leader was killed before its response",
-            Fault::Fail => "the request failed without an effect",
-            Fault::Outage => {
-                "the read and its repetitions failed, as they do while there is no leader"
-            }
-            Fault::Silence => "the request had its effect, and got no response",
-            Fault::Cancel => "the stream of a watcher ended before the event of this write",
-            Fault::Compact => {
-                "a compaction removed the event of this write before a watcher got it"
-            }
-            Fault::Late => {
-                "the write timed out, and was applied after the next write to its key, or else at the end. So it can create a key again that was deleted. That needs a cluster of several members"
-            }
-            Fault::Expire => "a lease expired while this request and its renewals were held up",
-            Fault::Restart => {
-                "the write was applied; then the test was killed, and ran again on the same data"
-            }
-        }
-    }
 }
 
 impl Plan {
@@ -111,16 +48,16 @@ impl Plan {
     fn of(schedule: Schedule) -> Option<Plan> {
         let (point, action) = schedule.first_request()?;
         let (fault, wait) = match action {
-            Action::LoseResponse(_) => (Fault::Lose, None),
-            Action::Kill(_) => (Fault::Kill, None),
-            Action::FailRequest(..) => (Fault::Fail, None),
-            Action::FailRead(_) => (Fault::Outage, Some(REPEATS_MAX)),
-            Action::HoldResponse(_) => (Fault::Silence, Some(ETCD_TIMEOUT)),
-            Action::CancelWatch(_) => (Fault::Cancel, None),
-            Action::HoldWatch(_) => (Fault::Compact, None),
-            Action::LateWrite(_) => (Fault::Late, None),
-            Action::DelayRequest(wait, _) => (Fault::Expire, Some(*wait)),
-            Action::RestartCommand => (Fault::Restart, None),
+            Action::LoseResponse(_) => (PlannedFault::LoseResponse, None),
+            Action::Kill(_) => (PlannedFault::KillLeader, None),
+            Action::FailRequest(..) => (PlannedFault::FailRequest, None),
+            Action::FailRead(_) => (PlannedFault::FailRead, Some(REPEATS_MAX)),
+            Action::HoldResponse(_) => (PlannedFault::HoldResponse, Some(ETCD_TIMEOUT)),
+            Action::CancelWatch(_) => (PlannedFault::CancelWatch, None),
+            Action::HoldWatch(_) => (PlannedFault::Compact, None),
+            Action::LateWrite(_) => (PlannedFault::LateWrite, None),
+            Action::DelayRequest(wait, _) => (PlannedFault::ExpireLease, Some(*wait)),
+            Action::RestartCommand => (PlannedFault::RestartCommand, None),
             _ => return None,
         };
         Some(Plan { point: point.clone(), fault, wait: wait.unwrap_or_default(), schedule })
@@ -128,7 +65,11 @@ impl Plan {
 
     /// The TTL of the lease that it lets expire.
     pub(super) fn ttl(&self) -> Duration {
-        if self.fault == Fault::Expire { self.wait.saturating_sub(EXPIRY) } else { Duration::ZERO }
+        if self.fault == PlannedFault::ExpireLease {
+            self.wait.saturating_sub(EXPIRY)
+        } else {
+            Duration::ZERO
+        }
     }
 
     /// The calls from its request on.
@@ -144,7 +85,8 @@ impl Plan {
     pub(super) fn until_given_up(&self, read: &Call, later: &[Call]) -> Option<Plan> {
         let is_hidden =
             later.iter().any(|one| one.is_like(read) && one.sent < read.ended + REPEAT_TIME);
-        let is_read = self.fault == Fault::Fail && read.has_error(&[Error::LeaderChanged]);
+        let is_read =
+            self.fault == PlannedFault::FailRequest && read.has_error(&[Error::LeaderChanged]);
         let actions = vec![(Duration::ZERO, Action::FailRead(Selector::default()))];
         Plan::of(Schedule::at_request(&self.point, false, actions)).filter(|_| is_read && is_hidden)
     }
@@ -178,7 +120,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>, samples
             mask.family(&call.key),
         );
         let previous = before.insert(&call.client, kind.clone());
-        let mut add = |fault: Fault, previous| {
+        let mut add = |fault: PlannedFault, previous| {
             if kinds.contains(fault.kind()) {
                 groups.entry((fault, kind.clone(), previous)).or_default().push(index);
             }
@@ -186,19 +128,19 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>, samples
         if call.error.is_some() || call.is_local {
             continue;
         }
-        add(Fault::Fail, previous.clone());
+        add(PlannedFault::FailRequest, previous.clone());
         // A client can have a deadline that it does not tell.
         if call.deadline.is_none_or(|time| time < ETCD_TIMEOUT)
             && (call.is_write || call.method == Some(Method::Range))
         {
-            add(Fault::Silence, previous.clone());
+            add(PlannedFault::HoldResponse, previous.clone());
         }
         if call.ttl.is_some()
             && (call.is_write || call.method == Some(Method::Range))
             && !call.is_removal()
             && let Some(holder) = leased.remove(&call.client)
         {
-            add(Fault::Expire, Some(holder));
+            add(PlannedFault::ExpireLease, Some(holder));
         }
         if !call.is_write || call.has_failed_comparison {
             continue;
@@ -207,21 +149,27 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>, samples
             leased.insert(&call.client, kind.clone());
         }
         let is_kv = call.method.is_some_and(Method::can_write_keys);
-        let faults = [Fault::Lose, Fault::Kill, Fault::Restart]
-            .into_iter()
-            .chain(is_kv.then_some(Fault::Late));
+        let faults =
+            [PlannedFault::LoseResponse, PlannedFault::KillLeader, PlannedFault::RestartCommand]
+                .into_iter()
+                .chain(is_kv.then_some(PlannedFault::LateWrite));
         faults.for_each(|fault| add(fault, previous.clone()));
         if call.watched.is_some() {
-            [Fault::Cancel, Fault::Compact].into_iter().for_each(|fault| add(fault, None));
+            [PlannedFault::CancelWatch, PlannedFault::Compact]
+                .into_iter()
+                .for_each(|fault| add(fault, None));
         }
     }
     // The requests of each round and fault: the first of similar ones, the last, and then the others.
     let (mut rounds, mut not_sampled) = (BTreeMap::<_, BTreeSet<_>>::new(), 0);
     for ((fault, (_, _, is_write, ..), _), all) in groups {
         // The first write may come before the watcher, and the test may end before it resumes after the last one.
-        let middle = [Fault::Cancel, Fault::Compact].contains(&fault).then_some(all.len() / 2);
+        let middle = [PlannedFault::CancelWatch, PlannedFault::Compact]
+            .contains(&fault)
+            .then_some(all.len() / 2);
         for (at, index) in all.iter().enumerate() {
-            let is_second = fault != Fault::Expire && (at + 1 == all.len() || Some(at) == middle);
+            let is_second =
+                fault != PlannedFault::ExpireLease && (at + 1 == all.len() || Some(at) == middle);
             let round = if at == 0 { 0 } else { 2 - usize::from(is_second) };
             // The first ones stay together, because a loop can have several places that send such requests.
             let is_sample = all.len() <= SIMILAR_MAX
@@ -236,7 +184,7 @@ pub(super) fn plans(calls: &[Call], mask: &Mask, kinds: &BTreeSet<&str>, samples
     }
     // The faults take turns. Those that rarely find something wait for the others.
     let turns = rounds.into_iter().flat_map(|((round, fault), requests)| {
-        let is_rare = [Fault::Kill, Fault::Late].contains(&fault);
+        let is_rare = [PlannedFault::KillLeader, PlannedFault::LateWrite].contains(&fault);
         (0..).zip(requests).map(move |(turn, (_, index))| (round, is_rare, turn, fault, index))
     });
     let (turns, mut points) = (BTreeSet::<(_, _, usize, _, _)>::from_iter(turns), BTreeMap::new());
@@ -264,33 +212,41 @@ fn point(call: &Call, earlier: &[Call], mask: &Mask, has_names: bool) -> Point {
     Point { number: same.count() as u64 + 1, requests }
 }
 
-fn schedule(fault: Fault, point: &Point, call: &Call, mask: &Mask) -> Schedule {
+fn schedule(fault: PlannedFault, point: &Point, call: &Call, mask: &Mask) -> Schedule {
     let watchers = Selector::default()
         .prefix(mask.prefix(call.watched.as_deref().unwrap_or_default()).to_vec());
     let (any, is_read) =
         (Selector::default(), !call.is_write && call.method.is_some_and(Method::can_read_keys));
     let (first, later) = match fault {
-        Fault::Lose => (Action::LoseResponse(any), vec![]),
-        Fault::Kill => (Action::Kill(Target::Leader), vec![Action::Restart(Target::All)]),
-        Fault::Fail if is_read => (Action::FailRequest(Error::LeaderChanged, any), vec![]),
-        Fault::Fail => (Action::FailRequest(Error::Timeout, any), vec![]),
-        Fault::Outage => (Action::FailRead(any), vec![]),
-        Fault::Silence => (Action::HoldResponse(any), vec![]),
-        Fault::Cancel => (Action::CancelWatch(watchers), vec![]),
-        Fault::Compact => (
+        PlannedFault::LoseResponse => (Action::LoseResponse(any), vec![]),
+        PlannedFault::KillLeader => {
+            (Action::Kill(Target::Leader), vec![Action::Restart(Target::All)])
+        }
+        PlannedFault::FailRequest if is_read => {
+            (Action::FailRequest(Error::LeaderChanged, any), vec![])
+        }
+        PlannedFault::FailRequest => (Action::FailRequest(Error::Timeout, any), vec![]),
+        PlannedFault::FailRead => (Action::FailRead(any), vec![]),
+        PlannedFault::HoldResponse => (Action::HoldResponse(any), vec![]),
+        PlannedFault::CancelWatch => (Action::CancelWatch(watchers), vec![]),
+        PlannedFault::Compact => (
             Action::HoldWatch(watchers),
             vec![Action::AdvanceRevision, Action::Compact, Action::Heal],
         ),
-        Fault::Late => (Action::LateWrite(any), vec![]),
-        Fault::Expire => {
+        PlannedFault::LateWrite => (Action::LateWrite(any), vec![]),
+        PlannedFault::ExpireLease => {
             let delay = call.ttl.unwrap_or_default().saturating_add(EXPIRY);
             (Action::DelayRequest(delay, any), vec![Action::HoldRenewals("one".into())])
         }
-        Fault::Restart => (Action::RestartCommand, vec![]),
+        PlannedFault::RestartCommand => (Action::RestartCommand, vec![]),
     };
-    let pause = if fault == Fault::Compact { EVENT_TIME } else { Duration::ZERO };
+    let pause = if fault == PlannedFault::Compact { EVENT_TIME } else { Duration::ZERO };
     let actions = [(Duration::ZERO, first)]
         .into_iter()
         .chain(later.into_iter().map(|action| (pause, action)));
-    Schedule::at_request(point, [Fault::Kill, Fault::Restart].contains(&fault), actions.collect())
+    Schedule::at_request(
+        point,
+        [PlannedFault::KillLeader, PlannedFault::RestartCommand].contains(&fault),
+        actions.collect(),
+    )
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::judge::{kinds, ordered};
-use super::outcome::{Exploration, Group, Report, Symptom, Verdict};
+use super::outcome::{Exploration, Group, PlanVerdict, Report};
 use super::plan::Plan;
-use super::trial::Trial;
+use crate::testing::comparison::test_run::TestRun;
+use crate::testing::rules::explore::{Note, TestSymptom, ordered};
 
 /// A budget that is enough has this factor for what cannot be known in advance.
 const MARGIN: f64 = 1.5;
@@ -18,7 +18,7 @@ pub(super) type Place = (usize, bool);
 pub(super) struct Results {
     pub(super) all: Exploration,
     /// Each with the least budget that it needs.
-    plans: BTreeMap<Place, (String, Verdict, Duration)>,
+    plans: BTreeMap<Place, (String, PlanVerdict, Duration)>,
     /// The plan that each report shows.
     shown: Vec<Place>,
     /// How the runs of each group of undecided ones have ended.
@@ -30,26 +30,26 @@ pub(super) struct Results {
 
 impl Results {
     pub(super) fn add(&mut self, place: Place, plan: &Plan, least: Duration) {
-        self.plans.insert(place, (plan.schedule.to_string(), Verdict::Left, least));
+        self.plans.insert(place, (plan.schedule.to_string(), PlanVerdict::Left, least));
     }
 
     pub(super) fn remove(&mut self, place: Place) {
         self.plans.remove(&place);
     }
 
-    pub(super) fn set(&mut self, place: Place, verdict: Verdict, took: Duration) {
+    pub(super) fn set(&mut self, place: Place, verdict: PlanVerdict, took: Duration) {
         self.plans.entry(place).and_modify(|(_, own, _)| *own = verdict);
         self.plan_time += took;
     }
 
     pub(super) fn has_met_nothing(&self) -> bool {
-        self.plans.values().all(|(_, verdict, _)| *verdict == Verdict::MetNothing)
+        self.plans.values().all(|(_, verdict, _)| *verdict == PlanVerdict::MetNothing)
     }
 
     fn left(&self) -> impl Iterator<Item = Duration> {
         self.plans
             .values()
-            .filter(|(_, verdict, _)| *verdict == Verdict::Left)
+            .filter(|(_, verdict, _)| *verdict == PlanVerdict::Left)
             .map(|(.., least)| *least)
     }
 
@@ -64,11 +64,11 @@ impl Results {
         }
     }
 
-    pub(super) fn note(&mut self, (why, example): (&str, String), schedule: &str) {
-        match self.all.notes.iter_mut().find(|note| note.text == why) {
+    pub(super) fn note(&mut self, Note { reason, example }: Note, schedule: &str) {
+        match self.all.notes.iter_mut().find(|note| note.text == reason) {
             Some(note) => note.schedules.push(schedule.to_owned()),
             None => self.all.notes.push(Group {
-                text: why.to_owned(),
+                text: reason.to_owned(),
                 schedules: vec![schedule.to_owned()],
                 example,
                 symptoms: Vec::new(),
@@ -87,9 +87,9 @@ impl Results {
     pub(super) fn undecided(
         &mut self,
         ending: Vec<String>,
-        run: &Trial,
+        run: &TestRun,
         schedule: &str,
-        symptoms: Vec<Symptom>,
+        symptoms: Vec<TestSymptom>,
     ) {
         if self.add_to_undecided(&ending, schedule) {
             return;
@@ -105,15 +105,15 @@ impl Results {
     }
 
     /// The report that has one of these symptoms.
-    fn report_of(&self, symptoms: &[Symptom]) -> Option<usize> {
-        let is_it = |one: &Symptom| {
+    fn report_of(&self, symptoms: &[TestSymptom]) -> Option<usize> {
+        let is_it = |one: &TestSymptom| {
             symptoms.iter().any(|other| one.is_like(other) || one.has_origin_of(other))
         };
         self.all.reports.iter().position(|report| report.symptoms.iter().any(is_it))
     }
 
     /// The report of an earlier plan, if all these symptoms are reported. A report shows its first plan, whichever ends first.
-    pub(super) fn known_report(&self, place: Place, symptoms: &[Symptom]) -> Option<usize> {
+    pub(super) fn known_report(&self, place: Place, symptoms: &[TestSymptom]) -> Option<usize> {
         let known = || self.all.reports.iter().flat_map(|report| &report.symptoms);
         let are_known = symptoms.iter().all(|one| known().any(|other| other.is_like(one)));
         self.report_of(symptoms).filter(|index| are_known && self.shown.get(*index) < Some(&place))
@@ -132,7 +132,7 @@ impl Results {
             std::mem::swap(kept, &mut report);
             *shown = place;
         }
-        let elsewhere = |one: Symptom| Symptom {
+        let elsewhere = |one: TestSymptom| TestSymptom {
             text: format!("With `{}`: {}", report.schedule, one.text),
             ..one
         };
@@ -153,9 +153,11 @@ impl Results {
         let mut reports = Vec::from_iter(std::mem::take(&mut all.reports).into_iter().enumerate());
         reports.sort_by_key(|(index, report)| (rank(report), shown.get(*index)));
         let plan = |(schedule, verdict, _)| match verdict {
-            Verdict::Reported(old) => (
+            PlanVerdict::Reported(old) => (
                 schedule,
-                Verdict::Reported(reports.iter().take_while(|(index, _)| *index != old).count()),
+                PlanVerdict::Reported(
+                    reports.iter().take_while(|(index, _)| *index != old).count(),
+                ),
             ),
             verdict => (schedule, verdict),
         };
@@ -169,5 +171,5 @@ impl Results {
 }
 
 fn rank(report: &Report) -> Option<usize> {
-    kinds().iter().position(|kind| report.symptoms.first().is_some_and(|one| one.kind == *kind))
+    report.symptoms.first()?.rank()
 }

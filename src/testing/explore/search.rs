@@ -11,23 +11,26 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 
 use super::Explorer;
-use super::baseline::Baseline;
-use super::calls::{BYTES_MAX, CALLS_MAX};
 use super::clean::{self, CleanRuns, FOR_SERVICES, Pace};
-use super::data::FIELDS_MAX;
-use super::judge::{ASSERTION, CHECK, CRASH, HANG, LATE_FAILURE, OTHER_DATA, WRONG_ANSWER, judge};
 use super::known::Known;
-use super::outcome::{Exploration, Report, Symptom, Verdict};
-use super::output;
-use super::plan::{self, Fault, PLANS_MAX, Plan, Plans, SIMILAR_MAX};
+use super::outcome::{Exploration, PlanVerdict, Report};
+use super::plan::{self, PLANS_MAX, Plan, Plans, SIMILAR_MAX};
 use super::results::{Place, Results};
-use super::trial::{self, Met, Settings, Test, Trial};
+use super::trial::{self, Settings, Test, Trial};
 use crate::testing::actions::Action;
 use crate::testing::actions::method::Methods;
 use crate::testing::actions::selector::Selector;
 use crate::testing::cluster::Cluster;
+use crate::testing::comparison::baseline::Baseline;
+use crate::testing::comparison::calls::{BYTES_MAX, CALLS_MAX};
+use crate::testing::comparison::facts::FIELDS_MAX;
+use crate::testing::comparison::fault::PlannedFault;
+use crate::testing::comparison::output;
+use crate::testing::comparison::test_run::{FaultSite, TestRun};
 use crate::testing::error::Error;
 use crate::testing::faults::layer::Point;
+use crate::testing::rules::Kind;
+use crate::testing::rules::explore::{Case, Judgement, TestSymptom, judge};
 use crate::testing::schedule::Schedule;
 use crate::testing::text::{Layout, Line};
 
@@ -35,19 +38,19 @@ use crate::testing::text::{Layout, Line};
 const CLEAN_RUNS_MAX: usize = 8;
 /// The slow clean run has this delay of its first write.
 const SLOW: Duration = Duration::from_millis(250);
-/// A control takes so much more time than the fault did, and at most so much.
+/// A control takes this much more time than the fault did, and at most this much.
 const CONTROL_MARGIN: Duration = Duration::from_millis(300);
 const CONTROL_MAX: Duration = Duration::from_secs(8);
 
-/// A run hangs if it takes so much longer than two clean runs. Its repetition also outlasts usual timeouts of 30 seconds.
+/// A run hangs if it takes this much longer than two clean runs. Its repetition also outlasts usual timeouts of 30 seconds.
 const HANG_AFTER: Duration = Duration::from_secs(10);
 const HANG_AGAIN_AFTER: Duration = Duration::from_secs(35);
 /// A second run may wait for a lock of the first one, if its TTL is at most so long.
 const LOCK_MAX: Duration = Duration::from_secs(60);
-/// The budget has at least so many TTLs of a lease that expires.
+/// The budget has at least this many TTLs of a lease that expires.
 const TTLS_IN_BUDGET: u32 = 10;
 
-/// A report shows so many requests after that of its fault.
+/// A report shows this many requests after that of its fault.
 const NEXT_MAX: usize = 6;
 /// A first run that takes so long may be a service.
 const LIKE_A_SERVICE: Duration = Duration::from_secs(15);
@@ -128,7 +131,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let plans = self.plans(earlier, &kinds);
         let tries = stream::iter(plans.iter().enumerate());
         let tries = tries.for_each_concurrent(self.parallel.get(), async |(index, plan)| {
-            if plan.fault == Fault::Silence && self.is_patient.get() && index >= known {
+            if plan.fault == PlannedFault::HoldResponse && self.is_patient.get() && index >= known {
                 self.results.borrow_mut().remove((index, false));
             } else if let Some(next) = self.attempt((index, false), plan, false).await {
                 self.attempt((index, true), &next, false).await;
@@ -153,7 +156,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         };
         let verdict = verdict.unwrap_or_else(|error| {
             self.note(&format!("`{}` could not be tried: {error}", plan.schedule));
-            Verdict::Trouble
+            PlanVerdict::Trouble
         });
         self.results.borrow_mut().set(place, verdict, began.elapsed() / self.parallel.get() as u32);
         next.take()
@@ -162,7 +165,8 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     /// Makes the clean runs.
     async fn record(&self) -> Result<(), Error> {
         let limit = self.explorer.timeout.unwrap_or(self.explorer.budget.max(HANG_AGAIN_AFTER));
-        let mut first = self.run(None, false, limit).await?;
+        let Trial { run: mut first, timeline } = self.run(None, false, limit).await?;
+        self.results.borrow_mut().all.program = timeline.program().to_owned();
         let counts = [
             first.written.len() + first.leased.len(),
             first.data.as_ref().map_or(0, |it| it.len()),
@@ -170,13 +174,13 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         if first.code == Some(0) && counts.iter().any(|count| *count > FIELDS_MAX) {
             self.has_fields.set(false);
             self.warn(format!("the test writes more than {FIELDS_MAX} keys and fields of JSON, so each value is compared as a whole"));
-            first = self.run(None, false, limit).await?;
+            first = self.run(None, false, limit).await?.run;
         }
         let slow =
             delay(&Point { requests: Selector::default().of(Methods::Write), number: 1 }, SLOW);
         let run = async |pace| match pace {
-            Pace::Usual => self.run(None, false, limit).await,
-            Pace::Slow => self.run(Some(&slow), true, limit).await,
+            Pace::Usual => Ok(self.run(None, false, limit).await?.run),
+            Pace::Slow => Ok(self.run(Some(&slow), true, limit).await?.run),
         };
         let CleanRuns { baseline, are_disturbed, warning } =
             clean::record(first, self.parallel.get(), run).await?;
@@ -225,8 +229,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             results.add((index, false), plan, plan.ttl().saturating_mul(TTLS_IN_BUDGET));
         }
         let requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
-        (results.all.requests, results.all.program) =
-            (requests, shortest.timeline.program().to_owned());
+        results.all.requests = requests;
         results.clean_time = self.began.elapsed();
         let seconds = shortest.length.as_secs_f64();
         self.say(&format!(
@@ -236,119 +239,178 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         plans
     }
 
+    /// Tries a plan. `next` gets a plan that must follow it.
     async fn verdict(
         &self,
         place: Place,
         plan: &Plan,
         next: &Cell<Option<Plan>>,
-    ) -> Result<Verdict, Error> {
-        let mut first = self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AFTER)).await?;
-        let (schedule, patience) = (plan.schedule.to_string(), self.limit(plan, HANG_AGAIN_AFTER));
-        // A test that seems to hang may only wait for a timeout. What it does then counts.
-        let mut again = None;
-        if first.code.is_none() && !self.is_known_hang(place, plan, &first) {
-            let (seconds, more) = (first.length.as_secs(), patience.as_secs());
-            self.say(&format!(
-                "the test still ran after {seconds} s with `{schedule}`; repeating it for {more} s"
-            ));
-            again = Some(self.run(Some(&plan.schedule), false, patience).await?);
-            first = again.take_if(|run| run.code.is_some()).unwrap_or(first);
-        }
-        if first.code != Some(0)
-            && !first.timeline.actions().iter().any(|action| action.is_scheduled)
-        {
+    ) -> Result<PlanVerdict, Error> {
+        let (first, second) = self.first_runs(place, plan).await?;
+        let had_fault = first.timeline.actions().iter().any(|action| action.is_scheduled);
+        if !had_fault && !first.run.has_succeeded() {
             return Err(Error::Untested(
                 "the test failed before its fault; check whether an earlier run has left a file"
                     .to_owned(),
             ));
         }
-        let Some(met) = first.met(plan) else { return Ok(Verdict::MetNothing) };
-        next.set(plan.until_given_up(met.call, met.later));
-        let is_patient =
-            !met.call.has_given_up() && first.calls.iter().all(|call| call.deadline.is_none());
-        if plan.fault == Fault::Silence && is_patient && !self.is_patient.replace(true) {
-            self.note("the client has no deadline below 7 s, so the other plans with hold-response are left out");
+        let Some(site) = first.fault_site(plan) else { return Ok(PlanVerdict::MetNothing) };
+        let run = &first.run;
+        let schedule = plan.schedule.to_string();
+        next.set(plan.until_given_up(site.call, site.later));
+        self.note_if_patient(plan, run, site);
+
+        let Judgement { mut symptoms, note } = self.judge(plan, run, site);
+        let has_note = note.is_some();
+        if let Some(note) = note {
+            self.results.borrow_mut().note(note, &schedule);
         }
-        let judged = |run: &Trial, met| judge(&self.baseline.borrow(), plan.fault, run, met);
-        let judgement = judged(&first, met);
-        let mut symptoms = judgement.symptoms;
-        let has_note =
-            judgement.note.map(|note| self.results.borrow_mut().note(note, &schedule)).is_some();
-        // A failure that is no bug stays undecided.
-        let otherwise = |verdict| {
-            if first.code.is_some_and(|code| code != 0) {
-                let ending = self.baseline.borrow().ending(&first);
-                self.results.borrow_mut().undecided(ending, &first, &schedule, Vec::new());
-                return Ok(Verdict::PassedOn);
-            }
-            Ok(verdict)
-        };
         if symptoms.is_empty() {
-            return otherwise(if has_note { Verdict::Noted } else { Verdict::Passed });
+            let verdict = if has_note { PlanVerdict::Noted } else { PlanVerdict::Passed };
+            return Ok(self.unless_failed(verdict, run, &schedule));
         }
         symptoms.retain(|symptom| !self.known.accepts(symptom));
         if symptoms.is_empty() {
-            return Ok(Verdict::Accepted);
+            return Ok(PlanVerdict::Accepted);
         }
-        if let Some(titles) = doubts(&symptoms) {
-            if self.results.borrow_mut().add_to_undecided(&titles, &schedule) {
-                return Ok(Verdict::PassedOn);
-            }
-        } else if let Some(report) = self.results.borrow().known_report(place, &symptoms) {
-            return Ok(Verdict::Reported(report));
+        if let Some(verdict) = self.verdict_of_same_symptoms(place, &symptoms, &schedule) {
+            return Ok(verdict);
         }
-        let has = |kinds: &[&str]| symptoms.iter().any(|symptom| kinds.contains(&symptom.kind));
-        if has(&[ASSERTION, WRONG_ANSWER, HANG, CHECK, LATE_FAILURE, OTHER_DATA])
-            || has(&[CRASH]) && met.delay().is_some() && plan.fault != Fault::Expire
-        {
-            let without_fault = self.control(plan, met).await?;
-            symptoms = judged(&first, met).symptoms;
-            symptoms.retain(|one| !without_fault.contains(&one.kind) && !self.known.accepts(one));
+
+        if needs_control(plan, site, &symptoms) {
+            let without_fault = self.control(plan, site).await?;
+            symptoms = self.judge(plan, run, site).symptoms;
+            symptoms
+                .retain(|one| !without_fault.contains(&one.typed_kind) && !self.known.accepts(one));
         }
-        if !symptoms.is_empty() {
-            let again = match again {
-                Some(run) => run,
-                None => self.run(Some(&plan.schedule), false, patience).await?,
-            };
-            let found = again
-                .met(plan)
-                .map(|met| judge(&self.baseline.borrow(), plan.fault, &again, met).symptoms);
-            symptoms.retain_mut(|symptom| {
-                let same = found.iter().flatten().find(|other| other.is_like(symptom));
-                same.inspect(|other| symptom.is_certain &= other.is_certain).is_some()
-            });
-        }
+        let symptoms = self.repeated_symptoms(plan, symptoms, second).await?;
         if symptoms.is_empty() {
-            return otherwise(Verdict::NotRepeated);
+            return Ok(self.unless_failed(PlanVerdict::NotRepeated, run, &schedule));
         }
         if let Some(titles) = doubts(&symptoms) {
-            self.results.borrow_mut().undecided(titles, &first, &schedule, symptoms);
-            return Ok(Verdict::PassedOn);
+            self.results.borrow_mut().undecided(titles, run, &schedule, symptoms);
+            return Ok(PlanVerdict::PassedOn);
         }
+        Ok(self.report(place, plan, run, site, symptoms))
+    }
+
+    /// The run to judge, and its repetition if that was needed already.
+    async fn first_runs(&self, place: Place, plan: &Plan) -> Result<(Trial, Option<Trial>), Error> {
+        let first = self.run(Some(&plan.schedule), false, self.limit(plan, HANG_AFTER)).await?;
+        if first.run.code.is_some() || self.is_known_hang(place, plan, &first) {
+            return Ok((first, None));
+        }
+        let limit = self.limit(plan, HANG_AGAIN_AFTER);
+        self.say(&format!(
+            "the test still ran after {} s with `{}`; repeating it for {} s",
+            first.run.length.as_secs(),
+            plan.schedule,
+            limit.as_secs()
+        ));
+        let second = self.run(Some(&plan.schedule), false, limit).await?;
+        // A test that seems to hang may only wait for a timeout. What it does then counts.
+        Ok(if second.run.code.is_some() { (second, None) } else { (first, Some(second)) })
+    }
+
+    fn judge(&self, plan: &Plan, run: &TestRun, site: FaultSite<'_>) -> Judgement {
+        judge(Case { clean: &self.baseline.borrow(), fault: plan.fault, run, site })
+    }
+
+    fn note_if_patient(&self, plan: &Plan, run: &TestRun, site: FaultSite<'_>) {
+        if plan.fault != PlannedFault::HoldResponse || site.call.has_given_up() {
+            return;
+        }
+        if run.calls.iter().all(|call| call.deadline.is_none()) && !self.is_patient.replace(true) {
+            self.note("the client has no deadline below 7 s, so the other plans with hold-response are left out");
+        }
+    }
+
+    /// A failure that is no bug stays undecided. Other runs get this verdict.
+    fn unless_failed(&self, verdict: PlanVerdict, run: &TestRun, schedule: &str) -> PlanVerdict {
+        if matches!(run.code, None | Some(0)) {
+            return verdict;
+        }
+        let ending = self.baseline.borrow().ending(run);
+        self.results.borrow_mut().undecided(ending, run, schedule, Vec::new());
+        PlanVerdict::PassedOn
+    }
+
+    /// Symptoms that an earlier plan has confirmed need no further runs.
+    fn verdict_of_same_symptoms(
+        &self,
+        place: Place,
+        symptoms: &[TestSymptom],
+        schedule: &str,
+    ) -> Option<PlanVerdict> {
+        let mut results = self.results.borrow_mut();
+        match doubts(symptoms) {
+            Some(titles) if results.add_to_undecided(&titles, schedule) => {
+                Some(PlanVerdict::PassedOn)
+            }
+            Some(_) => None,
+            None => results.known_report(place, symptoms).map(PlanVerdict::Reported),
+        }
+    }
+
+    /// Keeps the symptoms that a second run has too. They are certain only if they are in both runs.
+    async fn repeated_symptoms(
+        &self,
+        plan: &Plan,
+        symptoms: Vec<TestSymptom>,
+        second: Option<Trial>,
+    ) -> Result<Vec<TestSymptom>, Error> {
+        if symptoms.is_empty() {
+            return Ok(symptoms);
+        }
+        let limit = self.limit(plan, HANG_AGAIN_AFTER);
+        let second = match second {
+            Some(trial) => trial,
+            None => self.run(Some(&plan.schedule), false, limit).await?,
+        };
+        let Some(site) = second.fault_site(plan) else { return Ok(Vec::new()) };
+        let found = self.judge(plan, &second.run, site).symptoms;
+        let mut repeated = Vec::new();
+        for mut symptom in symptoms {
+            if let Some(same) = found.iter().find(|other| other.is_like(&symptom)) {
+                symptom.is_certain &= same.is_certain;
+                repeated.push(symptom);
+            }
+        }
+        Ok(repeated)
+    }
+
+    fn report(
+        &self,
+        place: Place,
+        plan: &Plan,
+        run: &TestRun,
+        site: FaultSite<'_>,
+        symptoms: Vec<TestSymptom>,
+    ) -> PlanVerdict {
         let baseline = self.baseline.borrow();
-        let clean = baseline.runs.iter().take(1).flat_map(|run| plan.calls_from(&run.calls));
+        let clean = plan.calls_from(baseline.usual_calls());
         let report = Report {
             symptoms,
-            request: met.call.to_string(),
+            request: site.call.to_string(),
             fault: plan.fault.explanation(),
-            next: met.later.iter().take(NEXT_MAX).map(ToString::to_string).collect(),
+            next: site.later.iter().take(NEXT_MAX).map(ToString::to_string).collect(),
             clean: clean.take(1 + NEXT_MAX).map(ToString::to_string).collect(),
-            output: first.output.shown(),
-            schedule: schedule.clone(),
-            length: first.length,
+            output: run.output.shown(),
+            schedule: plan.schedule.to_string(),
+            length: run.length,
         };
         let title = report.title();
         let (index, is_new) = self.results.borrow_mut().report(place, report);
         if is_new {
-            self.say(&format!("found {title} with `{schedule}`"));
+            self.say(&format!("found {title} with `{}`", plan.schedule));
         }
-        Ok(Verdict::Reported(index))
+        PlanVerdict::Reported(index)
     }
 
     /// Whether all symptoms of a run that hangs are accepted or reported.
-    fn is_known_hang(&self, place: Place, plan: &Plan, run: &Trial) -> bool {
-        let Some(met) = run.met(plan) else { return true };
-        let mut symptoms = judge(&self.baseline.borrow(), plan.fault, run, met).symptoms;
+    fn is_known_hang(&self, place: Place, plan: &Plan, trial: &Trial) -> bool {
+        let Some(site) = trial.fault_site(plan) else { return true };
+        let mut symptoms = self.judge(plan, &trial.run, site).symptoms;
         symptoms.retain(|symptom| !self.known.accepts(symptom));
         symptoms.is_empty() || self.results.borrow().known_report(place, &symptoms).is_some()
     }
@@ -357,8 +419,8 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     async fn control(
         &self,
         plan: &Plan,
-        Met { call, later }: Met<'_>,
-    ) -> Result<&'static [&'static str], Error> {
+        FaultSite { call, later }: FaultSite<'_>,
+    ) -> Result<&'static [Kind], Error> {
         let next = later.iter().find(|one| one.method == call.method && one.error.is_none());
         let lost =
             next.map_or(call.ended, |next| next.sent.max(call.ended)).saturating_sub(call.sent);
@@ -369,16 +431,19 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         };
         for time in [lost.clamp(CONTROL_MARGIN, CONTROL_MAX), CONTROL_MARGIN] {
             let schedule = delay(&plan.point, time);
-            let run = self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER) + time).await?;
+            let run =
+                self.run(Some(&schedule), true, self.limit(plan, HANG_AFTER) + time).await?.run;
             let mut baseline = self.baseline.borrow_mut();
             match run.code {
-                _ if Some(run.given_up()) > baseline.runs.iter().map(Trial::given_up).max() => {
+                _ if Some(run.given_up()) > baseline.runs.iter().map(TestRun::given_up).max() => {
                     continue;
                 }
-                None => return Ok(&[HANG]),
-                Some(1..) if run.has_crashed() => return Ok(&[LATE_FAILURE, ASSERTION, CRASH]),
-                Some(1..) => return Ok(&[LATE_FAILURE, ASSERTION]),
-                Some(0) if run.check.is_some() => return Ok(&[CHECK]),
+                None => return Ok(&[Kind::Hang]),
+                Some(1..) if run.has_crashed() => {
+                    return Ok(&[Kind::LateFailure, Kind::Assertion, Kind::Crash]);
+                }
+                Some(1..) => return Ok(&[Kind::LateFailure, Kind::Assertion]),
+                Some(0) if run.check.is_some() => return Ok(&[Kind::Check]),
                 Some(0) if run.is_too_long => {}
                 Some(0) => {
                     baseline.runs.truncate(CLEAN_RUNS_MAX - 1);
@@ -400,7 +465,9 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             .saturating_add(plan.wait);
         let ttl = runs.iter().flat_map(|run| &run.calls).filter_map(|call| call.ttl).max();
         limit.saturating_add(
-            ttl.filter(|_| plan.fault == Fault::Restart).unwrap_or_default().min(LOCK_MAX),
+            ttl.filter(|_| plan.fault == PlannedFault::RestartCommand)
+                .unwrap_or_default()
+                .min(LOCK_MAX),
         )
     }
 
@@ -412,18 +479,18 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     ) -> Result<Trial, Error> {
         self.results.borrow_mut().all.runs += 1;
         let (builder, has_fields) = (&self.explorer.builder, self.has_fields.get());
-        let run = Box::pin(trial::run(
+        let trial = Box::pin(trial::run(
             &self.set_up,
             Settings { builder, schedule, advances, has_fields, limit },
         ))
         .await?;
-        if run.is_too_long && schedule.is_some() {
+        if trial.run.is_too_long && schedule.is_some() {
             self.warn(format!("a run with a fault sent more than {CALLS_MAX} requests or {} MiB, so its data was not compared", BYTES_MAX >> 20));
         }
-        if run.output.is_cut {
+        if trial.run.output.is_cut {
             self.warn(format!("a run printed more than {} MiB, so its answer was not compared, and a dead thread can be missed", output::BYTES_MAX >> 20));
         }
-        Ok(run)
+        Ok(trial)
     }
 
     /// Never ends.
@@ -450,7 +517,9 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     /// Adds a limit that has affected the result.
     fn warn(&self, text: String) {
         let warnings = &mut self.results.borrow_mut().all.warnings;
-        warnings.extend((!warnings.contains(&text)).then_some(text));
+        if !warnings.contains(&text) {
+            warnings.push(text);
+        }
     }
 
     fn say(&self, line: &str) {
@@ -462,9 +531,21 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     }
 }
 
+/// Whether the delay or the additional revision of the fault could cause one of these symptoms by itself.
+fn needs_control(plan: &Plan, site: FaultSite<'_>, symptoms: &[TestSymptom]) -> bool {
+    symptoms.iter().any(|symptom| match symptom.typed_kind {
+        Kind::Hang => true,
+        Kind::Crash => site.delay().is_some() && plan.fault != PlannedFault::ExpireLease,
+        kind => kind.is_wrong_result(),
+    })
+}
+
 /// The titles of these symptoms, if none is certain.
-fn doubts(symptoms: &[Symptom]) -> Option<Vec<String>> {
-    symptoms.iter().map(|one| (!one.is_certain).then(|| one.title())).collect()
+fn doubts(symptoms: &[TestSymptom]) -> Option<Vec<String>> {
+    if symptoms.iter().any(|symptom| symptom.is_certain) {
+        return None;
+    }
+    Some(symptoms.iter().map(TestSymptom::title).collect())
 }
 
 /// Delays the request at a point.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::{sleep, timeout};
 
-use super::scenario::{Fault, Victim};
+use super::scenario::{ScenarioFault, Victim};
 use super::survey;
 use super::texts::last_words;
 use super::{Exit, Failover, Service};
@@ -21,7 +21,7 @@ use crate::testing::text::Line;
 use crate::testing::trace::journal::Recording;
 use crate::testing::trace::{CheckResult, Event, Expected, Profile};
 
-/// The time between two looks at the service and at the verdict. A look that is so much later was held up by the machine.
+/// The time between two looks at the service and at the verdict. A look that is this much later was held up by the machine.
 const INTERVAL: Duration = Duration::from_millis(50);
 const STALL_MIN: Duration = Duration::from_millis(200);
 /// The pause between two probes, and the time after which one fails, unless probes are usually slow.
@@ -84,13 +84,13 @@ impl<'a, S: Service> Attempt<'a, S> {
     /// Runs the service with a fault. `choose` returns the member to lose, or `None` to give up before the fault.
     pub(super) async fn run(
         &self,
-        fault: Fault,
+        fault: ScenarioFault,
         is_careful: bool,
         choose: impl FnOnce(&Model) -> Option<usize>,
     ) -> Result<Option<ScenarioVerdict>, Error> {
         self.set_up().await?;
         fault.prepare(self.cluster).await?;
-        if fault == Fault::Start {
+        if fault == ScenarioFault::Start {
             fault.cause(self.cluster, Victim::default(), false).await?;
             return self.with_service(self.verdict(async { Ok(()) })).await.map(Some);
         }
@@ -101,7 +101,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                 self.let_lead(member).await?;
             }
             let victim = self.victim(member);
-            if fault == Fault::CutOff && victim.ttl > PATIENCE_MAX.max(self.settings.within) {
+            if fault == ScenarioFault::CutOff && victim.ttl > PATIENCE_MAX.max(self.settings.within) {
                 let ttl = victim.ttl;
                 return Err(Error::Untested(format!(
                     "a lease of the service has the TTL {ttl:?}, which is too long to wait for; shorten it for this test, or set --within={ttl:?}"

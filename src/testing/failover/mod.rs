@@ -8,11 +8,14 @@
 //! | `scenario` | the scenarios, and their faults |
 //! | `runner`, `attempt` | the runs and repetitions of each scenario; one run of the service |
 //! | `survey` | judges the time before the faults: whether the service works, and what it usually does |
-//! | `texts`, `summary` | the causes and hints in words; the result, and its formats |
+//! | `texts`, `advice` | the causes and the hints in words |
+//! | `summary`, `document` | the result, and its formats |
 //!
 //! The verdict of a scenario comes from `testing::rules`.
 
+mod advice;
 mod attempt;
+mod document;
 mod runner;
 mod scenario;
 mod summary;

@@ -8,20 +8,22 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::watch;
 
+use super::advice::GivenFlags;
 use super::attempt::Attempt;
-use super::scenario::{Fault, MEMBERS, Scenario};
+use super::scenario::{MEMBERS, Scenario, ScenarioFault};
 use super::summary::{Outcome, Summary};
 use super::{Exit, Failover, Service};
 use crate::os::task;
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
+use crate::testing::model::hints::Circumstances;
 use crate::testing::model::{Invariant, Model};
 use crate::testing::rules::Kind;
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Layout, Line};
 use crate::testing::trace::Profile;
 
-/// If a scenario is for one member, the service is started at most so often until it uses that member.
+/// If a scenario is for one member, the service is started at most this often until it uses that member.
 const STARTS_MAX: usize = 10;
 /// The time between SIGTERM and SIGKILL. After an interruption, the reports must be written before kvorum is killed.
 const GRACE: Duration = Duration::from_secs(10);
@@ -67,7 +69,12 @@ impl Failover {
             outcomes,
             program: runner.program.take(),
             within: self.within,
-            has_probe: self.probe.is_some(),
+            given: GivenFlags {
+                probe: self.probe.is_some(),
+                ready: self.ready.is_some(),
+                invariant: self.invariant.is_some(),
+                supervised: self.is_supervised,
+            },
             length: began.elapsed(),
             command,
             repeat,
@@ -174,9 +181,13 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         }
     }
 
-    /// Runs the scenario until each use of a member was lost once. Returns the first that has not passed, or the slowest.
+    /// Runs the scenario until each use of a member was lost once. Returns the first attempt that has not passed,
+    /// or else the slowest one. One with a warning comes before the others.
     async fn lose_used_members(&self, scenario: Scenario, is_careful: bool) -> Outcome {
-        let is_of_member = matches!(scenario.fault, Fault::Kill | Fault::Pause | Fault::Isolate);
+        let is_of_member = matches!(
+            scenario.fault,
+            ScenarioFault::Kill | ScenarioFault::Pause | ScenarioFault::Isolate
+        );
         let attempts = if is_of_member && !self.profile.borrow().is_operator { MEMBERS } else { 1 };
         let (mut lost, mut slowest) =
             (BTreeSet::new(), Outcome::of(scenario, ScenarioVerdict::Interrupted));
@@ -195,7 +206,8 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 // The result shows the failed probes of any attempt.
                 let failed_probes =
                     outcome.probes_during_fault.take().or(slowest.probes_during_fault.take());
-                if outcome.verdict.time() > slowest.verdict.time() {
+                let rank = (outcome.has_warning(), outcome.verdict.time());
+                if rank > (slowest.has_warning(), slowest.verdict.time()) {
                     slowest = outcome;
                 }
                 slowest.probes_during_fault = failed_probes;
@@ -246,8 +258,8 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
         let is_replaced = match (&outcome.verdict, &again.verdict) {
             (_, ScenarioVerdict::Interrupted) => false,
             // The requests that had stopped were not those of its start.
-            (ScenarioVerdict::Failed(Cause::Silent), ScenarioVerdict::Passed(_, checked)) => {
-                !checked.has_periodic_requests
+            (ScenarioVerdict::Failed(Cause::Silent), ScenarioVerdict::Passed(pass)) => {
+                !pass.checked.has_periodic_requests
             }
             _ => true,
         };
@@ -299,16 +311,24 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
             _ => verdict,
         };
         let failed_requests = observed.reader().failed_requests;
-        let library = observed.reader().library();
+        let circumstances = circumstances(&observed.reader().model, verdict.as_ref());
         let probes_during_fault = observed.reader().probes.failed_during_fault.clone();
         let output = self.stop(cluster, service).await;
         Some(Outcome {
             failed_requests,
             probes_during_fault,
-            library,
+            circumstances,
             output,
             timeline,
             ..Outcome::of(scenario, verdict?)
         })
     }
+}
+
+/// Those of the client that a verdict names, or else of the first one.
+fn circumstances(model: &Model, verdict: Option<&ScenarioVerdict>) -> Circumstances {
+    let named =
+        verdict.and_then(|verdict| verdict.problems().first()).map(|problem| &problem.client);
+    let first = model.named().next().map(|(name, _)| name);
+    model.circumstances(named.or(first).map_or("", |name| name))
 }

@@ -1,5 +1,6 @@
 //! The scenarios, and their faults.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -18,18 +19,18 @@ pub const MEMBERS: usize = 3;
 const RESTART_TIME: Duration = Duration::from_secs(1);
 /// How long there is no majority. After three election timeouts, a member ends the streams that require a leader.
 const OUTAGE: Duration = Duration::from_secs(5);
-/// An instance is cut off for at least so long, and for so much longer than the TTL of its leases.
+/// An instance is cut off for at least this long, and for this much longer than the TTL of its leases.
 const CUT_OFF_MIN: Duration = Duration::from_secs(30);
 const BEYOND_TTL: Duration = Duration::from_secs(3);
 /// Under an operator, a member that hangs or is cut off is killed after this time, which is longer than the usual Lease.
 /// The API server would never stop sending a part of its requests to a member that is cut off.
 const OPERATOR_LOSS: Duration = Duration::from_secs(20);
-/// So many keys are written and deleted between a backup and the start of the service.
+/// This many keys are written and deleted between a backup and the start of the service.
 const WRITES_AFTER_BACKUP: usize = 50;
 
 /// What happens in a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fault {
+pub(super) enum ScenarioFault {
     Kill,
     Pause,
     Isolate,
@@ -45,31 +46,31 @@ pub(super) enum Fault {
 /// A fault, and the member that it is for. Without a member, it is for those that the service uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Scenario {
-    pub(super) fault: Fault,
+    pub(super) fault: ScenarioFault,
     pub(super) member: Option<usize>,
     pub(super) name: &'static str,
 }
 
-const ALL: [(Fault, Option<usize>, &str); 19] = [
-    (Fault::Kill, None, "kill-leader"),
-    (Fault::Kill, Some(0), "kill-m1"),
-    (Fault::Kill, Some(1), "kill-m2"),
-    (Fault::Kill, Some(2), "kill-m3"),
-    (Fault::Pause, None, "pause-leader"),
-    (Fault::Pause, Some(0), "pause-m1"),
-    (Fault::Pause, Some(1), "pause-m2"),
-    (Fault::Pause, Some(2), "pause-m3"),
-    (Fault::Isolate, None, "isolate-leader"),
-    (Fault::Isolate, Some(0), "isolate-m1"),
-    (Fault::Isolate, Some(1), "isolate-m2"),
-    (Fault::Isolate, Some(2), "isolate-m3"),
-    (Fault::Start, None, "start-without-m1"),
-    (Fault::Restart, None, "rolling-restart"),
-    (Fault::Majority, None, "lose-majority"),
-    (Fault::Stale, None, "stale-member"),
-    (Fault::CutOff, None, "cut-off-instance"),
-    (Fault::Tokens, None, "expired-tokens"),
-    (Fault::Restore, None, "restore-backup"),
+const ALL: [(ScenarioFault, Option<usize>, &str); 19] = [
+    (ScenarioFault::Kill, None, "kill-leader"),
+    (ScenarioFault::Kill, Some(0), "kill-m1"),
+    (ScenarioFault::Kill, Some(1), "kill-m2"),
+    (ScenarioFault::Kill, Some(2), "kill-m3"),
+    (ScenarioFault::Pause, None, "pause-leader"),
+    (ScenarioFault::Pause, Some(0), "pause-m1"),
+    (ScenarioFault::Pause, Some(1), "pause-m2"),
+    (ScenarioFault::Pause, Some(2), "pause-m3"),
+    (ScenarioFault::Isolate, None, "isolate-leader"),
+    (ScenarioFault::Isolate, Some(0), "isolate-m1"),
+    (ScenarioFault::Isolate, Some(1), "isolate-m2"),
+    (ScenarioFault::Isolate, Some(2), "isolate-m3"),
+    (ScenarioFault::Start, None, "start-without-m1"),
+    (ScenarioFault::Restart, None, "rolling-restart"),
+    (ScenarioFault::Majority, None, "lose-majority"),
+    (ScenarioFault::Stale, None, "stale-member"),
+    (ScenarioFault::CutOff, None, "cut-off-instance"),
+    (ScenarioFault::Tokens, None, "expired-tokens"),
+    (ScenarioFault::Restore, None, "restore-backup"),
 ];
 
 /// Whom the fault of a scenario affects.
@@ -87,14 +88,18 @@ impl Scenario {
         ALL.map(|(fault, _, name)| (name, fault.texts().0)).into()
     }
 
+    /// The scenarios that run without `--faults`, as a value of that flag. A service that fails `stale-member` usually
+    /// fails `isolate-leader` too.
+    pub const DEFAULT: &str = "all,-stale";
+
     /// The scenarios that a value of `--faults` selects.
     ///
     /// # Errors
     /// [`Error::Invalid`] for an unknown name.
     pub fn select(list: &str) -> Result<Vec<Scenario>, Error> {
         let all = ALL.map(|(fault, member, name)| Scenario { fault, member, name });
-        let names =
-            select(list, &Scenario::names(), all.iter().map(|scenario| scenario.name).collect())?;
+        let usual = select(Scenario::DEFAULT, &Scenario::names(), BTreeSet::new())?;
+        let names = select(list, &Scenario::names(), usual)?;
         let is_whole = |fault| {
             all.iter().filter(|other| other.fault == fault).all(|other| names.contains(other.name))
         };
@@ -107,7 +112,7 @@ impl Scenario {
         let is_named = |name: &str| words.iter().any(|word| word.trim_start_matches('+') == name);
         let runs = |&Scenario { fault, member, name }: &Scenario| match member {
             // Few services survive a restore, so not even `all` has it.
-            _ if fault == Fault::Restore => is_named(fault.texts().0) || is_named(name),
+            _ if fault == ScenarioFault::Restore => is_named(fault.texts().0) || is_named(name),
             // The first scenario of a group loses each member that matters, so it stands for the whole group.
             None => is_whole(fault) || is_named(name),
             Some(_) => !is_whole(fault) && (has_first(fault) || is_named(name)),
@@ -116,44 +121,54 @@ impl Scenario {
     }
 }
 
-impl Fault {
+impl ScenarioFault {
     /// The name of its group, and what happens in a few words.
     pub(super) fn texts(self) -> (&'static str, &'static str) {
         match self {
-            Fault::Kill => ("kill", "the leader is killed"),
-            Fault::Pause => ("pause", "the leader hangs"),
-            Fault::Isolate => ("isolate", "the leader is cut off"),
-            Fault::Start => ("start", "a member is down at start"),
-            Fault::Restart => ("restart", "all restart in turn"),
-            Fault::Majority => ("majority", "the majority is lost"),
-            Fault::Stale => ("stale", "a member has old data"),
-            Fault::CutOff => ("instance", "an instance is cut off"),
-            Fault::Tokens => ("tokens", "all tokens expire"),
-            Fault::Restore => ("restore", "a backup is restored"),
+            ScenarioFault::Kill => ("kill", "the leader is killed"),
+            ScenarioFault::Pause => ("pause", "the leader hangs"),
+            ScenarioFault::Isolate => ("isolate", "the leader is cut off"),
+            ScenarioFault::Start => ("start", "a member is down at start"),
+            ScenarioFault::Restart => ("restart", "all restart in turn"),
+            ScenarioFault::Majority => ("majority", "the majority is lost"),
+            ScenarioFault::Stale => ("stale", "a member has old data"),
+            ScenarioFault::CutOff => ("instance", "an instance is cut off"),
+            ScenarioFault::Tokens => ("tokens", "all tokens expire"),
+            ScenarioFault::Restore => ("restore", "a backup is restored"),
         }
     }
 
     /// Why it would test nothing of this service.
     pub(super) fn pointless(self, profile: &Profile) -> Option<&'static str> {
         match self {
-            Fault::Start | Fault::Stale | Fault::CutOff | Fault::Tokens | Fault::Restore
+            ScenarioFault::Start
+            | ScenarioFault::Stale
+            | ScenarioFault::CutOff
+            | ScenarioFault::Tokens
+            | ScenarioFault::Restore
                 if profile.is_operator =>
             {
                 Some("it would test only the API server")
             }
-            Fault::Tokens if !profile.has_login => Some("the service does not log in"),
+            ScenarioFault::Tokens if !profile.has_login => Some("the service does not log in"),
             _ => None,
         }
     }
 
     /// Whether its member is the leader, and stays lost.
     pub(super) fn loses_leader(self) -> bool {
-        matches!(self, Fault::Kill | Fault::Pause | Fault::Isolate | Fault::Stale)
+        matches!(
+            self,
+            ScenarioFault::Kill
+                | ScenarioFault::Pause
+                | ScenarioFault::Isolate
+                | ScenarioFault::Stale
+        )
     }
 
     /// Does what must happen before the service starts.
     pub(super) async fn prepare(self, cluster: &Cluster) -> Result<(), Error> {
-        if self == Fault::Restore {
+        if self == ScenarioFault::Restore {
             // These are no actions, because the faults have not begun.
             cluster.save_snapshot().await?;
             for _ in 0..WRITES_AFTER_BACKUP {
@@ -173,10 +188,10 @@ impl Fault {
         let apply = async |action| cluster.apply(&action).await;
         let (member, all) = (Target::Member(victim.member), || "all".to_owned());
         match self {
-            Fault::Kill | Fault::Start => apply(Action::Kill(member)).await?,
-            Fault::Pause => apply(Action::Pause(member)).await?,
-            Fault::Isolate => apply(Action::Isolate(member)).await?,
-            Fault::Restart => {
+            ScenarioFault::Kill | ScenarioFault::Start => apply(Action::Kill(member)).await?,
+            ScenarioFault::Pause => apply(Action::Pause(member)).await?,
+            ScenarioFault::Isolate => apply(Action::Isolate(member)).await?,
+            ScenarioFault::Restart => {
                 for member in (0..MEMBERS).map(Target::Member) {
                     sleep(RESTART_TIME).await;
                     apply(Action::Stop(member)).await?;
@@ -184,7 +199,7 @@ impl Fault {
                     apply(Action::Restart(member)).await?;
                 }
             }
-            Fault::Majority => {
+            ScenarioFault::Majority => {
                 for member in (0..MEMBERS - 1).map(Target::Member) {
                     apply(Action::Kill(member)).await?;
                 }
@@ -196,7 +211,7 @@ impl Fault {
                 apply(Action::DropConnections(all())).await?;
                 apply(Action::Heal).await?;
             }
-            Fault::Stale => {
+            ScenarioFault::Stale => {
                 apply(Action::Pause(member)).await?;
                 apply(Action::Isolate(member)).await?;
                 apply(Action::DropConnections(all())).await?;
@@ -206,21 +221,22 @@ impl Fault {
                 // The service chooses among all members again.
                 apply(Action::DropConnections(all())).await?;
             }
-            Fault::CutOff => {
+            ScenarioFault::CutOff => {
                 apply(Action::IsolateClient(victim.client.clone())).await?;
                 sleep(CUT_OFF_MIN.max(victim.ttl + BEYOND_TTL)).await;
                 apply(Action::DropConnections(victim.client)).await?;
                 apply(Action::Heal).await?;
             }
-            Fault::Tokens => {
+            ScenarioFault::Tokens => {
                 apply(Action::ExpireTokens).await?;
                 // A stream needs its token only when it opens.
                 apply(Action::DropConnections(all())).await?;
             }
-            Fault::Restore => apply(Action::RestoreSnapshot).await?,
+            ScenarioFault::Restore => apply(Action::RestoreSnapshot).await?,
         }
         cluster.leader().await?;
-        let is_killed_later = is_operator && matches!(self, Fault::Pause | Fault::Isolate);
+        let is_killed_later =
+            is_operator && matches!(self, ScenarioFault::Pause | ScenarioFault::Isolate);
         let allowance = if is_killed_later { OPERATOR_LOSS } else { Duration::ZERO };
         cluster.journal.write(&Event::Recovering { allowance });
         if is_killed_later {

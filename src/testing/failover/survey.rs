@@ -10,13 +10,13 @@ use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceM
 use crate::testing::rules::failover::busy_machine;
 use crate::testing::trace::{Profile, RequestGroup};
 
-/// The run without faults lasts at least this long after the start.
-const LENGTH_MIN: Duration = Duration::from_secs(4);
-/// Its length while it has seen few requests or probes.
-const LENGTH_IF_QUIET: Duration = Duration::from_secs(12);
-/// Its length while a lease has yet to be renewed.
+/// The run without faults lasts at least this long after the start, so that it sees requests that are sent every ten seconds.
+const LENGTH_MIN: Duration = Duration::from_secs(12);
+/// The same for an operator whose probe or Lease has shown often enough that it works. Its other requests are not judged.
+const LENGTH_MIN_OF_OPERATOR: Duration = Duration::from_secs(4);
+/// Its length while a lease has yet to be renewed, or a request may turn out to be regular.
 const LENGTH_MAX: Duration = Duration::from_secs(45);
-/// Requests in so many different seconds, or so many probes, show what is usual.
+/// Requests in this many different seconds, or this many probes, show what is usual.
 const SAMPLES: u32 = 3;
 
 /// How long a service runs before its fault.
@@ -68,11 +68,11 @@ fn end_of_survey(service: &ServiceModel, ready: Duration, now: Duration) -> Dura
     let awaits_renewal = own_clients(model)
         .iter()
         .any(|client| client.leases.has_unrenewed(end_of_start + START_TIME));
-    let is_quiet = model.periodic.ongoing(now, SAMPLES).is_empty() && probes.count < SAMPLES;
-    let length = if awaits_renewal {
+    let has_samples = !model.periodic.ongoing(now, SAMPLES).is_empty() || probes.count >= SAMPLES;
+    let length = if model.process.is_operator() {
+        if has_samples { LENGTH_MIN_OF_OPERATOR } else { LENGTH_MIN }
+    } else if awaits_renewal || model.periodic.awaits_sample(ready, now, SAMPLES) {
         LENGTH_MAX
-    } else if is_quiet {
-        LENGTH_IF_QUIET
     } else {
         LENGTH_MIN
     };

@@ -3,10 +3,16 @@
 use std::time::Duration;
 
 use super::Scenario;
-use super::survey::is_warm;
-use crate::testing::model::ServiceModel;
+use super::advice::{Advisor, GivenFlags};
+use super::scenario::ScenarioFault;
+use super::survey::{is_warm, profile};
+use crate::testing::model::hints::Circumstances;
 use crate::testing::model::tests::events;
-use crate::testing::trace::{Event, Expected, Profile, Reader};
+use crate::testing::model::{MissingEvidence, ServiceModel};
+use crate::testing::rules::failover::Cause;
+use crate::testing::state::State;
+use crate::testing::trace::seen::Library;
+use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
 
 #[test]
 fn a_fault_waits_for_the_lock_that_the_service_usually_takes() {
@@ -29,6 +35,11 @@ fn a_group_runs_once_unless_its_members_are_named() {
         ("kill", "kill-leader"),
         ("kill-m1,kill-m2,kill-m3", "kill-m1 kill-m2 kill-m3"),
         ("kill,-kill-m1", "kill-m2 kill-m3"),
+        ("-kill,-pause,-isolate,-start,-restart,-majority", "cut-off-instance expired-tokens"),
+        (
+            "+stale,-kill,-pause,-isolate,-start,-restart,-majority,-tokens",
+            "stale-member cut-off-instance",
+        ),
         ("kill,pause,-kill-leader", "pause-leader"),
         ("kill,RESTORE,-kill-m1,-kill-m2,-kill-m3", "restore-backup"),
         (
@@ -54,4 +65,57 @@ fn only_the_probes_that_fail_during_the_fault_are_kept_for_the_result() {
     }
     let failed = service.probes.failed_during_fault.unwrap();
     assert_eq!((failed.count, &*failed.last_output), (2, "stale"));
+}
+
+#[test]
+fn no_hint_asks_for_what_the_user_has_done_or_cannot_do() {
+    let advisor = |library, has_moved, given| Advisor {
+        fault: ScenarioFault::Isolate,
+        client: Circumstances { library, lost: Some(State::Running), has_moved },
+        given,
+    };
+    let none = GivenFlags::default();
+    let all = GivenFlags { probe: true, ready: true, invariant: true, supervised: true };
+    let probe = Cause::Probe { failed: 3, all: 3, output: String::new(), suspects: Vec::new() };
+    let setting = "WithRequireLeader";
+    assert!(advisor(Library::Go, false, none).for_cause(&probe).contains(setting));
+    assert!(!advisor(Library::Go, true, none).for_cause(&probe).contains(setting));
+    for library in [Library::Go, Library::Operator] {
+        assert!(advisor(library, true, none).for_cause(&Cause::Exit(1)).contains("--supervised"));
+        assert!(!advisor(library, true, all).for_cause(&Cause::Exit(1)).contains("--supervised"));
+    }
+    assert!(
+        !advisor(Library::Go, true, all).for_missing(&MissingEvidence::Start).contains("--ready")
+    );
+    assert!(
+        !advisor(Library::Go, true, all).for_missing(&MissingEvidence::Answer).contains("--probe")
+    );
+    let operator = advisor(Library::Operator, false, none);
+    for hint in [operator.for_missing(&MissingEvidence::Answer), operator.for_cause(&Cause::Silent)]
+    {
+        assert!(!hint.contains("endpoints"), "{hint}");
+    }
+}
+
+#[test]
+fn the_survey_waits_until_a_rare_request_is_known_to_be_regular() {
+    for (seconds, length, is_regular) in [
+        (&[5, 10, 15][..], 15, true),
+        (&[10, 20, 30], 30, true),
+        (&[7], 23, false),
+        (&[], 12, false),
+    ] {
+        let mut service = ServiceModel::default();
+        [Event::Started, Event::Ready].iter().for_each(|event| service.read(Duration::ZERO, event));
+        let (second, found) = (1..60)
+            .find_map(|second| {
+                let now = Duration::from_secs(second);
+                let step = if seconds.contains(&second) { "job 1" } else { "list 1" };
+                events(step, second).iter().for_each(|event| service.read(now, event));
+                Some((second, profile(&service, now)?))
+            })
+            .unwrap();
+        let interval = found.interval(&RequestGroup::Writes("done/".into()));
+        assert_eq!((second, interval.is_some()), (length, is_regular), "{seconds:?}");
+    }
 }

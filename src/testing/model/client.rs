@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::context::{Assessment, Context, Effects, two_intervals};
 use super::evidence::MissingEvidence;
+use super::faults::Faults;
 use super::leases::Leases;
 use super::locks::Locks;
 use super::requests::Requests;
@@ -95,16 +96,20 @@ impl ClientModel {
         }
     }
 
+    /// Whether a working member has answered it after the faults.
+    pub(crate) fn is_answered(&self, faults: &Faults) -> bool {
+        self.last_answer().is_some_and(|at| faults.is_after_faults(at))
+    }
+
     pub(super) fn assess(&self, context: Context<'_>, locks: &Locks, assessment: &mut Assessment) {
-        let is_answered = self.last_answer().is_some_and(|at| context.faults.is_after_faults(at));
         // A client that only watches gets no answers while nothing changes.
-        if !is_answered && !self.watches.has_working(context.faults) {
+        if !self.is_answered(context.faults) && !self.watches.has_working(context.faults) {
             assessment.lacks(context, MissingEvidence::Answer);
         }
         if let Contact::ReturnedLate { at, .. } = self.contact {
             assessment.note_repair(at);
         }
-        self.watches.assess(context, assessment);
+        self.watches.assess(context, locks, assessment);
         self.leases.assess(context, locks, assessment);
         locks.assess(context, assessment);
         self.requests.assess(context, assessment);

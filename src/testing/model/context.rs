@@ -60,6 +60,8 @@ pub(crate) enum Holding {
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
     Began(Holding),
+    /// The key of a lock is the first of its queue. This can be told more than once.
+    Acquired(Holding),
     /// With the reason, unless the client has ended it.
     Ended(Holding, Option<String>),
     /// A watcher can no longer get events, or can get them again.

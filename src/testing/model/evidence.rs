@@ -14,9 +14,10 @@ pub(crate) enum MissingEvidence {
     Answer,
     Retry,
     PeriodicRequest(RequestGroup),
-    /// With the first key of the watch.
+    /// These requests have not shown what happens when it is the turn of the lost member.
+    Turn(RequestGroup),
+    /// With the first key of a watch that a compaction has just ended.
     Watch(Bytes),
-    SecondRead(Bytes),
     /// With a key of the lease, and its TTL.
     Renewal(Bytes, Duration),
     Key(Bytes),
@@ -36,27 +37,27 @@ impl fmt::Display for MissingEvidence {
             MissingEvidence::Retry => {
                 write!(f, "had a request that has neither succeeded nor been repeated")
             }
-            MissingEvidence::PeriodicRequest(RequestGroup::Any) => {
-                write!(f, "did not resume its regular requests")
+            MissingEvidence::PeriodicRequest(group) => {
+                write!(f, "did not resume its regular {}", requests_of(group))
             }
-            MissingEvidence::PeriodicRequest(RequestGroup::Reads(key)) => {
-                write!(f, "did not resume its regular reads of {}", quoted(key))
-            }
-            MissingEvidence::PeriodicRequest(RequestGroup::Writes(key)) => {
-                write!(f, "did not resume its regular writes of {}", quoted(key))
-            }
-            MissingEvidence::Watch(key) => write!(
+            MissingEvidence::Turn(group) => write!(
                 f,
-                "ended its watch of {}, and neither watched nor read it again",
-                quoted(key)
+                "sent too few of its regular {} to show that none is lost at the lost member",
+                requests_of(group)
             ),
-            MissingEvidence::SecondRead(key) => write!(
-                f,
-                "read {} once after it had lost its watch, and then neither watched nor read it",
-                quoted(key)
-            ),
+            MissingEvidence::Watch(key) => {
+                write!(
+                    f,
+                    "watched {} at a compacted revision, and did not read it again",
+                    quoted(key)
+                )
+            }
             MissingEvidence::Renewal(key, ttl) => {
-                write!(f, "did not renew the lease of {}, whose TTL is {ttl:?}", quoted(key))
+                write!(
+                    f,
+                    "did not go on renewing the lease of {}, whose TTL is {ttl:?}",
+                    quoted(key)
+                )
             }
             MissingEvidence::Key(key) => {
                 write!(f, "gave up the lease of {}, and did not write that key again", quoted(key))
@@ -75,5 +76,13 @@ impl fmt::Display for MissingEvidence {
             }
             MissingEvidence::Probes => write!(f, "did not pass enough probes in a row"),
         }
+    }
+}
+
+fn requests_of(group: &RequestGroup) -> String {
+    match group {
+        RequestGroup::Any => "requests".to_owned(),
+        RequestGroup::Reads(key) => format!("reads of {}", quoted(key)),
+        RequestGroup::Writes(key) => format!("writes of {}", quoted(key)),
     }
 }

@@ -23,37 +23,68 @@ const STOP_WORK: &str =
 pub(crate) const LOG_IN: &str =
     "After \"invalid auth token\", log in again and repeat the request.";
 const UNIQUE_ID: &str = "A write that timed out may have been applied. Store a unique ID with it, and look for that before you repeat it.";
+const WATCH_IF_NEEDED: &str = "If the service needs these events, let it watch the keys again.";
+const RETRY_SAME_KEY: &str = "Repeat a write that fails, if possible with the same key.";
+const KEY_OF_HOLDER: &str = "If others need that key, write it again with each new lease or lock.";
+const RENEW_ELSEWHERE: &str = "Repeat a renewal that fails, at another member.";
+
+/// What is known about a client, so that a hint names only settings that it lacks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Circumstances {
+    pub(crate) library: Library,
+    /// The state of the lost member, if there is one. One that runs is cut off.
+    pub(crate) lost: Option<State>,
+    /// Whether other members have answered the client since. It has then noticed the loss.
+    pub(crate) has_moved: bool,
+}
 
 impl Problem {
-    /// One or two hints, the more important one first. Either can be empty. `lost` is the state of the lost member.
-    pub(crate) fn hints(&self, lost: State, library: Library) -> [&'static str; 2] {
-        let notice = notice(lost, library);
-        match &self.symptom {
-            Symptom::WatchOnLostMember(_) => [notice, WATCH_AGAIN],
-            Symptom::WatchEnded(_, Interruption::Closed) => [WATCH_AGAIN, ALL_ENDPOINTS],
-            Symptom::WatchEnded(..) => [WATCH_AGAIN, ""],
-            Symptom::WatchGap { gap: Gap::Restored, .. } => [READ_AFTER_RESTORE, ""],
-            Symptom::WatchGap { .. } => [RESUME, ""],
-            Symptom::CompactedWatch => [READ_AFTER_COMPACTION, ""],
-            Symptom::Requests { .. } => [RETRY, notice],
-            Symptom::NoRequests => [ALL_ENDPOINTS, notice],
-            Symptom::Storm { .. } => [BACK_OFF, ""],
-            Symptom::RefusedToken => [LOG_IN, ""],
-            Symptom::LeaseLost(_) => [notice, "Repeat a renewal that fails, at another member."],
-            Symptom::KeyMissing { .. } | Symptom::DeadLeaseUsed { .. } => [NEW_LEASE, notice],
-            Symptom::WroteWithoutLock { .. } => [COMPARE_LOCK, ""],
-            Symptom::TwoHolders { .. } => [STOP_WORK, COMPARE_LOCK],
-            Symptom::SwappedTwice | Symptom::WroteTwice { .. } => [UNIQUE_ID, ""],
-        }
+    /// The hints, the most important one first. There is at least one.
+    pub(crate) fn hints(&self, client: Circumstances) -> Vec<&'static str> {
+        let hints = match &self.symptom {
+            // This watch or request has not noticed the loss, whatever the others do.
+            Symptom::WatchOnLostMember(_) => [client.setting_to_notice(), Some(WATCH_AGAIN)],
+            Symptom::Requests { waits: true, .. } => [Some(RETRY), client.setting_to_notice()],
+
+            Symptom::WatchEnded(_, Interruption::Closed) if !client.has_moved => {
+                [Some(WATCH_AGAIN), Some(ALL_ENDPOINTS)]
+            }
+            Symptom::WatchEnded(..) => [Some(WATCH_AGAIN), None],
+            Symptom::WatchDropped { .. } => [Some(WATCH_IF_NEEDED), None],
+            Symptom::WatchGap { gap: Gap::Restored, .. } => [Some(READ_AFTER_RESTORE), None],
+            Symptom::WatchGap { .. } => [Some(RESUME), None],
+            Symptom::CompactedWatch => [Some(READ_AFTER_COMPACTION), None],
+            Symptom::Requests { waits: false, .. } => [Some(RETRY), client.missing_setting()],
+            Symptom::WritePerhapsLost { .. } => [Some(RETRY_SAME_KEY), None],
+            Symptom::NoRequests => [Some(ALL_ENDPOINTS), client.setting_to_notice()],
+            Symptom::Storm { .. } => [Some(BACK_OFF), None],
+            Symptom::RefusedToken => [Some(LOG_IN), None],
+            Symptom::LeaseLost(_) => [client.missing_setting(), Some(RENEW_ELSEWHERE)],
+            Symptom::KeyMissing { .. } | Symptom::DeadLeaseUsed { .. } => {
+                [Some(NEW_LEASE), client.missing_setting()]
+            }
+            Symptom::HolderKeyMissing => [Some(KEY_OF_HOLDER), None],
+            Symptom::WroteWithoutLock { .. } => [Some(COMPARE_LOCK), None],
+            Symptom::TwoHolders { .. } => [Some(STOP_WORK), Some(COMPARE_LOCK)],
+            Symptom::SwappedTwice | Symptom::WroteTwice { .. } => [Some(UNIQUE_ID), None],
+        };
+        hints.into_iter().flatten().collect()
     }
 }
 
-/// What lets a client notice a lost member in this state. One that runs is cut off.
-pub(crate) fn notice(lost: State, library: Library) -> &'static str {
-    match lost {
-        State::Paused => keepalive(library),
-        State::Running => require_leader(library),
-        _ => "",
+impl Circumstances {
+    /// What lets the client notice the lost member. One that is down breaks its connections, which needs no setting.
+    fn setting_to_notice(self) -> Option<&'static str> {
+        match self.lost? {
+            State::Paused => Some(keepalive(self.library)),
+            State::Running => Some(require_leader(self.library)),
+            State::Down | State::Removed => None,
+        }
+    }
+
+    /// The same, unless the client has shown that it notices the loss.
+    pub(crate) fn missing_setting(self) -> Option<&'static str> {
+        if self.has_moved { None } else { self.setting_to_notice() }
     }
 }
 

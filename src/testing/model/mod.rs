@@ -45,13 +45,15 @@ pub(crate) use self::context::{Assessment, Change, Holding, Use};
 use self::context::{Context, Effects};
 pub(crate) use self::evidence::MissingEvidence;
 pub(crate) use self::faults::{FAULT_EFFECT_DELAY, Faults};
+use self::hints::Circumstances;
 use self::locks::Locks;
 use self::periodic::PeriodicRequests;
 pub(crate) use self::periodic::START_TIME;
 use self::process::Process;
-pub(crate) use self::requests::SUCCESSES_MIN;
+pub(crate) use self::requests::SUCCESSES_MAX;
 pub(crate) use self::service::{FailedProbes, Invariant, PROBES_MIN, ServiceModel};
 pub(crate) use self::symptom::{Problem, Symptom};
+use crate::testing::trace::seen::Library;
 use crate::testing::trace::{Event, Profile, Reader, UNNAMED};
 
 /// See the module documentation.
@@ -98,6 +100,7 @@ impl Reader for Model {
             client.watches.observe(context, event, effects);
             client.leases.observe(context, event, effects);
         }
+        locks.announce_holders(effects);
     }
 }
 
@@ -130,6 +133,17 @@ impl Model {
             client.assess(context, &self.locks, &mut assessment);
         }
         assessment
+    }
+
+    /// What the hints for this client depend on.
+    pub(crate) fn circumstances(&self, name: &str) -> Circumstances {
+        let client = self.clients.get(name);
+        let library = client.map(|client| client.library).unwrap_or_default();
+        Circumstances {
+            library: if self.process.is_operator() { Library::Operator } else { library },
+            lost: self.faults.lost_members.values().next().copied(),
+            has_moved: client.is_some_and(|client| client.is_answered(&self.faults)),
+        }
     }
 
     /// For what the named clients need this member.

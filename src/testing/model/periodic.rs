@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::context::two_intervals;
 use super::faults::Faults;
 use super::process::Process;
-use crate::testing::trace::seen::{Request, Seen, stem};
+use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Expected, RequestGroup};
 
 /// Requests this soon after the service is ready belong to its start.
@@ -59,7 +57,7 @@ impl PeriodicRequests {
                 {
                     let is_after_start =
                         process.ready.is_some_and(|ready| ready + START_TIME < now);
-                    for group in groups_of(request) {
+                    for group in RequestGroup::of(request) {
                         self.note_resumption(&group, now, faults);
                         self.add(group, now, is_after_start);
                     }
@@ -133,7 +131,7 @@ impl PeriodicRequests {
         stopped
     }
 
-    /// The groups that still go on, and have had requests in at least so many seconds, with their longest intervals.
+    /// The groups that still go on, and have had requests in at least this many seconds, with their longest intervals.
     pub(crate) fn ongoing(&self, now: Duration, seconds_min: u32) -> Vec<(RequestGroup, Duration)> {
         let mut ongoing = Vec::new();
         for (group, series) in &self.observed {
@@ -144,17 +142,18 @@ impl PeriodicRequests {
         }
         ongoing
     }
-}
 
-fn groups_of(request: &Request) -> Vec<RequestGroup> {
-    let mut groups = vec![RequestGroup::Any];
-    if let Some(key) = request.key() {
-        let stem = Bytes::copy_from_slice(stem(key));
-        groups.push(if request.is_write {
-            RequestGroup::Writes(stem)
-        } else {
-            RequestGroup::Reads(stem)
-        });
+    /// Whether a group has had requests after the start in fewer seconds than this, and the next one may still come.
+    pub(crate) fn awaits_sample(&self, ready: Duration, now: Duration, seconds_min: u32) -> bool {
+        self.observed.values().any(|series| {
+            let interval = match series.active_seconds {
+                0 => return false,
+                // Its interval can be as long as the wait for its first request.
+                1 => series.last.saturating_sub(ready),
+                _ => series.longest_interval,
+            };
+            series.active_seconds < seconds_min
+                && now <= series.last + 2 * interval + ONGOING_TOLERANCE
+        })
     }
-    groups
 }

@@ -23,13 +23,19 @@ pub(crate) struct Problem {
     pub(crate) is_certain: bool,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Symptom {
     WatchOnLostMember(usize),
     WatchEnded(usize, Interruption),
     WatchGap {
         resumed: Duration,
         gap: Gap,
+        /// When keys were written in the gap whose values the client still lacks.
+        unseen_writes: Vec<Duration>,
+    },
+    /// The client has closed a watch, or has read its keys only once after its end, and does not watch them again.
+    WatchDropped {
+        has_read: bool,
     },
     CompactedWatch,
     /// Requests go to a lost member, and are not repeated at another one. They fail, or one still waits.
@@ -37,6 +43,11 @@ pub(crate) enum Symptom {
         example: String,
         member: usize,
         waits: bool,
+    },
+    /// A lost member has got a write. A write with a similar key has followed, which may be its retry.
+    WritePerhapsLost {
+        example: String,
+        member: usize,
     },
     NoRequests,
     Storm {
@@ -48,6 +59,8 @@ pub(crate) enum Symptom {
     KeyMissing {
         ttl: Duration,
     },
+    /// A key has ended with the lease of a lock, and no instance has written a similar one.
+    HolderKeyMissing,
     /// With the times of the first and the last refusal.
     DeadLeaseUsed {
         told: Duration,
@@ -69,13 +82,27 @@ pub(crate) enum Symptom {
 }
 
 /// Why a watch lacks revisions.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Gap {
     /// The trace has a change in them.
     Missed,
     FromPresent,
     Compacted,
     Restored,
+}
+
+impl Symptom {
+    /// Whether the key of its problem is the first one of a watch.
+    pub(crate) fn is_of_watch(&self) -> bool {
+        matches!(
+            self,
+            Symptom::WatchOnLostMember(_)
+                | Symptom::WatchEnded(..)
+                | Symptom::WatchGap { .. }
+                | Symptom::WatchDropped { .. }
+                | Symptom::CompactedWatch
+        )
+    }
 }
 
 impl fmt::Display for Problem {
@@ -107,6 +134,13 @@ impl fmt::Display for Problem {
                      {result} events"
                 )
             }
+            Symptom::WatchDropped { has_read: false } => {
+                write!(f, "ended its watch of {key}, and neither watched nor read it again")
+            }
+            Symptom::WatchDropped { has_read: true } => write!(
+                f,
+                "read {key} once after it had lost its watch, and then neither watched nor read it"
+            ),
             Symptom::CompactedWatch => {
                 write!(f, "created its watch of {key} at a compacted revision again and again")
             }
@@ -119,6 +153,12 @@ impl fmt::Display for Problem {
                 f,
                 "kept sending requests to {}, such as {example}, and did not repeat them at \
                  another member",
+                Target::Member(*member)
+            ),
+            Symptom::WritePerhapsLost { example, member } => write!(
+                f,
+                "sent {example} to {}, and then went on with another key. Unless that was a \
+                 retry, the write is lost",
                 Target::Member(*member)
             ),
             Symptom::NoRequests => {
@@ -146,6 +186,10 @@ impl fmt::Display for Problem {
                 f,
                 "went on without {key} after its lease had expired, and did not write it with a \
                  new lease"
+            ),
+            Symptom::HolderKeyMissing => write!(
+                f,
+                "lost {key} together with its lock, and no instance wrote such a key again"
             ),
             Symptom::DeadLeaseUsed { .. } => write!(
                 f,

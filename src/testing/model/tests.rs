@@ -14,7 +14,7 @@ use crate::testing::trace::{CheckResult, Event, Member, Reader, Situation};
 /// The time between two steps.
 pub(crate) const STEP: Duration = Duration::from_millis(250);
 
-/// Steps in which nothing happens for so many seconds. They end with a comma.
+/// Steps in which nothing happens for this many seconds. They end with a comma.
 pub(crate) fn wait(seconds: usize) -> String {
     "wait, ".repeat(4 * seconds)
 }
@@ -129,6 +129,19 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
             .into_iter()
             .flatten()
             .collect(),
+        "job" | "lose-job" => {
+            let key = Bytes::from(format!("done/{number}"));
+            let request = Request {
+                number,
+                method: Method::Put,
+                is_write: true,
+                ranges: vec![(key.clone(), Bytes::new())],
+                put: vec![Put { key, ..Put::default() }],
+                ..Request::default()
+            };
+            call(Arc::new(request), if words[0] == "job" { None } else { Some(CallError::GaveUp) })
+        }
+        "get" => call(request(Method::Range, vec![("jobs/1".into(), Bytes::new())]), None),
         "hang" => vec![client(Seen::Sent(request(Method::Put, vec![])))],
         "list" => call(request(Method::Range, vec![range]), None),
         "count" => call(
@@ -152,6 +165,9 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
             .into_iter()
             .chain([client(Seen::Locked { key: "leader".into(), lease: id as i64 })])
             .collect(),
+        "queue" => {
+            vec![client(Seen::Locked { key: format!("lock/{id:x}").into(), lease: id as i64 })]
+        }
         "closed" => vec![client(ended(Some(Interruption::Closed)))],
         "compacted" => vec![client(ended(Some(Interruption::Compacted)))],
         "cancel" => vec![client(ended(None))],
@@ -175,6 +191,9 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
         "violated" => check(0, CheckResult::Failed("two primaries".to_owned())),
         "good" => probe(None),
         "bad" => probe(Some("stale".to_owned())),
+        "bad-slowly" => {
+            vec![Event::Probe { took: Duration::from_secs(1), failure: Some("stale".to_owned()) }]
+        }
         "exit" => vec![Event::Ended { code: Some(2), output: String::new() }],
         "start" => vec![Event::Started],
         "stall" => vec![Event::Stalled(Duration::from_secs(10))],

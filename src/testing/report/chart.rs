@@ -1,12 +1,13 @@
 //! The chart of a run as SVG: actions, clients, outages, and the members with their states and requests,
 //! on one time axis.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::sessions::HELD;
-use super::{action_text, clock, escaped, length, seconds};
+use super::markup::escaped;
+use super::times::{clock, length, seconds};
 use crate::testing::state::State;
-use crate::testing::timeline::clients::{Client, Span};
+use crate::testing::timeline::clients::{Client, Held, Span};
 use crate::testing::timeline::{Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
 
 /// The width of the chart, of the names at its left, and of the margin at its right.
@@ -46,7 +47,7 @@ const STYLE: &str = "<style>\
 .chart .name{font-weight:600}.chart .small{font-size:9px}\
 .page{fill:var(--page)}.calm{fill:var(--calm)}.leader{fill:var(--leader)}.follower{fill:var(--follower)}\
 .paused{fill:var(--paused)}.down{fill:var(--down)}.removed{fill:none;stroke:var(--line)}\
-.ambiguous{fill:var(--ambiguous)}.fault{fill:var(--fault)}.held{fill:var(--held)}\
+.ambiguous{fill:var(--ambiguous)}.fault{fill:var(--fault)}.held{fill:var(--held)}.waiting{fill:var(--line)}\
 .failed{fill:var(--failed)}.slow{fill:var(--slow)}\
 .chart .on-leader{fill:var(--on-leader)}.chart .on-down{fill:var(--on-down)}\
 .action{stroke:var(--text);stroke-dasharray:2 3;opacity:.55}.grid{stroke:var(--line)}\
@@ -54,9 +55,20 @@ const STYLE: &str = "<style>\
 .chart .tiny{font-size:6.5px}\
 </style>";
 
+/// The most watches of a client that get a row of their own.
+const BLAMED_ROWS_MAX: usize = 5;
+
+/// A watch that a result names as a cause.
+pub(crate) struct BlamedWatch {
+    pub(crate) client: String,
+    /// Its first key, in quotes.
+    pub(crate) key: String,
+}
+
 /// Returns a file that a browser can show, and that an HTML page can contain.
-pub(super) fn svg(timeline: &Timeline) -> String {
-    let mut chart = Chart { timeline, length: timeline.length().as_secs_f64().max(0.001), y: 6.0 };
+pub(crate) fn svg(timeline: &Timeline, blamed: &[BlamedWatch]) -> String {
+    let length = timeline.length().as_secs_f64().max(0.001);
+    let mut chart = Chart { timeline, blamed, length, y: 6.0 };
     let actions = chart.actions();
     let top = chart.y;
     let mut rows = chart.probes();
@@ -90,6 +102,7 @@ pub(super) fn svg(timeline: &Timeline) -> String {
 
 struct Chart<'a> {
     timeline: &'a Timeline,
+    blamed: &'a [BlamedWatch],
     /// In seconds.
     length: f64,
     /// Where the next row begins.
@@ -147,7 +160,7 @@ impl Chart<'_> {
                  <text class=\"on-number{}\" x=\"{x:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{}</text>\
                  <text x=\"{text_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text></g>",
                 seconds(action.at),
-                escaped(&action_text(action)),
+                escaped(&action.text()),
                 if index + 1 < 100 { "" } else { " tiny" },
                 y + 3.2,
                 index + 1,
@@ -201,19 +214,79 @@ impl Chart<'_> {
         row + "\n"
     }
 
-    /// The times in which a session, a lock or a watch worked, and those in which a watch could get no events.
+    /// The times in which a session, a lock or a watch worked, in which a client waited for a lock, and in which a watch
+    /// could get no events.
     fn span(&self, span: &Span) -> String {
         let end = span.to.unwrap_or(self.timeline.length());
-        let unreachable = format!("{}: gets no events", span.name);
-        let looks = [("held", &span.name), ("failed", &unreachable)].into_iter().cycle();
-        let parts = [&span.from]
-            .into_iter()
-            .chain(&span.unreachable)
-            .zip(span.unreachable.iter().chain([&end]));
-        parts
-            .zip(looks)
-            .map(|((from, to), (class, title))| self.bar(class, *from, *to, THIN_ROW, title))
-            .collect()
+        let mut bars = String::new();
+        let mut from = span.from;
+        if span.kind == Held::Lock {
+            from = span.acquired.unwrap_or(end);
+            if span.from < from {
+                bars += &self.bar(
+                    "waiting",
+                    span.from,
+                    from,
+                    THIN_ROW,
+                    &format!("{}: waits", span.name),
+                );
+            }
+            if span.acquired.is_none() {
+                return bars;
+            }
+        }
+        let mut is_reachable = true;
+        for &to in span.unreachable.iter().chain([&end]) {
+            bars += &if is_reachable {
+                self.bar("held", from, to, THIN_ROW, &span.name)
+            } else {
+                self.bar("failed", from, to, THIN_ROW, &format!("{}: gets no events", span.name))
+            };
+            from = to;
+            is_reachable = !is_reachable;
+        }
+        bars
+    }
+
+    /// One thin row with these spans, and a mark where one was lost. A later span covers an earlier one.
+    fn spans(&mut self, name: &str, spans: &[&Span]) -> String {
+        if spans.is_empty() {
+            return String::new();
+        }
+        let mut row = self.name(name, "quiet small", THIN_ROW);
+        row.extend(spans.iter().map(|span| self.span(span)));
+        for span in spans {
+            if let (Some(to), Some(reason)) = (span.to, &span.lost) {
+                row += &self.bar("failed", to, to, THIN_ROW, &format!("{}: {reason}", span.name));
+            }
+        }
+        self.y += THIN_ROW + 1.0;
+        row
+    }
+
+    /// The sessions, locks and watches of a client. Other watches would cover one that is blamed, so that gets its own row.
+    fn holdings(&mut self, client: &Client) -> String {
+        let blamed = self.blamed.iter().filter(|watch| watch.client == client.name);
+        let keys: BTreeSet<&str> = blamed.map(|watch| &*watch.key).take(BLAMED_ROWS_MAX).collect();
+        let (blamed, others): (Vec<&Span>, Vec<&Span>) = (client.spans.iter())
+            .partition(|span| span.kind == Held::Watch && keys.contains(&*span.name));
+        let mut rows = String::new();
+        for (kind, name) in Held::NAMES {
+            let mut spans: Vec<&Span> =
+                others.iter().copied().filter(|span| span.kind == kind).collect();
+            // A watch that gets no events covers all others, except a later one of the same key.
+            let affected = spans.iter().filter(|span| !span.unreachable.is_empty());
+            let affected: BTreeSet<&str> = affected.map(|span| &*span.name).collect();
+            spans.sort_by_key(|span| (affected.contains(&*span.name), span.from));
+            rows += &self.spans(name, &spans);
+        }
+        for key in keys {
+            let mut spans: Vec<&Span> =
+                blamed.iter().copied().filter(|span| span.name == key).collect();
+            spans.sort_by_key(|span| span.from);
+            rows += &self.spans(&format!("watch {key}"), &spans);
+        }
+        rows
     }
 
     /// The failed requests of a client, and below them its faults, sessions, locks and watches.
@@ -235,32 +308,7 @@ impl Chart<'_> {
         }
         self.y += ROW + 1.0;
         rows.push_str(&self.faults(&Lane::Client(client.name.clone())));
-        for (kind, name) in HELD {
-            let spans: Vec<_> = client.spans.iter().filter(|span| span.kind == kind).collect();
-            if spans.is_empty() {
-                continue;
-            }
-            rows.push_str(&self.name(name, "quiet small", THIN_ROW));
-            // A watch that gets no events covers all others, except a later one of the same key.
-            let mut ordered = spans.clone();
-            let is_affected = |name: &str| {
-                spans.iter().any(|span| !span.unreachable.is_empty() && span.name == name)
-            };
-            ordered.sort_by_cached_key(|span| is_affected(&span.name));
-            rows.extend(ordered.iter().map(|span| self.span(span)));
-            for (span, (to, why)) in
-                spans.iter().filter_map(|one| Some((one, one.to.zip(one.lost.as_ref())?)))
-            {
-                rows.push_str(&self.bar(
-                    "failed",
-                    to,
-                    to,
-                    THIN_ROW,
-                    &format!("{}: {why}", span.name),
-                ));
-            }
-            self.y += THIN_ROW + 1.0;
-        }
+        rows.push_str(&self.holdings(client));
         self.y += SPACE;
         rows + "\n"
     }
@@ -359,7 +407,8 @@ impl Chart<'_> {
 
     /// The name of the current row.
     fn name(&self, name: &str, class: &str, height: f64) -> String {
-        let most = ((NAMES - 8.0) / CHARACTER) as usize;
+        let character = if height < ROW { SMALL_CHARACTER } else { CHARACTER };
+        let most = ((NAMES - 8.0) / character) as usize;
         let short: String = name.chars().take(most).collect();
         let (x, y) = (NAMES - 6.0, self.y + height / 2.0 + if height < ROW { 3.2 } else { 4.0 });
         let short = escaped(&short);
@@ -407,6 +456,7 @@ impl Chart<'_> {
             ("down", "down"),
             ("fault", "fault"),
             ("held", "works"),
+            ("waiting", "waits"),
             ("failed", "failed or lost"),
             ("ambiguous", "ambiguous"),
             ("slow", &slow),
@@ -421,7 +471,7 @@ impl Chart<'_> {
                 x + 19.0,
                 self.y + 9.0,
             ));
-            x += 19.0 + 5.8 * text.len() as f64 + 14.0;
+            x += 19.0 + 5.8 * text.len() as f64 + 9.0;
         }
         legend.push_str(&format!(
             "<text class=\"quiet\" x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",

@@ -1,57 +1,54 @@
-//! JUnit XML, which most CI systems show.
+//! Writes the test cases of a document as JUnit XML, which most CI systems show.
 
-use std::time::Duration;
+use super::document::{Document, Status, TestCase};
+use super::markup::escaped;
+use super::terminal;
+use crate::testing::text::plain;
 
-use super::escaped;
+impl Document {
+    pub(crate) fn to_junit(&self) -> String {
+        let cases: String = self.cases.iter().map(|one| case(self.tool, one)).collect();
+        format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{}\" tests=\"{}\" \
+             failures=\"{}\" errors=\"{}\" skipped=\"{}\" time=\"{:.3}\">\n{cases}</testsuite>\n</testsuites>\n",
+            escaped(format!("{} {}", self.tool, self.command).trim_end()),
+            self.cases.len(),
+            self.count(Status::Failed),
+            self.count(Status::Error),
+            self.count(Status::Skipped),
+            self.length.as_secs_f64(),
+        )
+    }
 
-/// One test.
-#[derive(Default)]
-pub(crate) struct Case {
-    pub(crate) name: String,
-    pub(crate) length: Duration,
-    pub(crate) result: Result,
-    pub(crate) output: String,
+    fn count(&self, status: Status) -> usize {
+        self.cases.iter().filter(|case| case.status == status).count()
+    }
 }
 
-/// How a test has ended, with one line about it, and the details.
-#[derive(Default)]
-pub(crate) enum Result {
-    #[default]
-    Passed,
-    Failure(String, String),
-    /// It could not be judged.
-    Error(String, String),
-    Skipped(String, String),
-}
-
-/// A file with the tests of this command of kvorum, which has run the user's `command`.
-pub(crate) fn suite(class: &str, command: &str, length: Duration, cases: Vec<Case>) -> String {
-    let (mut body, mut failures, mut errors, mut skipped) = (String::new(), 0, 0, 0);
-    for Case { name, length, result, output } in &cases {
-        let element = |tag, count: &mut usize, message: &str, text: &str| {
-            *count += 1;
-            format!("<{tag} message=\"{}\">{}</{tag}>", escaped(message), escaped(text))
-        };
-        let mut inner = match result {
-            Result::Passed => String::new(),
-            Result::Failure(message, text) => element("failure", &mut failures, message, text),
-            Result::Error(message, text) => element("error", &mut errors, message, text),
-            Result::Skipped(message, text) => element("skipped", &mut skipped, message, text),
-        };
-        if !output.is_empty() {
-            inner += &format!("<system-out>{}</system-out>", escaped(output));
+fn case(class: &str, case: &TestCase) -> String {
+    let details = plain(&terminal::lines(&case.details));
+    let tag = match case.status {
+        Status::Passed => None,
+        Status::Failed => Some("failure"),
+        Status::Error => Some("error"),
+        Status::Skipped => Some("skipped"),
+    };
+    let mut inner = String::new();
+    let mut output = case.output.clone();
+    match tag {
+        Some(tag) => {
+            let message = escaped(&case.message);
+            inner += &format!("<{tag} message=\"{message}\">{}</{tag}>", escaped(&details));
         }
-        body += &format!(
-            "<testcase classname=\"{class}\" name=\"{}\" time=\"{:.3}\">{inner}</testcase>\n",
-            escaped(name),
-            length.as_secs_f64()
-        );
+        // JUnit has no element for the warnings of a test that has passed.
+        None => output.insert_str(0, &details),
+    }
+    if !output.is_empty() {
+        inner += &format!("<system-out>{}</system-out>", escaped(&output));
     }
     format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n<testsuite name=\"{}\" tests=\"{}\" \
-         failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.3}\">\n{body}</testsuite>\n</testsuites>\n",
-        escaped(format!("{class} {command}").trim_end()),
-        cases.len(),
-        length.as_secs_f64(),
+        "<testcase classname=\"{class}\" name=\"{}\" time=\"{:.3}\">{inner}</testcase>\n",
+        escaped(&case.name),
+        case.length.as_secs_f64()
     )
 }

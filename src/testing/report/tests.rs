@@ -2,9 +2,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::escaped;
+use super::chart::{self, BlamedWatch};
+use super::markup::escaped;
+use crate::testing::model::tests::{STEP, events};
 use crate::testing::timeline::Timeline;
 use crate::testing::timeline::tests::leader_is_killed;
+use crate::testing::trace::Reader as _;
 
 #[test]
 fn json_has_the_unavailable_times_of_each_action() {
@@ -55,7 +58,7 @@ fn the_page_is_complete_and_loads_nothing() {
         "<small>m1: 2.00 s</small>",
         "m2 after 300 ms",
         "leader, term 3",
-        "<b>etcd 3.7.4</b>",
+        "members of etcd 3.7.4",
     ] {
         assert!(page.contains(text), "{text}");
     }
@@ -93,4 +96,37 @@ time    action            writes unavailable  reads unavailable  new leader
 3.00 s  restart all       under 50 ms         under 50 ms
 ";
     assert_eq!(text, expected);
+}
+
+/// The timeline of these steps of [`events`].
+fn timeline_of(steps: &str) -> Timeline {
+    let mut timeline = Timeline::new("kvorum", String::new(), 1);
+    let mut now = Duration::ZERO;
+    for (number, step) in (1..).zip(steps.split(", ")) {
+        now += STEP;
+        events(step, number).iter().for_each(|event| timeline.read(now, event));
+    }
+    timeline.finish(now + STEP);
+    timeline
+}
+
+#[test]
+fn a_waiter_is_drawn_as_a_holder_only_after_its_turn_has_come() {
+    let queue = "a: grant 1 7 5, a: queue 1 7, b: grant 1 8 5, b: queue 1 8, wait";
+    let (holds, waits) = ("<title>&quot;lock/8&quot;</title>", "&quot;lock/8&quot;: waits");
+    let picture = timeline_of(queue).to_svg();
+    assert!(picture.contains(waits) && !picture.contains(holds), "{picture}");
+    assert!(picture.contains("<title>&quot;lock/7&quot;</title>"), "{picture}");
+    let picture = timeline_of(&format!("{queue}, a: revoke 1 7")).to_svg();
+    assert!(picture.contains(waits) && picture.contains(holds), "{picture}");
+}
+
+#[test]
+fn a_blamed_watch_has_a_row_of_its_own_even_after_thousands_of_others() {
+    let others = "grant 1 7 5, revoke 1 7, ".repeat(2500);
+    let timeline = timeline_of(&format!("{others}watch 1 1, pause 1, wait"));
+    let blamed = BlamedWatch { client: "command".into(), key: "\"jobs/\"".into() };
+    let picture = chart::svg(&timeline, &[blamed]);
+    assert!(picture.contains(">watch &quot;jobs/&quot;<"), "{picture}");
+    assert!(picture.contains("&quot;jobs/&quot;: gets no events"), "{picture}");
 }

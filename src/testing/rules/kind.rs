@@ -1,4 +1,4 @@
-//! The kinds of bugs that `run` and `failover` report, with their released names.
+//! The kinds of bugs that `run`, `failover` and `explore` report, with their released names.
 
 use crate::testing::model::Symptom;
 
@@ -17,31 +17,68 @@ pub(crate) enum Kind {
     DeadLeaseUsed,
     FormerHolder,
     AppliedTwice,
-    // Only `failover` has the others.
+    // Only `failover` has these.
     Invariant,
     Exit,
     NotReady,
     Probe,
     Late,
+    // Only `explore` has these.
+    Crash,
+    Assertion,
+    WrongAnswer,
+    Hang,
+    Check,
+    LateFailure,
+    OtherData,
 }
 
 impl Kind {
+    /// Those that `explore` reports, the surest first.
+    pub(crate) const OF_EXPLORE: [Kind; 15] = [
+        Kind::Crash,
+        Kind::Assertion,
+        Kind::WrongAnswer,
+        Kind::Hang,
+        Kind::Check,
+        Kind::DeadLeaseUsed,
+        Kind::KeyMissing,
+        Kind::FormerHolder,
+        Kind::RefusedToken,
+        Kind::WatchEnded,
+        Kind::WatchGap,
+        Kind::CompactedWatch,
+        Kind::AppliedTwice,
+        Kind::LateFailure,
+        Kind::OtherData,
+    ];
+
     pub(crate) fn of(symptom: &Symptom) -> Kind {
         match symptom {
             Symptom::WatchOnLostMember(_) => Kind::WatchOnLostMember,
-            Symptom::WatchEnded(..) => Kind::WatchEnded,
+            Symptom::WatchEnded(..) | Symptom::WatchDropped { .. } => Kind::WatchEnded,
             Symptom::WatchGap { .. } => Kind::WatchGap,
             Symptom::CompactedWatch => Kind::CompactedWatch,
-            Symptom::Requests { .. } => Kind::RequestsToLostMember,
+            Symptom::Requests { .. } | Symptom::WritePerhapsLost { .. } => {
+                Kind::RequestsToLostMember
+            }
             Symptom::NoRequests => Kind::NoRequests,
             Symptom::Storm { .. } => Kind::Storm,
             Symptom::RefusedToken => Kind::RefusedToken,
             Symptom::LeaseLost(_) => Kind::LeaseLost,
-            Symptom::KeyMissing { .. } => Kind::KeyMissing,
+            Symptom::KeyMissing { .. } | Symptom::HolderKeyMissing => Kind::KeyMissing,
             Symptom::DeadLeaseUsed { .. } => Kind::DeadLeaseUsed,
             Symptom::WroteWithoutLock { .. } | Symptom::TwoHolders { .. } => Kind::FormerHolder,
             Symptom::SwappedTwice | Symptom::WroteTwice { .. } => Kind::AppliedTwice,
         }
+    }
+
+    /// Whether it says that a test has ended with another result than usual, without saying why.
+    pub(crate) fn is_wrong_result(self) -> bool {
+        matches!(
+            self,
+            Kind::Assertion | Kind::WrongAnswer | Kind::Check | Kind::LateFailure | Kind::OtherData
+        )
     }
 
     /// Its name in the reports of `run` and `explore`.
@@ -65,6 +102,13 @@ impl Kind {
             Kind::NotReady => "not-ready",
             Kind::Probe => "probe",
             Kind::Late => "late",
+            Kind::Crash => "crash",
+            Kind::Assertion => "failed-assertion",
+            Kind::WrongAnswer => "wrong-answer",
+            Kind::Hang => "hang",
+            Kind::Check => "failed-check",
+            Kind::LateFailure => "late-failure",
+            Kind::OtherData => "other-data",
         }
     }
 

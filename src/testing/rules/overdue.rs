@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::testing::model::{Problem, Symptom};
 
-/// A problem counts only when it is so old. The client may be repairing it at this moment.
+/// A problem counts only when it has this age. The client may be repairing it at this moment.
 const PROBLEM_AGE_MIN: Duration = Duration::from_secs(2);
 
 /// Whether a problem is a failure, if the client had until `deadline` to recover.

@@ -92,6 +92,9 @@ pub(crate) fn outlasts_loss(problem: &Problem, loss: LastingLoss, now: Duration)
     if *problem.client == *UNNAMED {
         return false;
     }
+    if !problem.is_certain {
+        return false;
+    }
     let is_caused_by_loss = match Kind::of(&problem.symptom) {
         Kind::WatchOnLostMember | Kind::RequestsToLostMember | Kind::LeaseLost => true,
         // A later storm may be the next phase of a test.

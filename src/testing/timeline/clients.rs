@@ -69,6 +69,12 @@ pub enum Held {
     Watch,
 }
 
+impl Held {
+    /// All kinds, with their names in reports.
+    pub(crate) const NAMES: [(Held, &str); 3] =
+        [(Held::Session, "sessions"), (Held::Lock, "locks"), (Held::Watch, "watches")];
+}
+
 /// The time during which a client had a session, a lock or a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -83,6 +89,8 @@ pub struct Span {
     pub to: Option<Duration>,
     /// Why it ended, unless the client ended it.
     pub lost: Option<String>,
+    /// When a client that was in the queue of a lock got that lock.
+    pub(crate) acquired: Option<Duration>,
     /// The times at which a watcher became unreachable and reachable again, in turn.
     pub(crate) unreachable: Vec<Duration>,
 }
@@ -170,36 +178,64 @@ impl Client {
 
     fn change(&mut self, now: Duration, change: Change) {
         match change {
-            Change::Began(_) if self.spans.len() >= ENTRIES_MAX => {}
-            Change::Began(holding) => {
-                let (kind, name) = match &holding {
-                    Holding::Lease(id) => (Held::Session, format!("{id:x}")),
-                    Holding::Lock(key) => (Held::Lock, quoted(key)),
-                    Holding::Watcher(_, key) => (Held::Watch, quoted(key)),
-                };
-                self.open.insert(holding, self.spans.len());
-                self.spans.push(Span {
-                    kind,
-                    name,
-                    from: now,
-                    to: None,
-                    lost: None,
-                    unreachable: Vec::new(),
-                });
-            }
-            Change::Ended(holding, lost) => {
-                if let Some(span) =
-                    self.open.remove(&holding).and_then(|index| self.spans.get_mut(index))
-                {
-                    (span.to, span.lost) = (Some(now), lost);
+            Change::Began(holding) => self.begin(now, holding),
+            Change::Acquired(holding) => {
+                if let Some(span) = self.open_span(&holding) {
+                    span.acquired.get_or_insert(now);
                 }
             }
+            Change::Ended(holding, lost) => {
+                if let Some(span) = self.open_span(&holding) {
+                    span.to = Some(now);
+                    span.lost = lost;
+                }
+                self.open.remove(&holding);
+            }
             Change::Reachability(holding) => {
-                let span = self.open.get(&holding).and_then(|index| self.spans.get_mut(*index));
-                if let Some(span) = span.filter(|span| span.unreachable.len() < ENTRIES_MAX) {
+                if let Some(span) = self.open_span(&holding)
+                    && span.unreachable.len() < ENTRIES_MAX
+                {
                     span.unreachable.push(now);
                 }
             }
         }
+    }
+
+    fn open_span(&mut self, holding: &Holding) -> Option<&mut Span> {
+        self.spans.get_mut(*self.open.get(holding)?)
+    }
+
+    fn begin(&mut self, now: Duration, holding: Holding) {
+        let (kind, name) = match &holding {
+            Holding::Lease(id) => (Held::Session, format!("{id:x}")),
+            Holding::Lock(key) => (Held::Lock, quoted(key)),
+            Holding::Watcher(_, key) => (Held::Watch, quoted(key)),
+        };
+        let span = Span {
+            kind,
+            name,
+            from: now,
+            to: None,
+            lost: None,
+            acquired: None,
+            unreachable: Vec::new(),
+        };
+        if self.spans.len() < ENTRIES_MAX {
+            self.open.insert(holding, self.spans.len());
+            self.spans.push(span);
+            return;
+        }
+        // A fault may still meet the new one, so it replaces one that has ended without an incident.
+        let mut spans = self.spans.iter_mut().enumerate();
+        if let Some((index, old)) = spans.find(|(_, old)| old.has_ended_normally()) {
+            *old = span;
+            self.open.insert(holding, index);
+        }
+    }
+}
+
+impl Span {
+    fn has_ended_normally(&self) -> bool {
+        self.to.is_some() && self.lost.is_none() && self.unreachable.is_empty()
     }
 }

@@ -80,10 +80,10 @@ pub struct Timeline {
     acting: BTreeMap<u64, usize>,
     /// The command under test, and the end of its output.
     pub(super) command: Option<(String, String)>,
-    verdict: Option<Verdict>,
+    verdict: Option<RunVerdict>,
     // Computed when the run has ended.
     leaders: Vec<Leader>,
-    kinds: Vec<Kind>,
+    kinds: Vec<RequestKind>,
 }
 
 /// One run of a probe. A failure has the end of its output.
@@ -111,16 +111,33 @@ pub struct Fault {
 /// Whether a run has passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Verdict {
+pub struct RunVerdict {
     /// Whether it has.
     pub has_passed: bool,
     /// Why.
     pub reason: String,
 }
 
+impl ActionRecord {
+    /// `kill leader (m2)`, with the reason if it has failed.
+    pub(crate) fn text(&self) -> String {
+        let mut text = self.action.clone();
+        if let Some(member) = &self.member {
+            text += &format!(" ({member})");
+        }
+        if let Some(error) = &self.error {
+            text += &format!(": failed: {error}");
+        }
+        text
+    }
+}
+
+/// Another name of [`RunVerdict`].
+pub type Verdict = RunVerdict;
+
 /// Requests of one kind to all members.
 #[derive(Debug, Clone)]
-struct Kind {
+struct RequestKind {
     name: String,
     outages: Vec<Outage>,
 }
@@ -383,8 +400,10 @@ impl Timeline {
                     None => (series.kind.clone(), spans),
                 });
             }
-            let kind = common
-                .map(|(name, spans)| Kind { name, outages: attributed(&self.actions, &spans) });
+            let kind = common.map(|(name, spans)| RequestKind {
+                name,
+                outages: attributed(&self.actions, &spans),
+            });
             self.kinds.extend(kind);
         }
         self.leaders = leaders(&self.members);
@@ -430,14 +449,14 @@ impl Timeline {
 
     /// The verdict at the top of the report. A [run](crate::testing::Cluster::run) has passed if no action of its
     /// schedule failed.
-    pub fn verdict(&self) -> Verdict {
-        let none = || Verdict { has_passed: true, reason: "nothing was checked".to_owned() };
+    pub fn verdict(&self) -> RunVerdict {
+        let none = || RunVerdict { has_passed: true, reason: "nothing was checked".to_owned() };
         self.verdict.clone().unwrap_or_else(none)
     }
 
     /// Sets the verdict, for example from the result of the program under test.
     pub fn set_verdict(&mut self, has_passed: bool, reason: impl Into<String>) {
-        self.verdict = Some(Verdict { has_passed, reason: reason.into() });
+        self.verdict = Some(RunVerdict { has_passed, reason: reason.into() });
     }
 
     /// Names the command under test, and gives the end of its output. Reports show both below the verdict.
@@ -506,7 +525,7 @@ impl Timeline {
             let outages = outages.iter().filter(|outage| outage.action == Some(action));
             outages.map(Outage::length).sum()
         };
-        let of_kind = |kind: &Kind| {
+        let of_kind = |kind: &RequestKind| {
             let series = self.series.iter().filter(|series| series.kind == kind.name);
             let members = series.filter_map(|series| {
                 let (member, length) = (series.member.clone()?, of_action(&series.outages));

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use self::seen::{Library, Seen};
+use self::seen::{Library, Request, Seen, stem};
 use crate::testing::actions::Action;
 use crate::testing::state::State;
 
@@ -202,8 +202,13 @@ pub(crate) struct Profile {
 impl Profile {
     /// The longest interval between its requests, if it sends them regularly.
     pub(crate) fn request_interval(&self) -> Option<Duration> {
-        let all = self.intervals.iter().find(|(group, _)| *group == RequestGroup::Any);
-        all.map(|(_, interval)| *interval)
+        self.interval(&RequestGroup::Any)
+    }
+
+    /// The longest interval between the requests of a group, if it sends them regularly.
+    pub(crate) fn interval(&self, group: &RequestGroup) -> Option<Duration> {
+        let found = self.intervals.iter().find(|(known, _)| known == group);
+        found.map(|(_, interval)| *interval)
     }
 
     /// Whether it renews a key with this stem and this TTL.
@@ -218,6 +223,17 @@ pub(crate) enum RequestGroup {
     Any,
     Reads(Bytes),
     Writes(Bytes),
+}
+
+impl RequestGroup {
+    /// The groups of a request, the narrowest last.
+    pub(crate) fn of(request: &Request) -> Vec<RequestGroup> {
+        let Some(key) = request.key() else { return vec![RequestGroup::Any] };
+        let stem = Bytes::copy_from_slice(stem(key));
+        let group =
+            if request.is_write { RequestGroup::Writes(stem) } else { RequestGroup::Reads(stem) };
+        vec![RequestGroup::Any, group]
+    }
 }
 
 /// Whom a fault concerns.

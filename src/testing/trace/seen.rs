@@ -183,7 +183,7 @@ impl fmt::Display for CallError {
 }
 
 /// Why a watcher has ended.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Interruption {
     Compacted,
     /// Its stream has ended with this error.

@@ -15,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Generator
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from pathlib import Path
 from typing import Any, Literal
 
@@ -31,10 +32,8 @@ __tracebackhide__ = True
 # Each test has this budget, unless the user gives another one.
 BUDGET = "--budget=1m"
 EXIT_BUG, EXIT_USAGE, EXIT_UNTESTED = 1, 2, 125
-REPEAT = re.compile(
-    r"^  repeat: +kvorum (?:test-cluster )?explore .*? --schedule '(.*?)' -- .*", re.MULTILINE
-)
-MARK = r'  repeat:    with this line above the test, it is a regression test:\n             @pytest.mark.kvorum_explore("\1")'
+# The column of the labels in the text of a result.
+LABEL_WIDTH = 11
 # The section of a report with the result of a test that has not failed.
 SECTION = "kvorum explore"
 # The properties of a test in JUnit XML.
@@ -230,12 +229,31 @@ def _end_fixtures(item: pytest.Item, teardown: pytest.TestReport) -> None:
         teardown.outcome, teardown.longrepr = "failed", item.repr_failure(ended.excinfo)
 
 
+def _text(report: dict[str, Any]) -> str:
+    """The bugs come first, because pytest's summary has only the first line."""
+    blocks = report.get("document") or [{"text": report.get("summary", "")}]
+    sections = [block for block in blocks if "fields" in block]
+    sentences = [block["text"] for block in blocks if "fields" not in block]
+    # The first sections are those of the bugs, in the same order.
+    schedules = [bug["schedule"] for bug in report.get("reports", [])]
+    texts = [_section(*pair) for pair in zip_longest(sections, schedules[: len(sections)])]
+    return "\n\n".join([*texts, "\n".join(sentences)])
+
+
+def _section(section: dict[str, Any], schedule: str | None) -> str:
+    lines = [section["text"]]
+    for one in section["fields"]:
+        label, values = one["label"], one["lines"]
+        if label == "repeat":
+            mark = f"@pytest.mark.kvorum_explore({json.dumps(schedule)})"
+            values = ["with this line above the test, it is a regression test:", mark]
+        for index, value in enumerate(values):
+            lines.append(f"  {'' if index else label + ':':{LABEL_WIDTH}}{value}")
+    return "\n".join(lines)
+
+
 def _result(done: subprocess.CompletedProcess[str], report: dict[str, Any]) -> Result:
-    text = REPEAT.sub(MARK, done.stdout.strip())
-    if report.get("reports") and report.get("enough_budget_ms") is not None:
-        # pytest's summary has only the first line, which would say that the exploration is incomplete.
-        symptom = report["reports"][0]["symptoms"][0]
-        text = f"found a bug: {symptom['kind']} {symptom['subject']}\n\n{text}"
+    text = _text(report)
     if done.returncode == EXIT_USAGE:
         # A worker of pytest-xdist would not show the reason of an exit.
         if "PYTEST_XDIST_WORKER" not in os.environ:

@@ -187,7 +187,7 @@ fn failover(
     parallel: usize,
     [setup, ready, probe, invariant]: [Option<String>; 4],
 ) -> Result<Scenarios, Failure> {
-    let scenarios = Scenario::select(arguments.given("faults").unwrap_or("all"));
+    let scenarios = Scenario::select(arguments.given("faults").unwrap_or(Scenario::DEFAULT));
     let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
     let start_max = time(arguments, "timeout")?.unwrap_or(START_MAX);
     if start_max > WITHIN.1 {

@@ -8,16 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Closure;
-use super::calls::Call;
-use super::data::{self, Facts};
 use super::known::Known;
-use super::mask::Mask;
-use super::outcome::{Exploration, Report, Symptom, Verdict};
-use super::plan::{Fault, Plan, plans, usual_kinds};
-use super::trial::{self, Settings, TrialReader};
+use super::outcome::{Exploration, PlanVerdict, Report};
+use super::plan::{Plan, plans};
+use super::trial::{self, Settings, Trial, TrialReader};
 use crate::testing::Cluster;
 use crate::testing::actions::method::Method;
-
+use crate::testing::comparison::calls::Call;
+use crate::testing::comparison::difference;
+use crate::testing::comparison::facts::Facts;
+use crate::testing::comparison::fault::{PlannedFault, usual_kinds};
+use crate::testing::comparison::mask::Mask;
+use crate::testing::rules::Kind;
+use crate::testing::rules::explore::TestSymptom;
 use crate::testing::trace::file::replay;
 
 /// Reads `key=value key=value`.
@@ -32,7 +35,7 @@ fn facts(text: &str) -> Facts {
 fn differences(clean: &[&str], other: &str) -> Vec<String> {
     let clean: Vec<Facts> = clean.iter().map(|run| facts(run)).collect();
     let mask = Mask::new(clean.iter().map(Facts::names));
-    let found = data::differences(&mask, &Vec::from_iter(&clean), &facts(other));
+    let found = difference::differences(&mask, &Vec::from_iter(&clean), &facts(other));
     found
         .into_iter()
         .map(|one| format!("{:?} {}: -{} +{}", one.change, one.subject, one.missing, one.extra))
@@ -75,8 +78,42 @@ fn only_what_is_the_same_in_the_clean_runs_is_compared() {
 }
 
 #[test]
+fn a_skipped_id_is_recognized_in_text_and_in_both_byte_orders() {
+    let forms: [fn(u64) -> Vec<u8>; 4] = [
+        |id| id.to_string().into_bytes(),
+        |id| id.to_le_bytes().to_vec(),
+        |id| id.to_be_bytes().to_vec(),
+        |id| (id as u32).to_be_bytes().to_vec(),
+    ];
+    for (in_key, in_value) in [(0, 0), (1, 1), (2, 2), (3, 3), (1, 2), (2, 0)] {
+        let run = |first: u64, counter: u64| {
+            let mut facts = Facts::default();
+            for (id, name) in (first..).zip(["docs", "mail"]) {
+                facts.add(name.as_bytes(), &forms[in_value](id), true);
+                let suffix = if in_key == 0 { "/I" } else { "I" };
+                facts.add(
+                    &[b"Inode", &forms[in_key](id)[..], suffix.as_bytes()].concat(),
+                    b"",
+                    true,
+                );
+            }
+            facts.add(b"size", &forms[in_value](counter), true);
+            facts
+        };
+        let clean = [run(2, 10), run(2, 10)];
+        let mask = Mask::new(clean.iter().map(Facts::names));
+        let found = difference::differences(&mask, &Vec::from_iter(&clean), &run(3, 20));
+        let others = found.iter().filter(|one| one.change != difference::Change::Renamed);
+        let others = Vec::from_iter(others.map(|one| &*one.subject));
+        assert_eq!((found.len(), others), (4, vec!["size"]), "{in_key} {in_value}");
+    }
+}
+
+#[test]
 fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_first() {
-    use Fault::{Fail, Kill, Late, Lose, Silence};
+    use PlannedFault::{
+        FailRequest as Fail, HoldResponse as Hold, KillLeader, LateWrite, LoseResponse,
+    };
     let call = |method, key: String| {
         let (key, is_write) = (Bytes::from(key), method == Method::Put);
         let (ranges, value) = (vec![(key.clone(), Bytes::new())], is_write.then(Bytes::new));
@@ -98,7 +135,7 @@ fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_fir
     }
     let plans = plans(&runs[0], &mask, &usual_kinds(), true).all;
     let first = Vec::from_iter(plans.iter().take(9).map(|plan| plan.fault));
-    assert_eq!(first, [Lose, Fail, Silence, Fail, Silence, Fail, Silence, Kill, Late]);
+    assert_eq!(first, [LoseResponse, Fail, Hold, Fail, Hold, Fail, Hold, KillLeader, LateWrite]);
     let of = |fault| {
         plans
             .iter()
@@ -110,24 +147,22 @@ fn the_faults_take_turns_and_the_first_and_the_last_of_similar_requests_come_fir
         "at the 1st put below jobs/: lose-response",
         "at the 100th put below jobs/: lose-response",
     ];
-    assert!(of(Fault::Lose)[..2] == lost && of(Fault::Lose).len() == 100, "{:?}", of(Fault::Lose));
     assert!(
-        of(Fault::Fail)
+        of(PlannedFault::LoseResponse)[..2] == lost && of(PlannedFault::LoseResponse).len() == 100,
+        "{:?}",
+        of(PlannedFault::LoseResponse)
+    );
+    assert!(
+        of(PlannedFault::FailRequest)
             .contains(&"at the 100th range below a%20b: fail-request leader-changed".into())
     );
-    assert!(of(Fault::Cancel).is_empty() && of(Fault::Expire).is_empty());
+    assert!(of(PlannedFault::CancelWatch).is_empty() && of(PlannedFault::ExpireLease).is_empty());
     assert!(Plan::read("at 3s: lose-response").is_none());
 }
 
 fn report(subject: &str) -> Report {
     Report {
-        symptoms: vec![Symptom {
-            kind: "other-data",
-            subject: subject.into(),
-            text: subject.into(),
-            origin: String::new(),
-            is_certain: true,
-        }],
+        symptoms: vec![TestSymptom::new(Kind::OtherData, subject.into(), subject.into())],
         request: subject.into(),
         fault: "",
         next: vec![subject.into()],
@@ -189,7 +224,7 @@ fn a_line_with_a_name_covers_only_that_test() {
 #[test]
 fn the_text_of_a_test_stays_text() {
     let text = "<script>\u{1b}]]>&";
-    let (reports, plans) = (vec![report(text)], vec![(text.into(), Verdict::Reported(0))]);
+    let (reports, plans) = (vec![report(text)], vec![(text.into(), PlanVerdict::Reported(0))]);
     let found = Exploration { reports, plans, command: text.into(), ..Exploration::default() };
     for page in [found.to_html(), found.to_junit()] {
         assert!(
@@ -225,7 +260,7 @@ async fn a_saved_trace_tells_the_same_as_its_run() {
     let run = trial::run(&set_up, settings).await.unwrap();
     let mut reader = TrialReader::default();
     replay(&std::fs::read_to_string(directory.path().join("1.jsonl")).unwrap(), &mut reader);
-    for trial in [run, reader.finish()] {
+    for Trial { run: trial, timeline } in [run, reader.finish()] {
         let calls = trial.calls.iter().map(|call| {
             (
                 &call.key[..],
@@ -237,7 +272,7 @@ async fn a_saved_trace_tells_the_same_as_its_run() {
             Vec::from_iter(calls),
             [(&b"a"[..], &[0xff, 0][..], true), (b"b\n", "\"é\"".as_bytes(), false)]
         );
-        assert_eq!(trial.timeline.steps(), ["at the 1st put below a: lose-response"]);
+        assert_eq!(timeline.steps(), ["at the 1st put below a: lose-response"]);
         assert_eq!((trial.code, trial.output.text()), (Some(0), "done"));
         assert!(trial.data.unwrap().names().any(|name| name == b"a"));
     }

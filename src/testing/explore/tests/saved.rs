@@ -5,11 +5,11 @@ use std::fs;
 
 use futures_util::FutureExt as _;
 
-use super::super::baseline::Baseline;
 use super::super::clean::{CleanRuns, record};
-use super::super::judge::judge;
 use super::super::plan::Plan;
 use super::super::trial::{Trial, TrialReader};
+use crate::testing::comparison::baseline::Baseline;
+use crate::testing::rules::explore::{Case, judge};
 use crate::testing::trace::file::replay;
 
 const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/explored/traces");
@@ -32,7 +32,12 @@ fn run(name: &str, position: usize) -> Trial {
 fn verdict(name: &str, baseline: &Baseline) -> String {
     let (plan, run) =
         (Plan::read(file(name).lines().next().unwrap()).unwrap(), run(name, WITH_FAULT));
-    let judgement = judge(baseline, plan.fault, &run, run.met(&plan).expect(name));
+    let judgement = judge(Case {
+        clean: baseline,
+        fault: plan.fault,
+        run: &run.run,
+        site: run.fault_site(&plan).expect(name),
+    });
     let titles =
         judgement.symptoms.iter().map(|one| one.title() + if one.is_certain { "" } else { "?" });
     Vec::from_iter(titles.chain(judgement.note.map(|_| "note".to_owned()))).join(", ")
@@ -80,7 +85,7 @@ fn each_saved_run_has_its_verdict() {
     ];
     let wrong = Vec::from_iter(all.iter().filter_map(|(name, expected)| {
         let mut baseline = Baseline::default();
-        CLEAN.iter().for_each(|position| baseline.add(run(name, *position)));
+        CLEAN.iter().for_each(|position| baseline.add(run(name, *position).run));
         Some((name, verdict(name, &baseline))).filter(|(_, found)| found != expected)
     }));
     assert!(wrong.is_empty(), "{wrong:?}");
@@ -90,7 +95,7 @@ fn each_saved_run_has_its_verdict() {
 /// Records clean runs that end like those at these positions. The second, third and fourth run at the same time.
 fn recorded(name: &str, positions: &[usize]) -> CleanRuns {
     let left = RefCell::new(positions.iter());
-    let next = || run(name, *left.borrow_mut().next().unwrap());
+    let next = || run(name, *left.borrow_mut().next().unwrap()).run;
     let clean = record(next(), 4, async |_| Ok(next())).now_or_never().unwrap().unwrap();
     assert_eq!(left.borrow().len(), 0, "{name} {positions:?}");
     clean

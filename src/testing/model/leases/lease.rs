@@ -20,6 +20,11 @@ const RENEWAL_TIME_AFTER_BREAK: Duration = Duration::from_secs(12);
 /// The same if its connection stays open. gRPC's keepalive first needs 10 seconds and its timeout.
 const RENEWAL_TIME_AFTER_SILENCE: Duration = Duration::from_secs(25);
 
+/// Renewals that are closer together than this may have waited in one queue during a fault.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// Waiting for a second renewal of a lease with a longer TTL would take too long to do it without a reason.
+const SHORT_TTL_MAX: Duration = Duration::from_secs(30);
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum LeaseState {
     /// Its keys may be meant to expire.
@@ -36,6 +41,10 @@ pub(super) struct Lease {
     /// The time and the member of its grant or its last renewal.
     pub(super) refreshed: Duration,
     pub(super) member: usize,
+    /// Its first renewal after the faults, and after the first lease that its client has granted since.
+    pub(super) first_renewal: Option<Duration>,
+    /// Whether its client has granted a newer lease since the first fault.
+    pub(super) may_be_replaced: bool,
     /// Whether a process has exited since its last renewal. It may have been the one with this lease.
     pub(super) may_be_orphan: bool,
     pub(super) had_lock: bool,
@@ -70,17 +79,34 @@ impl Lease {
             ttl,
             refreshed: now,
             member,
+            first_renewal: None,
+            may_be_replaced: false,
             may_be_orphan: false,
             had_lock: false,
             keys: Vec::new(),
         }
     }
 
-    pub(super) fn renew(&mut self, now: Duration, member: usize) {
+    pub(super) fn renew(&mut self, context: Context<'_>, member: usize) {
+        let Context { now, faults, .. } = context;
+        if !self.first_renewal.is_some_and(|first| faults.is_after_faults(first)) {
+            self.first_renewal = Some(now);
+        }
         self.state = LeaseState::Renewed;
         self.refreshed = now;
         self.member = member;
         self.may_be_orphan = false;
+    }
+
+    /// Whether the client goes on renewing it after the faults. One renewal may be the last of a lease that the client is
+    /// replacing, so a second one is awaited if that is soon, or if the client has granted a new lease.
+    pub(super) fn is_still_renewed(&self, faults: &Faults) -> bool {
+        let Some(first) = self.first_renewal else { return false };
+        if !faults.is_after_faults(first) {
+            return false;
+        }
+        let needs_second = self.may_be_replaced || self.ttl <= SHORT_TTL_MAX;
+        !needs_second || first + RENEWAL_INTERVAL_MIN <= self.refreshed
     }
 
     /// Whether the client wants to keep it. Its keys are then *registered*.

@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `lease` | a lease until it ends |
 //! | `missing` | its registered keys afterwards |
+//! | `of_holder` | the keys that may end with a lock |
 //! | `dead` | the requests that still use it |
 
 mod dead;
 mod lease;
 mod missing;
+mod of_holder;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +25,7 @@ use bytes::Bytes;
 use self::dead::DeadLeases;
 use self::lease::{Lease, LeaseEnd, LeaseState, LeasedKey};
 use self::missing::{Absence, KeysOfLease, MissingKeys};
+use self::of_holder::HolderKeys;
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding};
 use super::evidence::MissingEvidence;
 use super::locks::{Locks, lock_name};
@@ -45,7 +48,10 @@ pub(crate) struct Leases {
     lease_of_key: BTreeMap<Bytes, i64>,
     dead: DeadLeases,
     missing: MissingKeys,
+    of_holder: HolderKeys,
     last_grant: Duration,
+    /// Whether the client has granted a lease since the first fault.
+    has_new_lease: bool,
     /// The last lease that has expired although the client had the time to renew it.
     avoidable_loss: Option<Problem>,
 }
@@ -69,14 +75,10 @@ impl Leases {
         match *seen {
             Seen::Granted { lease, ttl } if self.live.len() < FOLLOWED_MAX => {
                 effects.change(context.client, Change::Began(Holding::Lease(lease)));
-                self.live.insert(lease, Lease::granted(ttl, context.now, member));
-                self.dead.forget(lease);
-                self.last_grant = context.now;
-                // The next test of a suite need not write the keys of the last one.
-                self.missing.doubt();
+                self.grant(context, lease, Lease::granted(ttl, context.now, member));
             }
             Seen::Renewed { lease, exists: true } if !context.faults.is_lost(member) => {
-                self.live.entry(lease).and_modify(|lease| lease.renew(context.now, member));
+                self.live.entry(lease).and_modify(|lease| lease.renew(context, member));
             }
             Seen::Renewed { lease, exists: false } => self.note_refusal(context, lease, None),
             Seen::Locked { ref key, lease } => {
@@ -85,6 +87,7 @@ impl Leases {
             }
             Seen::Wrote { .. } => {
                 for put in seen.applied() {
+                    self.of_holder.note_put(&put.key, put.lease);
                     let is_by_holder = put.lease != 0 && locks.is_holder(context.client);
                     self.put(context, &put.key, put.lease, is_by_holder);
                 }
@@ -92,6 +95,7 @@ impl Leases {
             Seen::Call { ref request, error: None, .. } => {
                 for key in &request.deleted {
                     self.detach(key);
+                    self.of_holder.note_delete(key);
                 }
             }
             Seen::Call {
@@ -131,9 +135,26 @@ impl Leases {
         }
     }
 
+    fn grant(&mut self, context: Context<'_>, id: i64, lease: Lease) {
+        // It may replace the others, so their renewals until now prove nothing.
+        if context.faults.first_action.is_some() && !self.has_new_lease {
+            self.has_new_lease = true;
+            for older in self.live.values_mut() {
+                older.first_renewal = None;
+                older.may_be_replaced = true;
+            }
+        }
+        self.live.insert(id, lease);
+        self.dead.forget(id);
+        self.last_grant = context.now;
+        // The next test of a suite need not write the keys of the last one.
+        self.missing.doubt();
+    }
+
     /// Another instance has written a key, such as that of a lock. This client no longer has to.
     fn hand_over(&mut self, context: Context<'_>, put: &Put) {
         self.detach(&put.key);
+        self.of_holder.note_put(&put.key, put.lease);
         let name = lock_name(&put.key, put.lease);
         self.missing.take(context.now, name, |key, id| lock_name(key, id) == name);
     }
@@ -146,6 +167,7 @@ impl Leases {
         let is_new = earlier.is_none() && !is_in_profile;
         // What only the holder of a lock adds to its lease may end with the lock.
         if is_new && is_by_holder && lease.had_lock {
+            self.of_holder.add(name, id, context.now);
             return;
         }
         if lease.keys.len() >= KEYS_MAX {
@@ -181,7 +203,7 @@ impl Leases {
     }
 
     fn revoke(&mut self, context: Context<'_>, id: i64, effects: &mut Effects<'_>) {
-        let Some(lease) = self.remove(id) else { return };
+        let Some(lease) = self.remove(context, id) else { return };
         effects.change(context.client, Change::Ended(Holding::Lease(id), None));
         if context.faults.last_fault.is_some() {
             self.note_missing_keys(context, id, &lease, LeaseEnd::Revoked);
@@ -189,7 +211,7 @@ impl Leases {
     }
 
     fn expire(&mut self, context: Context<'_>, id: i64, effects: &mut Effects<'_>) {
-        let Some(lease) = self.remove(id) else { return };
+        let Some(lease) = self.remove(context, id) else { return };
         let reason = "the lease expired".to_owned();
         effects.change(context.client, Change::Ended(Holding::Lease(id), Some(reason)));
         self.dead.note_expiry(context, id, lease.keys.last().map(|key| key.name.clone()));
@@ -203,8 +225,9 @@ impl Leases {
         }
     }
 
-    fn remove(&mut self, id: i64) -> Option<Lease> {
+    fn remove(&mut self, context: Context<'_>, id: i64) -> Option<Lease> {
         let lease = self.live.remove(&id)?;
+        self.of_holder.note_lease_end(context, id);
         for key in &lease.keys {
             self.lease_of_key.remove(&key.name);
         }
@@ -236,6 +259,10 @@ impl Leases {
     }
 
     fn absence_after(&self, lease: &Lease, end: LeaseEnd) -> Absence {
+        // The client has moved to a new lease, and has left its keys behind.
+        if end == LeaseEnd::Abandoned && lease.may_be_replaced && self.renews_empty_lease() {
+            return Absence::ProbablyLost;
+        }
         if end.is_intended() {
             return Absence::Intended;
         }
@@ -248,6 +275,10 @@ impl Leases {
             return Absence::ProbablyLost;
         }
         Absence::Lost
+    }
+
+    fn renews_empty_lease(&self) -> bool {
+        self.live.values().any(|lease| lease.state == LeaseState::Renewed && lease.keys.is_empty())
     }
 
     /// The registered keys of a lease that the client has not replaced.
@@ -279,12 +310,11 @@ impl Leases {
     pub(super) fn assess(&self, context: Context<'_>, locks: &Locks, assessment: &mut Assessment) {
         assessment.problems.extend(self.avoidable_loss.clone());
         self.missing.assess(context, locks, assessment);
+        self.of_holder.assess(context, assessment);
         self.dead.assess(context, self.last_grant, assessment);
 
         let faults = context.faults;
-        let unrenewed = self.live.iter().filter(|(_, lease)| {
-            lease.state != LeaseState::Renewed || !faults.is_after_faults(lease.refreshed)
-        });
+        let unrenewed = self.live.iter().filter(|(_, lease)| !lease.is_still_renewed(faults));
         for (id, lease) in unrenewed.take(UNRENEWED_MAX) {
             // A key from after the faults has nothing to prove.
             let mut keys = self.needed_keys(*id, lease);
@@ -296,7 +326,9 @@ impl Leases {
 
     pub(super) fn forget_faults(&mut self) {
         self.avoidable_loss = None;
+        self.has_new_lease = false;
         self.missing.forget_faults();
+        self.of_holder.forget_faults();
     }
 
     fn kept(&self) -> impl Iterator<Item = &Lease> {

@@ -24,10 +24,10 @@ pub(super) use self::queues::lock_name;
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding};
 use super::evidence::MissingEvidence;
 use super::symptom::Symptom;
-use crate::testing::trace::seen::{Put, Request, Seen, stem};
+use crate::testing::trace::seen::{Put, Range, Request, Seen, stem};
 use crate::testing::trace::{Event, UNNAMED};
 
-/// The most keys of locks, and the most stems of written keys, that are followed for one client.
+/// The most keys of locks, and the most written stems and watched ranges, that are followed for one client.
 const KEYS_MAX: usize = 1000;
 /// The next holder can begin its work this long before the cluster records the expiry.
 const EXPIRY_RECORDING_DELAY: Duration = Duration::from_secs(1);
@@ -38,6 +38,8 @@ pub(crate) struct Locks {
     queues: Queues,
     /// The stems of the keys that named clients have written without holding a lock, each with the first time.
     unlocked_writes: BTreeMap<Bytes, Duration>,
+    /// The ranges that named clients have begun to watch before the faults, without holding a lock.
+    unlocked_watches: BTreeSet<Range>,
 }
 
 /// The part that one client has in all locks.
@@ -49,6 +51,8 @@ struct Contender {
     plain_writes: BTreeMap<Bytes, Protection>,
     /// The stems of the keys that it has written as a holder.
     work: BTreeSet<Bytes>,
+    /// The ranges that it has begun to watch as a holder.
+    watches: BTreeSet<Range>,
     /// The last lease whose renewal was refused.
     refused_lease: Option<i64>,
     expired: Option<ExpiredLock>,
@@ -71,6 +75,7 @@ impl Locks {
         match seen {
             Seen::Renewed { lease, exists: false } => contender.refused_lease = Some(*lease),
             Seen::Locked { key, lease } => self.enqueue(context, key, *lease, effects),
+            Seen::Watching { range, .. } => self.note_watch(context, range),
             Seen::Wrote { revision, .. } => {
                 for put in seen.applied() {
                     match put.lease {
@@ -122,6 +127,34 @@ impl Locks {
             }
             _ => {}
         }
+    }
+
+    /// Tells which keys have reached the head of their queues since the last call.
+    pub(super) fn announce_holders(&mut self, effects: &mut Effects<'_>) {
+        for (client, key) in self.queues.take_new_holders() {
+            effects.change(&client, Change::Acquired(Holding::Lock(key)));
+        }
+    }
+
+    fn note_watch(&mut self, context: Context<'_>, range: &Range) {
+        let ranges = if self.is_holder(context.client) {
+            &mut self.contender(context).watches
+        } else if context.faults.first_action.is_none() && **context.client != *UNNAMED {
+            &mut self.unlocked_watches
+        } else {
+            return;
+        };
+        if ranges.len() < KEYS_MAX {
+            ranges.insert(range.clone());
+        }
+    }
+
+    /// Whether only holders watch this range, and the client is no longer one. In most controllers, only the leader watches.
+    pub(super) fn has_ended_with_lock(&self, client: &Arc<str>, range: &Range) -> bool {
+        let Some(contender) = self.contenders.get(client) else { return false };
+        contender.watches.contains(range)
+            && !self.unlocked_watches.contains(range)
+            && !self.is_holder(client)
     }
 
     fn contender(&mut self, context: Context<'_>) -> &mut Contender {

@@ -12,9 +12,13 @@ pub(in crate::testing::model) fn lock_name(key: &[u8], lease: i64) -> &[u8] {
     key.strip_suffix(format!("/{lease:x}").as_bytes()).unwrap_or(key)
 }
 
-/// For the name of each lock, the entry of each of its keys. No queue is empty.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Queues(BTreeMap<Bytes, BTreeMap<Bytes, Entry>>);
+pub(super) struct Queues {
+    /// For the name of each lock, the entry of each of its keys. No queue is empty.
+    by_name: BTreeMap<Bytes, BTreeMap<Bytes, Entry>>,
+    /// The names of the locks that may have another holder since the last [`Queues::take_new_holders`].
+    changed: Vec<Bytes>,
+}
 
 /// The lowest one holds the lock.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,34 +32,49 @@ impl Queues {
     pub(super) fn add(&mut self, key: Bytes, lease: i64, client: &Arc<str>) {
         let name = key.slice_ref(lock_name(&key, lease));
         let entry = Entry { create_revision: i64::MAX, client: Arc::clone(client) };
-        self.0.entry(name).or_default().insert(key, entry);
+        self.changed.push(name.clone());
+        self.by_name.entry(name).or_default().insert(key, entry);
     }
 
     pub(super) fn note_write(&mut self, key: &[u8], lease: i64, revision: i64) {
-        if let Some(queue) = self.0.get_mut(lock_name(key, lease))
+        if let Some(queue) = self.by_name.get_mut(lock_name(key, lease))
             && let Some(entry) = queue.get_mut(key)
         {
             entry.create_revision = entry.create_revision.min(revision);
+            self.changed.push(Bytes::copy_from_slice(lock_name(key, lease)));
         }
     }
 
     /// Removes a key, unless another client has taken it over.
     pub(super) fn remove(&mut self, key: &[u8], lease: i64, client: &Arc<str>) {
         let name = lock_name(key, lease);
-        let Some(queue) = self.0.get_mut(name) else { return };
+        let Some(queue) = self.by_name.get_mut(name) else { return };
         if queue.get(key).is_some_and(|entry| entry.client == *client) {
             queue.remove(key);
+            self.changed.push(Bytes::copy_from_slice(name));
         }
         if queue.is_empty() {
-            self.0.remove(name);
+            self.by_name.remove(name);
         }
     }
 
     pub(super) fn holder(&self, name: &[u8]) -> Option<&Arc<str>> {
-        self.0.get(name)?.values().min().map(|entry| &entry.client)
+        self.by_name.get(name)?.values().min().map(|entry| &entry.client)
+    }
+
+    /// The client and the key at the head of each queue that has changed.
+    pub(super) fn take_new_holders(&mut self) -> Vec<(Arc<str>, Bytes)> {
+        let mut holders = Vec::new();
+        for name in std::mem::take(&mut self.changed) {
+            let entries = self.by_name.get(&name).into_iter().flatten();
+            if let Some((key, entry)) = entries.min_by_key(|(_, entry)| *entry) {
+                holders.push((Arc::clone(&entry.client), key.clone()));
+            }
+        }
+        holders
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.len()
+        self.by_name.len()
     }
 }

@@ -3,6 +3,7 @@
 //! | Module | Follows |
 //! |---|---|
 //! | `retries` | the requests that a lost member has got |
+//! | `turns` | which periodic requests have shown what happens to them there |
 //! | `rate` | their number in each second |
 //! | `token` | those that were refused because of the token |
 
@@ -11,18 +12,21 @@ mod retries;
 #[cfg(test)]
 mod tests;
 mod token;
+mod turns;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::rate::Rate;
-use self::retries::Retries;
-pub(crate) use self::retries::SUCCESSES_MIN;
+use self::retries::{Retries, Retry};
 use self::token::Token;
+pub(crate) use self::turns::SUCCESSES_MAX;
+use self::turns::Turns;
 use super::context::{Assessment, Context, Use};
 use super::evidence::MissingEvidence;
-use super::symptom::Symptom;
+use super::symptom::{Problem, Symptom};
 use crate::testing::actions::method::Method;
+use crate::testing::trace::RequestGroup;
 use crate::testing::trace::seen::Seen;
 
 #[derive(Debug, Clone, Default)]
@@ -30,8 +34,7 @@ pub(crate) struct Requests {
     retries: Retries,
     rate: Rate,
     token: Token,
-    /// Its successes at working members since the time to recover began.
-    pub(crate) successes_in_recovery: u32,
+    turns: Turns,
     /// Its last successes in three different seconds, the newest first.
     pub(crate) recent_successes: [Option<Duration>; 3],
     /// When each member last got a read and a write.
@@ -50,13 +53,20 @@ impl Requests {
                 let kind = if request.is_write { Use::Writes } else { Use::Reads };
                 self.last_use.insert((member, kind), context.now);
                 self.retries.note_sent(context.now, member, request);
+                if context.faults.is_lost(member) {
+                    self.turns.note_sent_to_lost_member(request);
+                }
             }
             Seen::Watching { .. } => self.rate.count(context),
             Seen::Call { request, error, took, .. } => {
                 self.token.record(context, request, error.as_ref());
                 let sent = context.now.saturating_sub(*took);
-                self.retries.note_end(context, member, request, sent, error.as_ref());
+                let retry = self.retries.note_end(context, member, request, sent, error.as_ref());
+                if retry == Retry::Shown {
+                    self.turns.note_retry(context, request);
+                }
                 if error.is_none() && !context.faults.is_lost(member) {
+                    self.turns.note_success(context, request);
                     self.note_success(context);
                 }
             }
@@ -65,9 +75,6 @@ impl Requests {
     }
 
     fn note_success(&mut self, context: Context<'_>) {
-        if context.faults.recovery_start.is_some() {
-            self.successes_in_recovery = self.successes_in_recovery.saturating_add(1);
-        }
         let now = Some(context.now);
         self.recent_successes = match self.recent_successes {
             [Some(last), second, third] if last.as_secs() == context.now.as_secs() => {
@@ -95,21 +102,29 @@ impl Requests {
             }
             _ => {}
         }
-        if let Some((since, symptom)) = self.lasting_symptom(context) {
-            assessment.problems.push(context.problem(&context.faults.moment(since), b"", symptom));
-        }
+        self.assess_after_faults(context, assessment);
     }
 
-    /// What is still wrong with its requests after the faults, and since when.
-    fn lasting_symptom(&self, context: Context<'_>) -> Option<(Duration, Symptom)> {
-        let works_since = context.faults.works_since?;
+    fn assess_after_faults(&self, context: Context<'_>, assessment: &mut Assessment) {
+        let Some(works_since) = context.faults.works_since else { return };
         // A failure in the first half of the time since the faults belongs to the recovery. A request that began there
         // and still waits does not.
         let half = works_since + context.now.saturating_sub(works_since) / 2;
-        self.retries
-            .waiting(context, half)
+        let lasting = (self.retries.waiting(context, half))
             .or_else(|| self.retries.failing(context.now, half))
-            .or_else(|| self.rate.storm(context.now))
+            .or_else(|| self.rate.storm(context.now));
+        if let Some((since, symptom)) = lasting {
+            assessment.problems.push(context.problem(&context.faults.moment(since), b"", symptom));
+        }
+        if let Some((since, symptom)) = self.retries.assumed(context, half) {
+            let problem = context.problem(&context.faults.moment(since), b"", symptom);
+            assessment.problems.push(Problem { is_certain: false, ..problem });
+        }
+    }
+
+    /// Whether the requests of this group have been seen to avoid a lost member, or to be repeated at another one.
+    pub(crate) fn has_had_turn(&self, group: &RequestGroup) -> bool {
+        self.turns.has_had_turn(group)
     }
 
     pub(super) fn forget_faults(&mut self) {

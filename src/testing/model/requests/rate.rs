@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::testing::model::context::Context;
 use crate::testing::model::symptom::Symptom;
 
-/// A storm has more requests in a second than this, and so many times more than any second before the fault.
+/// A storm has more requests in a second than this, and this many times more than any second before the fault.
 const STORM_MIN: u64 = 100;
 const STORM_FACTOR: u64 = 10;
 

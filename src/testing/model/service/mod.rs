@@ -11,7 +11,7 @@ use self::probes::Probes;
 pub(crate) use self::probes::{FailedProbes, PROBES_MIN};
 use self::start::Start;
 use super::Model;
-use crate::testing::trace::seen::{Library, Seen};
+use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, Expected, Reader};
 
 /// See the module documentation.
@@ -49,15 +49,5 @@ impl Reader for ServiceModel {
         {
             self.failed_requests += 1;
         }
-    }
-}
-
-impl ServiceModel {
-    /// That of the client that comes first in the alphabet.
-    pub(crate) fn library(&self) -> Library {
-        if self.model.process.is_operator() {
-            return Library::Operator;
-        }
-        self.model.named().next().map(|(_, client)| client.library).unwrap_or_default()
     }
 }

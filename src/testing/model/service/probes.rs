@@ -1,15 +1,19 @@
 //! The results of the probe: before the faults, and then from the beginning of the recovery.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::testing::model::Faults;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, UNNAMED};
 
-/// So many probes must succeed in a row. After earlier series that ended with a failure, it takes more.
+/// This many probes must succeed in a row. After earlier series that ended with a failure, it takes more.
 pub(crate) const PROBES_MIN: u32 = 10;
+/// The most successes in a row that are required.
 const PROBES_MAX: u32 = 50;
+/// The most probes that are remembered as failed because of the service.
+const FAILED_RUNS_MAX: usize = 1000;
 /// Fewer failures do not show that the probe keeps failing.
 const FAILURES_MIN: usize = 3;
 /// A request of the probe itself that takes longer has met the fault.
@@ -38,6 +42,8 @@ pub(crate) struct Probes {
     fault_start: Option<Duration>,
     /// Those that began and failed between that time and the recovery. They decide no verdict.
     pub(crate) failed_during_fault: Option<FailedProbes>,
+    /// The times of all that have failed since then, although their own requests succeeded.
+    failed_runs: Vec<RangeInclusive<Duration>>,
 }
 
 #[derive(Debug, Clone)]
@@ -58,6 +64,7 @@ impl Probes {
                     last_store_failure: self.last_store_failure,
                     fault_start: self.fault_start,
                     failed_during_fault: self.failed_during_fault.take(),
+                    failed_runs: std::mem::take(&mut self.failed_runs),
                     ..Probes::default()
                 };
             }
@@ -70,6 +77,13 @@ impl Probes {
                 let began = now.saturating_sub(*took);
                 // A probe that has met the fault itself says nothing about the service.
                 let has_met_fault = began < self.last_store_failure;
+                let is_of_service = failure.is_some() && !has_met_fault;
+                if is_of_service
+                    && self.fault_start.is_some()
+                    && self.failed_runs.len() < FAILED_RUNS_MAX
+                {
+                    self.failed_runs.push(began..=now);
+                }
                 match (faults.recovery_start, failure) {
                     (Some(start), _) if has_met_fault && began < start => return,
                     (None, Some(output)) if !has_met_fault => {
@@ -119,6 +133,11 @@ impl Probes {
     /// Whether enough have succeeded in a row. If a third of them fail at random, some long series still succeed.
     pub(crate) fn have_passed(&self) -> bool {
         self.successes_in_a_row >= (PROBES_MIN + 2 * self.longest_broken_series).min(PROBES_MAX)
+    }
+
+    /// Whether the probe that ran at this time has failed because of the service.
+    pub(crate) fn has_failed_at(&self, time: Duration) -> bool {
+        self.failed_runs.iter().any(|run| run.contains(&time))
     }
 
     pub(crate) fn has_last_failed(&self) -> bool {

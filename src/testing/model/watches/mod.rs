@@ -5,6 +5,7 @@ mod outage;
 mod ranges;
 #[cfg(test)]
 mod tests;
+mod unseen;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::testing::actions::method::Method;
 use crate::testing::trace::Event;
 use crate::testing::trace::seen::{Interruption, Range, Request, Seen, stem};
 
-/// So many ranges that a client has read are remembered.
+/// The most ranges that are remembered as read by a client.
 const READ_RANGES_MAX: usize = 1000;
 /// An outage belongs to the recovery if it begins within this time after the faults, or after the last repair.
 const RECOVERY_WINDOW: Duration = Duration::from_secs(2);
@@ -103,9 +104,9 @@ impl Watches {
             Event::Client { seen: seen @ Seen::Wrote { revision, .. }, .. } => {
                 for put in seen.applied() {
                     for range in overlapping(&self.outages, &single(&put.key)) {
-                        self.outages
-                            .entry(range)
-                            .and_modify(|outage| outage.note_change(*revision));
+                        if let Some(outage) = self.outages.get_mut(&range) {
+                            outage.note_change(&put.key, context.now, *revision);
+                        }
                     }
                 }
             }
@@ -270,7 +271,13 @@ impl Watches {
             for watched in overlapping(&self.outages, known) {
                 // The number of keys does not refresh their cached values.
                 let leaves_cache_stale = request.is_count && self.has_cache(&watched);
-                if read_replaces(known, &watched) && !leaves_cache_stale {
+                if leaves_cache_stale {
+                    continue;
+                }
+                if let Some(outage) = self.outages.get_mut(&watched) {
+                    outage.unseen.note_read(known);
+                }
+                if read_replaces(known, &watched) {
                     self.note_read(context, &watched);
                 }
             }
@@ -288,10 +295,12 @@ impl Watches {
         }
     }
 
-    pub(super) fn assess(&self, context: Context<'_>, assessment: &mut Assessment) {
+    pub(super) fn assess(&self, context: Context<'_>, locks: &Locks, assessment: &mut Assessment) {
         assessment.note_repair(self.last_repair);
-        for ((key, _), outage) in &self.outages {
-            outage.assess(context, key, assessment);
+        for (range, outage) in &self.outages {
+            if !locks.has_ended_with_lock(context.client, range) {
+                outage.assess(context, &range.0, assessment);
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::unseen::UnseenKeys;
 use crate::testing::model::context::{Assessment, Context};
 use crate::testing::model::evidence::MissingEvidence;
 use crate::testing::model::faults::{FAULT_EFFECT_DELAY, Faults, Moment, Period};
@@ -46,6 +47,7 @@ pub(super) struct Outage {
     /// When it has read the keys during the outage.
     reads: Option<Period>,
     gap: Option<Problem>,
+    pub(super) unseen: UnseenKeys,
     /// The watchers that a compaction has ended at the revision `received`.
     compactions: Option<Refusals>,
 }
@@ -101,9 +103,12 @@ impl Outage {
     }
 
     /// Notes a write to a key of the range.
-    pub(super) fn note_change(&mut self, revision: i64) {
-        if !self.is_over() && self.received < Some(revision) {
+    pub(super) fn note_change(&mut self, key: &[u8], now: Duration, revision: i64) {
+        if self.is_over() {
+            self.unseen.note_event(key);
+        } else if self.received < Some(revision) {
             self.first_missed.get_or_insert(revision);
+            self.unseen.add(key, now, revision);
         }
     }
 
@@ -127,14 +132,18 @@ impl Outage {
         if let Some(gap) = self.gap_before(resumption, context.faults) {
             let is_position_known =
                 matches!(self.state, WatchState::Interrupted(..)) && self.received.is_some();
-            let is_certain = is_position_known && matches!(gap, Gap::Missed | Gap::Compacted);
+            // A client that has never read the keys may want only the events that it can still get.
+            let matters = gap == Gap::Missed || (gap == Gap::Compacted && resumption.has_cache);
+            let is_certain = is_position_known && matters;
             // The first gap is kept, unless a later one is more certain.
             if self.gap.as_ref().is_none_or(|earlier| is_certain && !earlier.is_certain) {
-                let symptom = Symptom::WatchGap { resumed: context.now, gap };
+                let symptom =
+                    Symptom::WatchGap { resumed: context.now, gap, unseen_writes: Vec::new() };
                 self.gap =
                     Some(Problem { is_certain, ..context.problem(&self.since, key, symptom) });
             }
         }
+        self.unseen.note_resumption(resumption.after);
         // The client has left the compacted revision.
         if self.received < Some(resumption.after) {
             self.compactions = None;
@@ -143,7 +152,7 @@ impl Outage {
 
     /// The gap between the events that the client has and those of a new watcher.
     fn gap_before(&self, resumption: Resumption, faults: &Faults) -> Option<Gap> {
-        let Resumption { after, is_from_present, has_cache } = resumption;
+        let Resumption { after, is_from_present, .. } = resumption;
         // No fault has taken events from the client.
         if matches!(self.state, WatchState::Resumed | WatchState::ClosedByClient) {
             return None;
@@ -155,15 +164,11 @@ impl Outage {
         }
         // Its values and its revision are those of a history that no longer exists.
         if self.began_before_restore(faults) {
-            return if has_cache || !is_from_present { Some(Gap::Restored) } else { None };
+            return Some(Gap::Restored);
         }
         // Only the client knows how far an open watcher has come, so a revision that it names is believed then.
         if skips_a_change && (self.received.is_some() || is_from_present) {
             return Some(Gap::Missed);
-        }
-        // A client that has never read the keys may want only new events.
-        if !has_cache {
-            return None;
         }
         // Anybody could have written in the compacted revisions.
         if self.compactions.is_some() && self.received < Some(after) {
@@ -188,7 +193,12 @@ impl Outage {
 
     /// `key` is the first one of the range.
     pub(super) fn assess(&self, context: Context<'_>, key: &Bytes, assessment: &mut Assessment) {
-        assessment.problems.extend(self.gap.clone());
+        if let Some(mut problem) = self.gap.clone() {
+            if let Symptom::WatchGap { unseen_writes, .. } = &mut problem.symptom {
+                *unseen_writes = self.unseen.write_times();
+            }
+            assessment.problems.push(problem);
+        }
         if let Some(compactions) = &self.compactions
             && compactions.are_ignored()
         {
@@ -203,9 +213,10 @@ impl Outage {
             (WatchState::Resumed, _) => {}
             // A client that polls has a second way to get its data.
             (_, Some(reads)) if reads.first + LIST_TIME < reads.last => {}
-            (_, Some(_)) => assessment.lacks(context, MissingEvidence::SecondRead(key.clone())),
-            (WatchState::ClosedOnLostMember | WatchState::ClosedByClient, None) => {
-                assessment.lacks(context, MissingEvidence::Watch(key.clone()));
+            (_, Some(_)) | (WatchState::ClosedOnLostMember | WatchState::ClosedByClient, None) => {
+                let symptom = Symptom::WatchDropped { has_read: self.reads.is_some() };
+                let problem = context.problem(&self.since, key, symptom);
+                assessment.problems.push(Problem { is_certain: false, ..problem });
             }
             (WatchState::OnLostMember(member), None) => {
                 let symptom = Symptom::WatchOnLostMember(*member);

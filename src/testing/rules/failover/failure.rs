@@ -3,7 +3,6 @@
 use super::recovery::Recovery;
 use super::verdict::Cause;
 use crate::testing::model::{Invariant, ServiceModel, Symptom};
-use crate::testing::rules::overdue::is_overdue;
 use crate::testing::trace::RequestGroup;
 
 /// The rules that need no time limit, and so also apply during the faults.
@@ -52,12 +51,9 @@ fn keeps_exiting(recovery: &Recovery<'_>) -> Option<Cause> {
     Some(Cause::Exit(exit.code))
 }
 
-/// The service has had its time to repair a watch, a lease or its requests. The time that a busy machine has taken from
-/// it does not count.
+/// The service has had its time to repair a watch, a lease or its requests.
 fn has_overdue_problem(recovery: &Recovery<'_>) -> Option<Cause> {
-    let deadline = recovery.deadline + recovery.service.stalled;
-    let problems = recovery.assessment.problems.iter();
-    let overdue = problems.filter(|problem| is_overdue(problem, recovery.now, deadline));
+    let overdue = recovery.facts.iter().filter(|problem| recovery.is_overdue(problem));
     // A cause that does not depend on timing comes first, because it needs no repetition.
     overdue.cloned().map(Cause::Client).min_by_key(Cause::depends_on_timing)
 }
@@ -96,5 +92,6 @@ fn fails_probes(recovery: &Recovery<'_>) -> Option<Cause> {
         failed: probes.failure_count,
         all: probes.count,
         output: probes.failure_output.clone(),
+        suspects: recovery.guesses.clone(),
     })
 }

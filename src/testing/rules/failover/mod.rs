@@ -2,8 +2,12 @@
 //!
 //! A scenario fails by one of the rules in `failure`. It passes by those in `pass`, when all that the service holds has
 //! been seen to work again in time. Otherwise it is undecided.
+//!
+//! The evidence has this order: the user's checks, then facts, then the guesses that `guess` lists. A guess is a warning
+//! if the probe passes. Without a probe, it leaves the scenario undecided.
 
 mod failure;
+mod guess;
 mod pass;
 mod recovery;
 #[cfg(test)]

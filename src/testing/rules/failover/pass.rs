@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::recovery::Recovery;
-use super::verdict::{Cause, Checked, ScenarioVerdict};
-use crate::testing::model::{MissingEvidence, Model, SUCCESSES_MIN, ServiceModel};
+use super::verdict::{Cause, Checked, Pass, ScenarioVerdict};
+use crate::testing::model::{
+    MissingEvidence, Model, Problem, SUCCESSES_MAX, ServiceModel, Symptom,
+};
 use crate::testing::trace::RequestGroup;
 
 /// A service has recovered when nothing has been wrong for this time.
 const STABLE_TIME: Duration = Duration::from_secs(2);
 /// After the deadline, evidence is awaited for as long as `--within`, but at least for this time.
 const PATIENCE_MIN: Duration = Duration::from_secs(10);
-/// Slow probes, and the renewal of a long lease, are awaited for this time.
+/// Slow probes, rare requests and the renewal of a long lease are awaited for this time.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(120);
 
 /// The verdict of a service that nothing has failed so far. It can still fail by recovering too late. `None` while
@@ -25,7 +27,9 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
         return None;
     }
     let recovered = recovery_time(recovery);
-    let is_stable = recovery.assessment.problems.is_empty() && now >= recovered + STABLE_TIME;
+    let are_guesses_final = recovery.guesses.iter().all(|guess| is_final(recovery, guess));
+    let is_stable =
+        recovery.facts.is_empty() && are_guesses_final && now >= recovered + STABLE_TIME;
     // Wait until nothing has been wrong for a moment.
     if !is_stable && now < deadline + usual_patience(service) + service.stalled {
         return None;
@@ -37,21 +41,40 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
         return Some(ScenarioVerdict::Failed(Cause::Late(recovered - start)));
     }
     // A recent problem must first end or become overdue.
-    if !is_stable || needs_more_requests(recovery) {
+    if !is_stable {
         return None;
     }
-    Some(ScenarioVerdict::Passed(recovered - start, checked(service)))
+    let guesses = recovery.guesses.clone();
+    if !guesses.is_empty() && !service.expected.has_probe {
+        return Some(ScenarioVerdict::NeedsProbe(guesses));
+    }
+    let time = recovered - start;
+    Some(ScenarioVerdict::Passed(Pass { time, checked: checked(service), warnings: guesses }))
+}
+
+/// The service gets its whole time to repair what may be harmless, too.
+fn is_final(recovery: &Recovery<'_>, guess: &Problem) -> bool {
+    // A second read would show that the service polls. That can come later than the deadline.
+    if guess.symptom == (Symptom::WatchDropped { has_read: true }) {
+        return recovery.now >= recovery.deadline + usual_patience(recovery.service);
+    }
+    recovery.is_overdue(guess)
 }
 
 /// What has not been seen to work. An entry has no client if it concerns the whole service.
 fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEvidence)> {
     let ServiceModel { model, expected, probes, invariant, .. } = recovery.service;
     let mut missing = Vec::new();
-    for (client, evidence) in &recovery.assessment.missing_evidence {
+    for (client, evidence) in &recovery.missing_evidence {
         missing.push((Some(Arc::clone(client)), evidence.clone()));
     }
-    for group in model.periodic.stopped(recovery.start, recovery.now).into_keys() {
-        missing.push((None, MissingEvidence::PeriodicRequest(group)));
+    let stopped = model.periodic.stopped(recovery.start, recovery.now);
+    for group in model.periodic.expected.keys() {
+        if stopped.contains_key(group) {
+            missing.push((None, MissingEvidence::PeriodicRequest(group.clone())));
+        } else if !has_had_turn_at_each_member(model, group) {
+            missing.push((None, MissingEvidence::Turn(group.clone())));
+        }
     }
     if model.process.first_answer.is_none() {
         missing.push((None, MissingEvidence::Answer));
@@ -66,6 +89,16 @@ fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEv
         missing.push((None, MissingEvidence::Invariant));
     }
     missing
+}
+
+/// A client that uses the members in turn reaches the lost one only after a few requests of each kind. All instances run
+/// the same code, so one of them is enough.
+fn has_had_turn_at_each_member(model: &Model, group: &RequestGroup) -> bool {
+    // An operator does not choose the member. Its API server does.
+    if model.faults.lost_members.is_empty() || model.process.is_operator() {
+        return true;
+    }
+    model.named().any(|(_, client)| client.requests.has_had_turn(group))
 }
 
 /// A service that is started while a member is down has held nothing that it could lose. So it must show that it takes what it
@@ -91,6 +124,7 @@ fn patience_for(service: &ServiceModel, evidence: &MissingEvidence) -> Duration 
         // deadline would fail the service as late, so the scenario ends as undecided before.
         MissingEvidence::Answer if !interval.is_zero() => return Duration::ZERO,
         MissingEvidence::Probes => PATIENCE_MAX,
+        MissingEvidence::Turn(_) => PATIENCE_MAX.min(SUCCESSES_MAX * interval),
         // A former holder must leave out two of its writes, whose interval may be unknown.
         MissingEvidence::StepDown(_) => 2 * interval.max(PATIENCE_MIN),
         MissingEvidence::Renewal(_, ttl) => PATIENCE_MAX.min(*ttl),
@@ -111,11 +145,8 @@ fn longest_interval(service: &ServiceModel) -> Duration {
 /// When the last thing began to work again.
 fn recovery_time(recovery: &Recovery<'_>) -> Duration {
     let Model { process, periodic, .. } = &recovery.service.model;
-    let mut times = vec![
-        recovery.assessment.last_repair,
-        periodic.last_resumption,
-        recovery.service.probes.last_trouble,
-    ];
+    let mut times =
+        vec![recovery.last_repair, periodic.last_resumption, recovery.service.probes.last_trouble];
     times.extend(process.ready);
     // A service that was restarted works again with its first answer.
     if let Some(exit) = process.last_exit {
@@ -123,17 +154,6 @@ fn recovery_time(recovery: &Recovery<'_>) -> Duration {
         times.extend(process.first_answer);
     }
     times.into_iter().fold(recovery.start, Duration::max)
-}
-
-/// A client that uses the members in turn reaches the lost one only after a few requests. One such client is enough.
-fn needs_more_requests(recovery: &Recovery<'_>) -> bool {
-    let model = &recovery.service.model;
-    if recovery.now >= recovery.deadline
-        || !model.periodic.expected.contains_key(&RequestGroup::Any)
-    {
-        return false;
-    }
-    !model.named().any(|(_, client)| client.requests.successes_in_recovery >= SUCCESSES_MIN)
 }
 
 fn checked(service: &ServiceModel) -> Checked {

@@ -1,8 +1,11 @@
 //! A service at one time after the faults, as the rules get it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::model::{Assessment, Model, ServiceModel, Symptom};
+use super::guess::is_guess;
+use crate::testing::model::{Assessment, MissingEvidence, Model, Problem, ServiceModel, Symptom};
+use crate::testing::rules::overdue::is_overdue;
 
 pub(super) struct Recovery<'a> {
     pub(super) service: &'a ServiceModel,
@@ -12,7 +15,13 @@ pub(super) struct Recovery<'a> {
     pub(super) deadline: Duration,
     /// Whether the service was started after the fault, while a member was down.
     pub(super) is_start_scenario: bool,
-    pub(super) assessment: Assessment,
+    /// What is surely wrong, and what [may be harmless](is_guess).
+    pub(super) facts: Vec<Problem>,
+    pub(super) guesses: Vec<Problem>,
+    /// What each client has not been seen to do.
+    pub(super) missing_evidence: Vec<(Arc<str>, MissingEvidence)>,
+    /// When something of a client last began to work again.
+    pub(super) last_repair: Duration,
 }
 
 impl Recovery<'_> {
@@ -31,8 +40,24 @@ impl Recovery<'_> {
         let start = end_of_faults.max(started + boot_time);
         // The time to boot varies much on a busy machine, so the deadline allows three times the usual one.
         let deadline = start + service.expected.within + service.allowance + 2 * boot_time;
-        let assessment = assess(&service.model, now);
-        Some(Recovery { service, now, start, deadline, is_start_scenario, assessment })
+        let Assessment { problems, missing_evidence, last_repair } = assess(&service.model, now);
+        let (guesses, facts) = problems.into_iter().partition(|problem| is_guess(service, problem));
+        Some(Recovery {
+            service,
+            now,
+            start,
+            deadline,
+            is_start_scenario,
+            facts,
+            guesses,
+            missing_evidence,
+            last_repair,
+        })
+    }
+
+    /// The time that a busy machine has taken from the service does not count.
+    pub(super) fn is_overdue(&self, problem: &Problem) -> bool {
+        is_overdue(problem, self.now, self.deadline + self.service.stalled)
     }
 }
 

@@ -2,17 +2,28 @@
 
 use std::time::Duration;
 
-use super::ScenarioVerdict;
+use super::verdict::{Pass, ScenarioVerdict};
 use crate::testing::model::ServiceModel;
 use crate::testing::model::tests::{STEP, events, wait};
 use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
 
 pub(super) fn word(verdict: &ScenarioVerdict) -> &'static str {
     match verdict {
-        ScenarioVerdict::Passed(..) => "passed",
+        ScenarioVerdict::Passed(pass) if pass.warnings.is_empty() => "passed",
+        ScenarioVerdict::Passed(_) => "warning",
+        ScenarioVerdict::NeedsProbe(_) => "needs-probe",
         ScenarioVerdict::Failed(cause) => cause.kind().name_in_failover(),
         ScenarioVerdict::Unproved(_) => "unproved",
         ScenarioVerdict::Untested(_) | ScenarioVerdict::Interrupted => "untested",
+    }
+}
+
+/// A service sends regular requests if it begins with a put. One that begins with a job writes a job every five seconds.
+fn intervals(steps: &str) -> Vec<(RequestGroup, Duration)> {
+    match steps.split(' ').next() {
+        Some("put") => vec![(RequestGroup::Any, STEP)],
+        Some("job") => vec![(RequestGroup::Writes("done/".into()), Duration::from_secs(5))],
+        _ => Vec::new(),
     }
 }
 
@@ -25,7 +36,7 @@ fn verdict(steps: &str) -> ScenarioVerdict {
         has_invariant: steps.contains("holds"),
         has_probe: steps.contains("good") || steps.contains("bad"),
         profile: Profile {
-            intervals: Vec::from_iter(once.starts_with("put").then_some((RequestGroup::Any, STEP))),
+            intervals: intervals(once),
             is_operator: once.starts_with("operator"),
             ..Profile::default()
         },
@@ -39,7 +50,7 @@ fn verdict(steps: &str) -> ScenarioVerdict {
         service.read(Duration::ZERO, &event);
     }
     let all = once.split(", ").chain(repeated.split(", ").cycle());
-    for (number, step) in (1..1000).zip(all) {
+    for (number, step) in (1..2000).zip(all) {
         events(step, number.into()).iter().for_each(|event| service.read(number * STEP, event));
         if let Some(verdict) = super::verdict(&service, number * STEP) {
             return verdict;
@@ -48,12 +59,25 @@ fn verdict(steps: &str) -> ScenarioVerdict {
     panic!("no verdict: {steps}")
 }
 
+/// Each entry has steps, and the word of their verdict.
+#[track_caller]
+fn check(cases: &[(&str, &str)]) {
+    let mut wrong = Vec::new();
+    for (steps, expected) in cases {
+        let found = word(&verdict(steps));
+        if found != *expected {
+            let steps = steps.replace("wait, ", "").replace("list 2, list 2, ", "");
+            wrong.push(format!("{steps}: {found}, not {expected}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
 #[test]
 fn each_rule_blames_its_bug_and_no_correct_service() {
     let lease = |ttl| format!("grant 1 7 {ttl}, register 1 7, renew 1 7, pause 1, {}", wait(ttl));
     let deposed = "grant 1 7 5, lock 1 7, work 1, pause 1, expire 1 7, b: grant 2 8 5, b: lock 2 8";
-    let mut wrong = Vec::new();
-    for (steps, expected) in [
+    check(&[
         ("watch 1 1, pause 1", "watch-on-lost-member"),
         ("watch 2 1, pause 1", "passed"),
         (&format!("watch 1 1, pause 1, {}closed 1 1, watch 2 2", wait(13)), "passed"),
@@ -61,15 +85,16 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         (&format!("watch 1 1, pause 1 | {}list 2", wait(20)), "passed"),
         ("watch 1 1, kill 1, closed 1 1", "watch-not-resumed"),
         ("watch 1 1, pause 1, cancel 1 1", "unproved"),
-        ("watch 1 1, kill 1, closed 1 1, list 2", "unproved"),
-        ("watch 1 1, kill 1, closed 1 1, watch-present 2 2", "watch-gap"),
+        ("watch 1 1, pause 1, cancel 1 1, put 2", "needs-probe"),
+        ("watch 1 1, kill 1, closed 1 1, list 2", "needs-probe"),
+        ("watch 1 1, kill 1, closed 1 1, watch-present 2 2", "needs-probe"),
         ("watch 1 1, kill 1, closed 1 1, list 2, watch-present 2 2", "passed"),
         ("watch 2 1, kill 1 | compacted 2 1, watch 2 1", "compacted-watch-repeated"),
-        ("watch 2 1, kill 1, compacted 2 1, watch 2 2 9", "watch-gap"),
+        ("watch 2 1, kill 1, compacted 2 1, watch 2 2 9", "needs-probe"),
         ("watch 2 1, kill 1, compacted 2 1, watch 2 2 9, list 2", "passed"),
         ("watch 2 1, kill 1, compacted 2 1, list 2, watch 2 2 9", "passed"),
-        ("watch 2 1, kill 1, compacted 2 1, count 2, watch 2 2 9", "watch-gap"),
-        ("watch 1 1, kill 1, closed 1 1, list 2, change 2, watch-present 2 2", "watch-gap"),
+        ("watch 2 1, kill 1, compacted 2 1, count 2, watch 2 2 9", "needs-probe"),
+        ("watch 1 1, kill 1, closed 1 1, list 2, change 2, watch-present 2 2", "needs-probe"),
         (&format!("work 1, {}{deposed} | work 2, b: work 2, b: renew 2 8", wait(2)), "unproved"),
         (
             &format!("{deposed} | work 2, b: work 2, b: renew 2 8, {}wait", wait(8)),
@@ -145,13 +170,74 @@ fn each_rule_blames_its_bug_and_no_correct_service() {
         ("operator, good, watch 1 1, pause 1 | good", "passed"),
         ("operator, good, kill 1 | bad", "probe"),
         ("operator, leads 1, good, kill 1 | good", "passed"),
-    ] {
-        let found = word(&verdict(steps));
-        wrong.extend(
-            (found != expected).then(|| format!("{}: {found}", steps.replace("wait, ", ""))),
-        );
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    ]);
+}
+
+#[test]
+fn a_guess_is_a_warning_with_a_probe_and_fails_only_if_the_probe_confirms_it() {
+    let gap = "watch 1 1, kill 1, closed 1 1, unnamed: change 2";
+    let resumed = "watch-present 2 2";
+    let led = "grant 1 7 5, lock 1 7, watch 1 1, kill 1, closed 1 1, expire 1 7, grant 2 9 5";
+    let published = "grant 1 7 5, lock 1 7, register 1 7, kill 1, expire 1 7, grant 2 9 5";
+    let successor = "b: grant 2 8 5, b: lock 2 8";
+    let renewals = "renew 2 9, b: renew 2 8";
+    check(&[
+        (&format!("{gap}, {resumed}"), "needs-probe"),
+        (&format!("{gap}, {resumed} | good"), "warning"),
+        (&format!("{gap}, {resumed} | bad"), "probe"),
+        // The probe has written in the gap, and has failed.
+        (&format!("{gap}, bad-slowly, {resumed} | good"), "watch-gap"),
+        (&format!("{gap}, bad-slowly, get 2, {resumed} | good"), "warning"),
+        (&format!("{gap}, bad-slowly, {resumed}, unnamed: change 2 | good"), "warning"),
+        (&format!("{gap}, bad-slowly, watch 2 2 1 | good"), "passed"),
+        (&format!("{gap}, {}bad-slowly, {resumed} | good", wait(2)), "warning"),
+        ("watch 1 1, pause 1, cancel 1 1, put 2 | good", "warning"),
+        ("watch 1 1, pause 1, put 2 | good", "watch-on-lost-member"),
+        ("watch 1 1, kill 1, closed 1 1, put 2 | good", "watch-not-resumed"),
+        // A watch may end with its lock, unless waiters have it too, or the client gets the lock again.
+        (&format!("{led}, {successor} | {renewals}"), "passed"),
+        (&format!("b: watch 2 5, {led}, {successor} | {renewals}"), "watch-not-resumed"),
+        (&format!("{led}, lock 2 9 | renew 2 9"), "watch-not-resumed"),
+        (&format!("{published}, {successor} | {renewals}"), "needs-probe"),
+        (&format!("{published}, {successor}, b: register 2 8 | {renewals}"), "passed"),
+        (&format!("{published}, lock 2 9 | renew 2 9"), "needs-probe"),
+        (&format!("{published}, lock 2 9, register 2 9 | renew 2 9"), "passed"),
+    ]);
+}
+
+#[test]
+fn a_pass_waits_for_rare_requests_and_for_leases_that_are_being_replaced() {
+    let reads = "list 2, ".repeat(19);
+    let replaced = "grant 1 7 5, register 1 7, renew 1 7, pause 1";
+    let renewals = "renew 2 8, ".repeat(20);
+    check(&[
+        (&format!("job 1, pause 1 | {reads}job 2"), "passed"),
+        (
+            &format!("job 1, pause 1 | {reads}job 2, {reads}job 3, {reads}lose-job 1"),
+            "requests-to-lost-member",
+        ),
+        // Each retry has a new key.
+        (&format!("job 1, pause 1 | {reads}job 2, {reads}lose-job 1, job 2"), "needs-probe"),
+        (&format!("job 1, pause 1 | good, {reads}job 2, {reads}lose-job 1, job 2"), "warning"),
+        (&format!("job 1, pause 1, lose-job 1, job 2 | {reads}job 2"), "passed"),
+        // Its reads still go to the lost member, and its writes do so only by chance.
+        (
+            &format!(
+                "job 1, pause 1 | {}lose-job 1, {reads}job 2",
+                format!("retry, {reads}job 2, ").repeat(5)
+            ),
+            "requests-to-lost-member",
+        ),
+        (
+            &format!("{replaced}, grant 2 8 5, renew 2 7, {renewals}expire 2 7 | renew 2 8"),
+            "lease-not-replaced",
+        ),
+        (
+            &format!("{replaced}, renew 2 7, grant 2 8 5, {renewals}expire 2 7 | renew 2 8"),
+            "lease-not-replaced",
+        ),
+        (&format!("{replaced}, grant 2 8 5 | renew 2 7, renew 2 8"), "passed"),
+    ]);
 }
 
 #[test]
@@ -162,7 +248,9 @@ fn a_pass_has_the_time_to_recover_and_what_was_checked() {
         (format!("put 1, kill 1, {outage}put 2 | put 2 *"), "answers, regular requests"),
         (format!("operator, good, kill 1, {outage}bad | good"), "the probe"),
     ] {
-        let ScenarioVerdict::Passed(time, checked) = verdict(&steps) else { panic!("{steps}") };
+        let ScenarioVerdict::Passed(Pass { time, checked, .. }) = verdict(&steps) else {
+            panic!("{steps}")
+        };
         assert_eq!((time, &*checked.to_string()), (Duration::from_secs(20), expected));
     }
 }

@@ -8,14 +8,24 @@ use crate::testing::rules::kind::Kind;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ScenarioVerdict {
-    /// With the time to recover.
-    Passed(Duration, Checked),
+    Passed(Pass),
     Failed(Cause),
     /// Nothing was wrong, but this was not seen to work, of one client or of the whole service.
     Unproved(Vec<(Option<Arc<str>>, MissingEvidence)>),
+    /// These problems may be harmless, and there is no probe that could tell.
+    NeedsProbe(Vec<Problem>),
     /// The scenario says nothing about the service, for this reason.
     Untested(String),
     Interrupted,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Pass {
+    /// The time that the service needed to recover.
+    pub(crate) time: Duration,
+    pub(crate) checked: Checked,
+    /// The problems that have done no harm that the probe could see.
+    pub(crate) warnings: Vec<Problem>,
 }
 
 /// What a pass has seen to work.
@@ -45,6 +55,8 @@ pub(crate) enum Cause {
         failed: u32,
         all: u32,
         output: String,
+        /// The problems that may be its cause.
+        suspects: Vec<Problem>,
     },
     /// It has recovered, but only after this time.
     Late(Duration),
@@ -54,10 +66,20 @@ impl ScenarioVerdict {
     /// The time that the service needed, if it has recovered.
     pub(crate) fn time(&self) -> Option<Duration> {
         match self {
-            ScenarioVerdict::Passed(time, _) | ScenarioVerdict::Failed(Cause::Late(time)) => {
-                Some(*time)
-            }
+            ScenarioVerdict::Passed(Pass { time, .. })
+            | ScenarioVerdict::Failed(Cause::Late(time)) => Some(*time),
             _ => None,
+        }
+    }
+
+    /// The problems of clients that it names, the most important one first.
+    pub(crate) fn problems(&self) -> &[Problem] {
+        match self {
+            ScenarioVerdict::Failed(Cause::Client(problem)) => std::slice::from_ref(problem),
+            ScenarioVerdict::Failed(Cause::Probe { suspects: problems, .. })
+            | ScenarioVerdict::Passed(Pass { warnings: problems, .. })
+            | ScenarioVerdict::NeedsProbe(problems) => problems,
+            _ => &[],
         }
     }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::invariant::Must as _;
 use crate::testing::actions::Meets;
 use crate::testing::model::{FAULT_EFFECT_DELAY, Model, Problem, Symptom};
 use crate::testing::rules::Kind;
 use crate::testing::rules::run::{self, LastingLoss, Trigger};
-use crate::testing::state::State;
 use crate::testing::trace::seen::{Seen, quoted, stem};
 use crate::testing::trace::{Event, Reader};
 
@@ -42,23 +42,12 @@ pub struct Finding {
     pub fault: Option<String>,
     /// The usual fix.
     pub fix: &'static str,
+    pub(crate) symptom: Symptom,
     /// Findings of a kind and a client are the same if their keys begin so.
     stem: Vec<u8>,
 }
 
 impl Finding {
-    /// The names of the rules.
-    pub(crate) const KINDS: [&str; 8] = [
-        Kind::DeadLeaseUsed.name(),
-        Kind::KeyMissing.name(),
-        Kind::FormerHolder.name(),
-        Kind::RefusedToken.name(),
-        Kind::WatchEnded.name(),
-        Kind::WatchGap.name(),
-        Kind::CompactedWatch.name(),
-        Kind::AppliedTwice.name(),
-    ];
-
     fn is_same_as(&self, other: &Finding) -> bool {
         self.kind == other.kind && self.client == other.client && self.stem == other.stem
     }
@@ -213,18 +202,17 @@ impl Findings {
     }
 
     fn finding_of(&self, problem: &Problem) -> Finding {
-        let lost = self.model.faults.lost_members.values().next().copied().unwrap_or(State::Down);
-        let library = self.model.clients.get(&problem.client).map(|client| client.library);
-        let [first, second] = problem.hints(lost, library.unwrap_or_default());
+        let hints = problem.hints(self.model.circumstances(&problem.client));
         Finding {
             at: problem.since.at,
             count: 1,
             text: problem.to_string(),
             kind: Kind::of(&problem.symptom).name(),
+            symptom: problem.symptom.clone(),
             client: problem.client.to_string(),
             key: quoted(&problem.key),
             fault: problem.since.fault.as_deref().map(str::to_owned),
-            fix: if first.is_empty() { second } else { first }.trim_end_matches('.'),
+            fix: hints.first().must("each problem has a hint").trim_end_matches('.'),
             stem: stem(&problem.key).to_vec(),
         }
     }

@@ -1,4 +1,4 @@
-//! Each request of the clients, and each value that they have written. This module has no clock.
+//! Each request of the clients, and each value that they have written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -7,34 +7,33 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::data::{FIELDS_MAX, Facts};
+use super::facts::{FIELDS_MAX, Facts};
 use crate::error::Error;
 use crate::testing::actions::method::Method;
-
 use crate::testing::trace::seen::{
     CallError, Interruption, Range, Request, Seen, contains, overlap, quoted,
 };
 
-/// The list ends after so many calls, or so many bytes of keys and values.
-pub(super) const CALLS_MAX: usize = 50_000;
-pub(super) const BYTES_MAX: usize = 64 << 20;
-/// A write is compared with the ranges of so many watchers, and with the TTLs of so many leases.
+/// The list ends after this many calls, or this many bytes of keys and values.
+pub(crate) const CALLS_MAX: usize = 50_000;
+pub(crate) const BYTES_MAX: usize = 64 << 20;
+/// A write is compared with the ranges of this many watchers, and with the TTLs of this many leases.
 const COMPARED_MAX: usize = 100;
-/// So much of a value is kept.
+/// This much of a value is kept.
 const VALUE_BYTES_MAX: usize = 80;
 
 /// See the module documentation.
 #[derive(Default)]
-pub(super) struct Calls {
+pub(crate) struct Calls {
     /// In the order of their ends.
-    pub(super) calls: Vec<Call>,
+    pub(crate) calls: Vec<Call>,
     /// All that was put without a lease, and with one.
-    pub(super) written: Facts,
-    pub(super) leased: Facts,
+    pub(crate) written: Facts,
+    pub(crate) leased: Facts,
     /// Whether JSON values are split into their fields.
-    pub(super) has_fields: bool,
+    pub(crate) has_fields: bool,
     /// The leases with which keys were put.
-    pub(super) used_leases: BTreeSet<i64>,
+    pub(crate) used_leases: BTreeSet<i64>,
 
     bytes: usize,
     /// The checksums of the keys that were put, also during the set-up.
@@ -50,53 +49,53 @@ pub(super) struct Calls {
 
 /// A request that has ended.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Call {
-    pub(super) client: String,
-    pub(super) sent: Duration,
-    pub(super) ended: Duration,
+pub(crate) struct Call {
+    pub(crate) client: String,
+    pub(crate) sent: Duration,
+    pub(crate) ended: Duration,
     /// `None` stands for the begin or the interruption of a watcher.
-    pub(super) method: Option<Method>,
+    pub(crate) method: Option<Method>,
     /// The lowest key that it puts, or else deletes, or else reads. It may be empty.
-    pub(super) key: Bytes,
-    pub(super) ranges: Vec<Range>,
+    pub(crate) key: Bytes,
+    pub(crate) ranges: Vec<Range>,
     /// The beginning of the value that it puts there.
-    pub(super) value: Option<Bytes>,
-    pub(super) checksum: u32,
-    pub(super) is_write: bool,
-    pub(super) has_comparison: bool,
-    pub(super) deadline: Option<Duration>,
+    pub(crate) value: Option<Bytes>,
+    pub(crate) checksum: u32,
+    pub(crate) is_write: bool,
+    pub(crate) has_comparison: bool,
+    pub(crate) deadline: Option<Duration>,
     /// Whether it is a read that needs no leader.
-    pub(super) is_local: bool,
+    pub(crate) is_local: bool,
     /// Whether it reads a key that was put before.
-    pub(super) reads_value: bool,
+    pub(crate) reads_value: bool,
     /// Whether it puts a key with a lease.
-    pub(super) has_lease: bool,
+    pub(crate) has_lease: bool,
     /// Whether a comparison has kept it from writing.
-    pub(super) has_failed_comparison: bool,
-    pub(super) error: Option<CallError>,
+    pub(crate) has_failed_comparison: bool,
+    pub(crate) error: Option<CallError>,
     /// The first key of a watcher for the keys that it writes.
-    pub(super) watched: Option<Bytes>,
+    pub(crate) watched: Option<Bytes>,
     /// The shortest TTL of the leases at its end.
-    pub(super) ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
 }
 
 impl Calls {
     /// Whether calls may be missing.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         let has_many_fields =
             self.has_fields && self.written.len() + self.leased.len() > 2 * FIELDS_MAX;
         self.calls.len() > CALLS_MAX || self.bytes > BYTES_MAX || has_many_fields
     }
 
     /// The set-up of the test has ended. Its watchers and leases stay.
-    pub(super) fn begin(&mut self) {
+    pub(crate) fn begin(&mut self) {
         self.open.clear();
         self.calls.retain(Call::is_watch);
         (self.written, self.leased, self.bytes) = Default::default();
     }
 
     /// Ends the calls that have waited since before this time. A member can notice late that their clients have given up.
-    pub(super) fn give_up(&mut self, before: Duration, now: Duration) {
+    pub(crate) fn give_up(&mut self, before: Duration, now: Duration) {
         for (client, sent, request) in
             self.open.clone().into_values().filter(|(_, sent, _)| *sent <= before)
         {
@@ -105,7 +104,7 @@ impl Calls {
         }
     }
 
-    pub(super) fn record(&mut self, client: &Arc<str>, now: Duration, seen: &Seen) {
+    pub(crate) fn record(&mut self, client: &Arc<str>, now: Duration, seen: &Seen) {
         if self.is_full() {
             return;
         }
@@ -161,8 +160,9 @@ impl Calls {
                 });
             }
             Seen::Wrote { ref request, succeeded, .. } => {
-                self.compared
-                    .extend((!succeeded && !request.writes_otherwise).then_some(request.checksum));
+                if !succeeded && !request.writes_otherwise {
+                    self.compared.insert(request.checksum);
+                }
                 for put in request.put.iter().filter(|put| put.branch == Some(succeeded)) {
                     let facts = if put.lease == 0 { &mut self.written } else { &mut self.leased };
                     facts.add(&put.key, &put.value, self.has_fields);
@@ -184,7 +184,9 @@ impl Calls {
                     Some(Interruption::Failed(error)) => Some(CallError::Answer(error.clone())),
                     Some(Interruption::Closed) | None => None,
                 };
-                self.calls.extend(error.is_some().then(|| Call { error, ..watch(range) }));
+                if error.is_some() {
+                    self.calls.push(Call { error, ..watch(range) });
+                }
             }
             _ => {}
         }
@@ -193,45 +195,45 @@ impl Calls {
 
 impl Call {
     /// Whether it only removes keys or a lease, as the end of a test does.
-    pub(super) fn is_removal(&self) -> bool {
+    pub(crate) fn is_removal(&self) -> bool {
         self.is_write
             && self.value.is_none()
             && !matches!(self.method, Some(Method::LeaseGrant | Method::Proclaim))
     }
 
     /// Whether its client knows that it has put a value.
-    pub(super) fn has_put(&self) -> bool {
+    pub(crate) fn has_put(&self) -> bool {
         self.value.is_some() && self.error.is_none() && !self.has_failed_comparison
     }
 
     /// Whether its client has learned the state of its keys.
-    pub(super) fn has_read(&self) -> bool {
+    pub(crate) fn has_read(&self) -> bool {
         self.error.is_none() && (!self.is_write || self.has_failed_comparison)
     }
 
-    pub(super) fn has_key(&self, key: &Bytes) -> bool {
+    pub(crate) fn has_key(&self, key: &Bytes) -> bool {
         self.ranges.iter().any(|range| contains(range, key))
     }
 
     /// Whether it is the same request of the same client.
-    pub(super) fn is_like(&self, other: &Call) -> bool {
+    pub(crate) fn is_like(&self, other: &Call) -> bool {
         (&self.client, self.method, self.checksum) == (&other.client, other.method, other.checksum)
     }
 
-    pub(super) fn is_watch(&self) -> bool {
+    pub(crate) fn is_watch(&self) -> bool {
         self.method.is_none()
     }
 
-    pub(super) fn has_error(&self, errors: &[Error]) -> bool {
+    pub(crate) fn has_error(&self, errors: &[Error]) -> bool {
         matches!(&self.error, Some(CallError::Answer(error)) if errors.contains(error))
     }
 
-    pub(super) fn has_given_up(&self) -> bool {
+    pub(crate) fn has_given_up(&self) -> bool {
         self.error == Some(CallError::GaveUp) || self.has_error(&[Error::DeadlineExceeded])
     }
 
     /// The name of its method.
-    pub(super) fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         self.method.map_or("watch", Method::name)
     }
 }

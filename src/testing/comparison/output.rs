@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-/// So much is kept of the output before the fault, and of that after it. The answer is a part of these two.
-pub(super) const BYTES_MAX: usize = 1 << 20;
-/// A report shows so many lines before the fault, after it, and at the end.
-const SHOWN: (usize, usize, usize) = (3, 15, 25);
+/// This much is kept of the output before the fault, and of that after it. The answer is a part of these two.
+pub(crate) const BYTES_MAX: usize = 1 << 20;
+/// A report shows this many lines before the fault, after it, and at the end.
+const LINES_BEFORE_FAULT: usize = 3;
+const LINES_AFTER_FAULT: usize = 15;
+const LAST_LINES: usize = 25;
 const LINE_CHARS_MAX: usize = 300;
 /// The values that languages print as words.
 const CONSTANTS: [&str; 6] = ["true", "false", "none", "null", "nil", "undefined"];
@@ -13,17 +15,17 @@ const CONSTANTS: [&str; 6] = ["true", "false", "none", "null", "nil", "undefined
 const ACKNOWLEDGED: &str = "OK";
 
 #[derive(Default)]
-pub(super) struct Output {
+pub(crate) struct Output {
     before: String,
     /// `None` until the fault.
     after: Option<String>,
     answer: String,
     /// Whether a part is missing.
-    pub(super) is_cut: bool,
+    pub(crate) is_cut: bool,
 }
 
 impl Output {
-    pub(super) fn add(&mut self, text: &str, is_answer: bool) {
+    pub(crate) fn add(&mut self, text: &str, is_answer: bool) {
         let all = self.after.as_mut().unwrap_or(&mut self.before);
         all.push_str(text);
         if all.len() > BYTES_MAX {
@@ -38,43 +40,49 @@ impl Output {
     }
 
     /// The fault begins. A line that has begun belongs to what follows.
-    pub(super) fn note_fault(&mut self) {
+    pub(crate) fn note_fault(&mut self) {
         let line = self.before.rfind('\n').map_or(0, |end| end + 1);
         self.after.get_or_insert_with(|| self.before.split_off(line));
     }
 
     /// What was printed since the fault, or all if there was none.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         self.after.as_ref().unwrap_or(&self.before)
     }
 
     /// The lines for a report.
-    pub(super) fn shown(&self) -> String {
-        let Some(after) = &self.after else { return last_lines(&self.before, SHOWN.2).join("\n") };
-        let (mut lines, after) = (last_lines(&self.before, SHOWN.0), last_lines(after, usize::MAX));
-        lines.extend((!lines.is_empty()).then(|| "[the fault]".to_owned()));
-        lines.extend(shortened(after, SHOWN.1, SHOWN.2));
+    pub(crate) fn shown(&self) -> String {
+        let Some(after) = &self.after else {
+            return last_lines(&self.before, LAST_LINES).join("\n");
+        };
+        let mut lines = last_lines(&self.before, LINES_BEFORE_FAULT);
+        if !lines.is_empty() {
+            lines.push("[the fault]".to_owned());
+        }
+        lines.extend(shortened(last_lines(after, usize::MAX), LINES_AFTER_FAULT, LAST_LINES));
         lines.join("\n")
     }
 
     /// The lines of the standard output, without times. It is empty if a part is missing.
-    pub(super) fn answer(&self) -> BTreeSet<String> {
+    pub(crate) fn answer(&self) -> BTreeSet<String> {
         let lines = self.answer.lines().filter(|line| !self.is_cut && *line != ACKNOWLEDGED);
         let line = |line: &str| Vec::from_iter(line.split_whitespace().map(without_time)).join(" ");
         lines.map(line).filter(|line| !line.is_empty()).collect()
     }
 }
 
-/// So many of the first texts, and how many more there are.
-pub(super) fn at_most(count: usize, texts: impl Iterator<Item = String>) -> Vec<String> {
+/// This many of the first texts, and how many more there are.
+pub(crate) fn at_most(count: usize, texts: impl Iterator<Item = String>) -> Vec<String> {
     let mut texts = Vec::from_iter(texts);
     let more = texts.drain(count.min(texts.len())..).count();
-    texts.extend((more > 0).then(|| format!("and {more} more")));
+    if more > 0 {
+        texts.push(format!("and {more} more"));
+    }
     texts
 }
 
-/// So many of the first and of the last lines.
-pub(super) fn shortened(mut lines: Vec<String>, first: usize, last: usize) -> Vec<String> {
+/// This many of the first and of the last lines.
+pub(crate) fn shortened(mut lines: Vec<String>, first: usize, last: usize) -> Vec<String> {
     if lines.len() > first.saturating_add(last).saturating_add(1) {
         lines.splice(first..lines.len() - last, ["[more lines]".to_owned()]);
     }
@@ -100,7 +108,7 @@ fn without_time(word: &str) -> &str {
 }
 
 /// Whether a line is another one with other values. A line with other words is another message.
-pub(super) fn is_changed(line: &str, other: &str) -> bool {
+pub(crate) fn is_changed(line: &str, other: &str) -> bool {
     let is_value = |word: &str| {
         let bare = word.trim_matches(|char: char| char.is_ascii_punctuation());
         word.contains(|char: char| char.is_ascii_digit() || "\"'[]{}".contains(char))

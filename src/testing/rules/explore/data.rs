@@ -1,0 +1,144 @@
+//! The rules about which differences of the data count. The [proofs](super::proof) decide whether they are bugs.
+
+use super::case::Case;
+use crate::testing::comparison::difference::{Change, Difference};
+use crate::testing::comparison::fault::PlannedFault;
+use crate::testing::trace::seen::overlap;
+
+/// The differences that count, each with its sentence.
+pub(super) fn counted_differences(case: Case<'_>) -> Vec<(Difference, String)> {
+    // A correct program stores other data after it has lost its lease.
+    if case.fault == PlannedFault::ExpireLease {
+        return Vec::new();
+    }
+    let mut all = at_the_end(case);
+    if are_writes_comparable(case) {
+        all.extend(in_puts(case));
+        all.extend(in_deletes(case));
+    }
+    // A test that has lost a part of its fixed time has written less.
+    if case.is_ended_by_timer() {
+        all.retain(|(difference, _)| !difference.extra.is_empty());
+    }
+    all
+}
+
+/// A run that has succeeded must leave the data of the clean runs. Only such a run has data at the end.
+fn at_the_end(case: Case<'_>) -> Vec<(Difference, String)> {
+    let mut counted = Vec::new();
+    for difference in case.clean.differences(case.run, |run| run.data.as_ref()) {
+        if is_failed_clean_up(case, &difference) {
+            continue;
+        }
+        let Difference { name, is_of_keys, missing, extra, .. } = &difference;
+        let text = match (is_of_keys, &**missing, &**extra) {
+            (true, _, "") => format!("Missing at the end: {missing}."),
+            (true, "", _) => format!("Unlike the clean runs, it leaves {extra}."),
+            (true, ..) => format!("It leaves {extra} instead of {missing}."),
+            (false, "", _) => format!("At the end, {name} has {extra}. No clean run has that."),
+            (false, _, "") => format!("At the end, {name} lacks {missing}."),
+            (false, ..) => {
+                format!("At the end, {name} is {extra}. In the clean runs it is {missing}.")
+            }
+        };
+        counted.push((difference, text));
+    }
+    counted
+}
+
+/// A test that deletes its keys rarely checks that this has worked, so the keys that it leaves are no bug.
+fn is_failed_clean_up(case: Case<'_>, difference: &Difference) -> bool {
+    // The second start should find and remove what the first one has left.
+    if case.fault == PlannedFault::RestartCommand {
+        return false;
+    }
+    let mut usual_data = case.clean.runs.iter().filter_map(|run| run.data.as_ref());
+    if usual_data.all(|data| data.len() == 0) {
+        return true;
+    }
+    difference.change == Change::New && case.site.call.is_removal()
+}
+
+/// Whether the single writes of the run count, and not only their lasting effect.
+fn are_writes_comparable(case: Case<'_>) -> bool {
+    match case.fault {
+        // A second start writes everything again, and a late write changes the order.
+        PlannedFault::RestartCommand | PlannedFault::LateWrite => false,
+        // The write had no effect, so there is nothing to undo.
+        PlannedFault::FailRequest => true,
+        _ => !is_put_undone(case),
+    }
+}
+
+/// A careful client deletes a key whose put has an unknown result.
+fn is_put_undone(case: Case<'_>) -> bool {
+    let call = case.site.call;
+    let Some(next_write) = case.later_calls().find(|one| one.is_write) else { return false };
+    !call.is_removal() && next_write.is_removal() && overlap(&next_write.ranges, &call.ranges)
+}
+
+/// The puts count too, because a test may delete its keys before it ends.
+fn in_puts(case: Case<'_>) -> Vec<(Difference, String)> {
+    let mut all = case.clean.differences(case.run, |run| Some(&run.written));
+    // A program may take more than one lease, so only missing keys with leases count.
+    for difference in case.clean.differences(case.run, |run| Some(&run.leased)) {
+        if difference.change != Change::Renamed {
+            all.push(Difference { extra: String::new(), ..difference });
+        }
+    }
+    let has_ignored_error = has_ignored_failed_put(case);
+    let mut counted = Vec::new();
+    for difference in all {
+        if !case.run.has_succeeded() && !explains_failure(case, &difference, has_ignored_error) {
+            continue;
+        }
+        let Difference { name, is_of_keys, missing, extra, .. } = &difference;
+        // A program may skip states that it has not seen. So a missing put counts only after an ignored error.
+        let lacks_put = has_ignored_error && !missing.is_empty();
+        let text = match is_of_keys {
+            true if !extra.is_empty() => format!("Unlike the clean runs, it wrote {extra}."),
+            false if !extra.is_empty() => {
+                format!("Unlike the clean runs, it set {name} to {extra}.")
+            }
+            true if lacks_put => format!("It never wrote {missing}."),
+            false if lacks_put => format!("It never set {name} to {missing}."),
+            _ => continue,
+        };
+        counted.push((difference, text));
+    }
+    counted
+}
+
+fn has_ignored_failed_put(case: Case<'_>) -> bool {
+    case.fault == PlannedFault::FailRequest && case.site.call.value.is_some() && case.has_gone_on()
+}
+
+/// A program that fails may record that in the store. So its other data counts only if it can be the cause of the failure.
+fn explains_failure(case: Case<'_>, difference: &Difference, has_ignored_error: bool) -> bool {
+    if difference.change == Change::More || is_read_after_last_put(case, difference) {
+        return true;
+    }
+    let lacks_failed_put =
+        difference.extra.is_empty() && case.is_same_family(&difference.key, &case.site.call.key);
+    has_ignored_error && lacks_failed_put
+}
+
+fn is_read_after_last_put(case: Case<'_>, difference: &Difference) -> bool {
+    let newest_first = case.site.later.iter().rev().filter(|one| one.has_key(&difference.key));
+    newest_first.take_while(|one| one.value.is_none()).any(|one| !one.is_write)
+}
+
+/// After a fault of a delete, a program that succeeds must not have deleted more keys than usual.
+fn in_deletes(case: Case<'_>) -> Vec<(Difference, String)> {
+    if !case.site.call.is_removal() || !case.run.has_succeeded() {
+        return Vec::new();
+    }
+    let mut counted = Vec::new();
+    for difference in case.clean.differences(case.run, |run| Some(&run.deleted)) {
+        if !difference.extra.is_empty() {
+            let text = format!("Unlike the clean runs, it deleted {}.", difference.extra);
+            counted.push((difference, text));
+        }
+    }
+    counted
+}
