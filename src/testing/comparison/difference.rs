@@ -211,8 +211,8 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// Whether each extra value refers to a renamed key. After one skipped ID, all later keys get the ID of the next one.
-    /// So the ID of a key that is not new counts too, if the field does not have it in the clean runs.
+    /// Whether each extra value is the ID of a renamed key. A skipped ID shifts all later IDs, so a value may also name an
+    /// existing key that it never names in the clean runs.
     fn has_only_other_ids(&self, ids: &Ids, usual: &Facts, other: &Facts) -> bool {
         if self.extra.is_empty() || ids.of_all_keys.is_empty() {
             return false;

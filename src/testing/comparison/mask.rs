@@ -26,6 +26,10 @@ fn parts(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn split_off_number(word: &[u8]) -> [&[u8]; 3] {
     let letters = word.iter().take_while(|byte| byte.is_ascii_alphabetic()).count();
     let (name, rest) = word.split_at(letters);
+    // The low byte of a binary number can be a letter.
+    if rest.contains(&0) && [size_of::<u32>(), size_of::<u64>()].contains(&word.len()) {
+        return [word, &[], &[]];
+    }
     if rest.contains(&0) {
         let letters = rest.iter().rev().take_while(|byte| byte.is_ascii_alphabetic()).count();
         let (number, suffix) = rest.split_at(rest.len() - letters);

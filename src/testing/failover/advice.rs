@@ -22,6 +22,7 @@ pub(super) struct Advisor {
     pub(super) fault: ScenarioFault,
     pub(super) client: Circumstances,
     pub(super) given: GivenFlags,
+    pub(super) has_lock: bool,
 }
 
 impl Advisor {
@@ -156,9 +157,12 @@ impl Advisor {
         if self.client.lost.is_some() && !self.client.has_moved {
             return [ALL_ENDPOINTS].into_iter().chain(self.client.missing_setting()).collect();
         }
-        vec![
-            "Look for a loop that ends at an error.",
-            "If the service waits behind its own old lock, revoke the old lease or shorten its TTL.",
-        ]
+        let mut sentences = vec!["Look for a loop that ends at an error."];
+        if self.has_lock {
+            sentences.push(
+                "If the service waits behind its own old lock, revoke the old lease or shorten its TTL.",
+            );
+        }
+        sentences
     }
 }

@@ -182,7 +182,7 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
     }
 
     /// Runs the scenario until each use of a member was lost once. Returns the first attempt that has not passed,
-    /// or else the slowest one. One with a warning comes before the others.
+    /// or else the slowest one. One with a warning comes before the others, and gets the longest time.
     async fn lose_used_members(&self, scenario: Scenario, is_careful: bool) -> Outcome {
         let is_of_member = matches!(
             scenario.fault,
@@ -206,9 +206,15 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 // The result shows the failed probes of any attempt.
                 let failed_probes =
                     outcome.probes_during_fault.take().or(slowest.probes_during_fault.take());
+                let longest = outcome.verdict.time().max(slowest.verdict.time());
                 let rank = (outcome.has_warning(), outcome.verdict.time());
                 if rank > (slowest.has_warning(), slowest.verdict.time()) {
                     slowest = outcome;
+                }
+                if let (ScenarioVerdict::Passed(pass), Some(longest)) =
+                    (&mut slowest.verdict, longest)
+                {
+                    pass.time = longest;
                 }
                 slowest.probes_during_fault = failed_probes;
             }

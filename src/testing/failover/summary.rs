@@ -10,6 +10,7 @@ use crate::testing::model::{FailedProbes, Problem};
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Line, Tone};
 use crate::testing::timeline::Timeline;
+use crate::testing::timeline::clients::Held;
 use crate::testing::trace::UNNAMED;
 
 /// A result names this many things that were not seen, or that may be harmless.
@@ -102,6 +103,11 @@ impl Outcome {
 
     pub(super) fn has_warning(&self) -> bool {
         matches!(&self.verdict, ScenarioVerdict::Passed(pass) if !pass.warnings.is_empty())
+    }
+
+    fn has_lock(&self) -> bool {
+        let mut spans = self.timeline.clients().iter().flat_map(|client| &client.spans);
+        spans.any(|span| span.kind == Held::Lock)
     }
 
     /// Sentences name a client only if the service has several.
@@ -202,6 +208,7 @@ impl Summary {
             fault: outcome.scenario.fault,
             client: outcome.circumstances,
             given: self.given,
+            has_lock: outcome.has_lock(),
         };
         let mut parts = Vec::new();
         match &outcome.verdict {

@@ -73,6 +73,7 @@ fn no_hint_asks_for_what_the_user_has_done_or_cannot_do() {
         fault: ScenarioFault::Isolate,
         client: Circumstances { library, lost: Some(State::Running), has_moved },
         given,
+        has_lock: false,
     };
     let none = GivenFlags::default();
     let all = GivenFlags { probe: true, ready: true, invariant: true, supervised: true };

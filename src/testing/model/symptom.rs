@@ -30,7 +30,7 @@ pub(crate) enum Symptom {
     WatchGap {
         resumed: Duration,
         gap: Gap,
-        /// When keys were written in the gap whose values the client still lacks.
+        /// When a probe has written keys in the gap whose values the client still lacks.
         unseen_writes: Vec<Duration>,
     },
     /// The client has closed a watch, or has read its keys only once after its end, and does not watch them again.

@@ -75,10 +75,11 @@ fn has_had_repair_time(model: &Model, problem: &Problem) -> bool {
     }
 }
 
-/// Whether the client of a problem has been active for this time. One that has ended repairs nothing.
-fn has_run_for(model: &Model, problem: &Problem, since: Duration, time: Duration) -> bool {
+/// Whether the client of a problem was still active when it had had `repair_time`, counted from `since`. A client that has
+/// exited before that could not repair anything.
+fn has_run_for(model: &Model, problem: &Problem, since: Duration, repair_time: Duration) -> bool {
     let Some(client) = model.clients.get(&problem.client) else { return false };
-    client.last_active >= deadline(model, since, time)
+    client.last_active >= deadline(model, since, repair_time)
 }
 
 /// The end of a time that begins at `since`, or when clients have connected again after the faults.

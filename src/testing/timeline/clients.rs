@@ -132,6 +132,11 @@ impl Clients {
 
     /// Ends the recording.
     pub(super) fn finish(&mut self, now: Duration) {
+        for client in &mut self.all {
+            // Beyond the limit, new spans have taken the places of old ones.
+            client.spans.sort_by_key(|span| span.from);
+            client.open.clear();
+        }
         for finding in self.findings.finish(now) {
             let client = self.all.iter_mut().find(|client| client.name == finding.client);
             client.into_iter().for_each(|client| client.hints.push(finding.clone()));

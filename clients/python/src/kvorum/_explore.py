@@ -231,13 +231,16 @@ def _end_fixtures(item: pytest.Item, teardown: pytest.TestReport) -> None:
 
 def _text(report: dict[str, Any]) -> str:
     """The bugs come first, because pytest's summary has only the first line."""
-    blocks = report.get("document") or [{"text": report.get("summary", "")}]
+    blocks = report["document"]
     sections = [block for block in blocks if "fields" in block]
     sentences = [block["text"] for block in blocks if "fields" not in block]
     # The first sections are those of the bugs, in the same order.
-    schedules = [bug["schedule"] for bug in report.get("reports", [])]
+    schedules = [bug["schedule"] for bug in report["reports"]]
     texts = [_section(*pair) for pair in zip_longest(sections, schedules[: len(sections)])]
-    return "\n\n".join([*texts, "\n".join(sentences)])
+    if schedules or report["enough_budget_ms"] is None:
+        return "\n\n".join([*texts, "\n".join(sentences)])
+    # The first sentence says that the exploration is incomplete.
+    return "\n\n".join([sentences[0], *texts, "\n".join(sentences[1:])])
 
 
 def _section(section: dict[str, Any], schedule: str | None) -> str:
@@ -253,7 +256,8 @@ def _section(section: dict[str, Any], schedule: str | None) -> str:
 
 
 def _result(done: subprocess.CompletedProcess[str], report: dict[str, Any]) -> Result:
-    text = _text(report)
+    # Without a report, kvorum could not write the file, and only its output has the result.
+    text = _text(report) if "document" in report else done.stdout.strip()
     if done.returncode == EXIT_USAGE:
         # A worker of pytest-xdist would not show the reason of an exit.
         if "PYTEST_XDIST_WORKER" not in os.environ:

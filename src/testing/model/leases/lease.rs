@@ -41,7 +41,7 @@ pub(super) struct Lease {
     /// The time and the member of its grant or its last renewal.
     pub(super) refreshed: Duration,
     pub(super) member: usize,
-    /// Its first renewal after the faults, and after the first lease that its client has granted since.
+    /// Its first renewal after the faults. The client's first new grant resets it.
     pub(super) first_renewal: Option<Duration>,
     /// Whether its client has granted a newer lease since the first fault.
     pub(super) may_be_replaced: bool,
@@ -99,13 +99,13 @@ impl Lease {
     }
 
     /// Whether the client goes on renewing it after the faults. One renewal may be the last of a lease that the client is
-    /// replacing, so a second one is awaited if that is soon, or if the client has granted a new lease.
-    pub(super) fn is_still_renewed(&self, faults: &Faults) -> bool {
+    /// replacing, so a second one is awaited if that is soon, or if the client has a newer lease without keys.
+    pub(super) fn is_still_renewed(&self, faults: &Faults, has_empty_lease: bool) -> bool {
         let Some(first) = self.first_renewal else { return false };
         if !faults.is_after_faults(first) {
             return false;
         }
-        let needs_second = self.may_be_replaced || self.ttl <= SHORT_TTL_MAX;
+        let needs_second = (self.may_be_replaced && has_empty_lease) || self.ttl <= SHORT_TTL_MAX;
         !needs_second || first + RENEWAL_INTERVAL_MIN <= self.refreshed
     }
 

@@ -260,7 +260,8 @@ impl Leases {
 
     fn absence_after(&self, lease: &Lease, end: LeaseEnd) -> Absence {
         // The client has moved to a new lease, and has left its keys behind.
-        if end == LeaseEnd::Abandoned && lease.may_be_replaced && self.renews_empty_lease() {
+        if end == LeaseEnd::Abandoned && lease.may_be_replaced && self.renews_empty_lease(lease.ttl)
+        {
             return Absence::ProbablyLost;
         }
         if end.is_intended() {
@@ -277,8 +278,9 @@ impl Leases {
         Absence::Lost
     }
 
-    fn renews_empty_lease(&self) -> bool {
-        self.live.values().any(|lease| lease.state == LeaseState::Renewed && lease.keys.is_empty())
+    fn renews_empty_lease(&self, ttl: Duration) -> bool {
+        let mut renewed = self.live.values().filter(|lease| lease.state == LeaseState::Renewed);
+        renewed.any(|lease| lease.keys.is_empty() && lease.ttl == ttl)
     }
 
     /// The registered keys of a lease that the client has not replaced.
@@ -314,7 +316,9 @@ impl Leases {
         self.dead.assess(context, self.last_grant, assessment);
 
         let faults = context.faults;
-        let unrenewed = self.live.iter().filter(|(_, lease)| !lease.is_still_renewed(faults));
+        let has_empty_lease = self.live.values().any(|lease| lease.keys.is_empty());
+        let unrenewed =
+            self.live.iter().filter(|(_, lease)| !lease.is_still_renewed(faults, has_empty_lease));
         for (id, lease) in unrenewed.take(UNRENEWED_MAX) {
             // A key from after the faults has nothing to prove.
             let mut keys = self.needed_keys(*id, lease);

@@ -6,7 +6,7 @@
 //! | any | the holder puts it with the lease of its lock | live |
 //! | live | it is deleted, or put with another lease | forgotten |
 //! | live since before the faults | its lease ends after a fault | missing |
-//! | missing | any instance puts a similar key | forgotten |
+//! | missing | any instance puts that key, or a similar one with a lease | forgotten |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +49,10 @@ impl HolderKeys {
         if self.live.get(key).is_some_and(|live| live.lease != lease) {
             self.live.remove(key);
         }
-        self.missing.retain(|missing, _| !is_similar(missing, key));
+        self.missing.remove(key);
+        if lease != 0 {
+            self.missing.retain(|missing, _| !is_similar(missing, key));
+        }
     }
 
     pub(super) fn note_lease_end(&mut self, context: Context<'_>, lease: i64) {

@@ -186,6 +186,13 @@ impl Locks {
     ) {
         let Some((key, lease)) = self.contender(context).keys.remove_entry(key) else { return };
         self.queues.remove(&key, lease, context.client);
+        // The watches that a client keeps after a normal unlock do not depend on the lock. It may have guarded only its start.
+        if reason.is_none()
+            && context.faults.first_action.is_none()
+            && !self.is_holder(context.client)
+        {
+            self.contender(context).watches.clear();
+        }
         effects
             .change(context.client, Change::Ended(Holding::Lock(key), reason.map(str::to_owned)));
     }

@@ -116,7 +116,7 @@ impl Requests {
         if let Some((since, symptom)) = lasting {
             assessment.problems.push(context.problem(&context.faults.moment(since), b"", symptom));
         }
-        if let Some((since, symptom)) = self.retries.assumed(context, half) {
+        if let Some((since, symptom)) = self.retries.perhaps_lost_write(context, half) {
             let problem = context.problem(&context.faults.moment(since), b"", symptom);
             assessment.problems.push(Problem { is_certain: false, ..problem });
         }

@@ -33,6 +33,8 @@ const NEXT_LOSS_TIME: Duration = Duration::from_secs(1);
 const RETRIES_MIN: u32 = 3;
 /// After this many successes in a row, a client that uses the members in turn has left out the lost one.
 pub(super) const SUCCESSES_MIN: u32 = 4;
+/// A request that is sent within this time after the faults belongs to the recovery, and so does its retry.
+const RECOVERY_WINDOW: Duration = Duration::from_secs(2);
 /// A retry with another key is looked for among this many of the last failed requests.
 const RECENT_FAILURES_MAX: usize = 100;
 /// A write with another value or key can repeat a failed one if it follows within this time, or within half of the usual interval.
@@ -47,6 +49,8 @@ pub(super) struct Retries {
     recent_failures: VecDeque<RetryKey>,
     /// The failed writes that it has perhaps repeated with other keys.
     replaced: Option<FailedRequests>,
+    /// When the first request was sent that a lost member has not answered.
+    first_unanswered: Option<Duration>,
     /// How many requests it has repeated.
     retry_count: u32,
     /// The successes since a request last failed at a lost member.
@@ -136,6 +140,7 @@ impl Retries {
         if context.faults.is_lost(member) {
             let is_stale_read = request.is_serializable && !request.is_write;
             if was_open && (error.is_some() || is_stale_read) {
+                self.first_unanswered.get_or_insert(sent);
                 self.note_failure(context.now, member, request);
             }
         } else if error.is_none() {
@@ -172,22 +177,34 @@ impl Retries {
         if context.faults.lost_members.is_empty() && self.failed.is_empty() {
             return Retry::NotShown;
         }
+        let at_lost = self.open.values().find(|open| context.faults.is_lost(open.member));
+        if let Some(open) = at_lost {
+            self.first_unanswered.get_or_insert(open.sent);
+        }
         let repeats_open = self.remove_repeated_open(context, request);
         let repeats_failed = self.remove_repeated_failed(context, request, sent);
         if !repeats_open && !repeats_failed {
             let replaces_open = self.mark_replaced_open(context, request);
             let replaces_failed = self.remove_replaced_failed(context, request, sent);
-            // `assumed` reports what is only a guess, but not for the first failed request.
-            if !replaces_open && !(replaces_failed && self.has_replaced_several()) {
+            // One failed write that is followed by a similar one is no sign of a retry yet. Several are.
+            let is_perhaps_retry =
+                replaces_open || (replaces_failed && self.has_replaced_several());
+            if !is_perhaps_retry {
                 return Retry::NotShown;
             }
         }
         // Later retries are the normal work of a client that uses the members in turn.
-        if self.retry_count == 0 {
+        if self.retry_count == 0 && self.has_met_fault_at_once(context) {
             self.last_repair = context.now;
         }
         self.retry_count = self.retry_count.saturating_add(1);
         Retry::Shown
+    }
+
+    /// Otherwise the client has worked until its requests came to the lost member in turn.
+    fn has_met_fault_at_once(&self, context: Context<'_>) -> bool {
+        let end_of_faults = context.faults.works_since.unwrap_or(context.now);
+        self.first_unanswered.is_some_and(|sent| sent < end_of_faults + RECOVERY_WINDOW)
     }
 
     /// Marks a write that waits at a lost member, and that this one may replace. Returns whether there was one.
@@ -301,7 +318,7 @@ impl Retries {
 
     /// Writes at a lost member that were perhaps repeated with other keys, with the time of the first one. Those that have
     /// failed count only if that goes on after this time.
-    pub(super) fn assumed(
+    pub(super) fn perhaps_lost_write(
         &self,
         context: Context<'_>,
         after: Duration,
@@ -352,5 +369,6 @@ impl Retries {
         self.retry_count = 0;
         self.failed.clear();
         self.replaced = None;
+        self.first_unanswered = None;
     }
 }

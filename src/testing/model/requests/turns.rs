@@ -15,8 +15,8 @@ use crate::testing::model::context::Context;
 use crate::testing::trace::RequestGroup;
 use crate::testing::trace::seen::Request;
 
-/// The successes in a row that a group needs while other requests of its client still go to a lost member. Each of
-/// its requests then goes there by chance, and this many miss it in less than one run of a hundred.
+/// The successes in a row that a group needs while other requests of its client still go to a lost member. Twelve
+/// requests all miss one of three members by chance in less than 1 % of the runs.
 pub(crate) const SUCCESSES_MAX: u32 = 12;
 
 #[derive(Debug, Clone, Default)]

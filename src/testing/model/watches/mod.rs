@@ -18,8 +18,8 @@ use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding
 use super::faults::Faults;
 use super::locks::Locks;
 use crate::testing::actions::method::Method;
-use crate::testing::trace::Event;
 use crate::testing::trace::seen::{Interruption, Range, Request, Seen, stem};
+use crate::testing::trace::{Event, UNNAMED};
 
 /// The most ranges that are remembered as read by a client.
 const READ_RANGES_MAX: usize = 1000;
@@ -101,11 +101,12 @@ impl Watches {
                     self.follow_members(context, &range, effects);
                 }
             }
-            Event::Client { seen: seen @ Seen::Wrote { revision, .. }, .. } => {
+            Event::Client { name, seen: seen @ Seen::Wrote { revision, .. }, .. } => {
+                let is_by_probe = **name == *UNNAMED;
                 for put in seen.applied() {
                     for range in overlapping(&self.outages, &single(&put.key)) {
                         if let Some(outage) = self.outages.get_mut(&range) {
-                            outage.note_change(&put.key, context.now, *revision);
+                            outage.note_change(context, &put.key, *revision, is_by_probe);
                         }
                     }
                 }
@@ -275,7 +276,7 @@ impl Watches {
                     continue;
                 }
                 if let Some(outage) = self.outages.get_mut(&watched) {
-                    outage.unseen.note_read(known);
+                    outage.unseen.note_read();
                 }
                 if read_replaces(known, &watched) {
                     self.note_read(context, &watched);

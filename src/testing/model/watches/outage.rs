@@ -103,12 +103,20 @@ impl Outage {
     }
 
     /// Notes a write to a key of the range.
-    pub(super) fn note_change(&mut self, key: &[u8], now: Duration, revision: i64) {
+    pub(super) fn note_change(
+        &mut self,
+        context: Context<'_>,
+        key: &[u8],
+        revision: i64,
+        is_by_probe: bool,
+    ) {
         if self.is_over() {
             self.unseen.note_event(key);
         } else if self.received < Some(revision) {
             self.first_missed.get_or_insert(revision);
-            self.unseen.add(key, now, revision);
+            if is_by_probe {
+                self.unseen.add(key, context.now, revision);
+            }
         }
     }
 

@@ -2,17 +2,15 @@
 //!
 //! | A key | Event | Afterwards |
 //! |---|---|---|
-//! | any | it is written while the range gets no events | unseen |
+//! | any | a probe writes it while the range gets no events | unseen |
 //! | unseen | a new watcher begins before that write | seen |
 //! | unseen | it is written again while the range gets events | seen |
-//! | unseen | the client reads it | seen |
+//! | unseen | the client reads any key of the range, so it can get keys on demand | seen |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::testing::trace::seen::{Range, contains};
 
 /// The most unseen keys of one range that are followed.
 const KEYS_MAX: usize = 100;
@@ -37,8 +35,8 @@ impl UnseenKeys {
         self.0.remove(key);
     }
 
-    pub(super) fn note_read(&mut self, range: &Range) {
-        self.0.retain(|key, _| !contains(range, key));
+    pub(super) fn note_read(&mut self) {
+        self.0.clear();
     }
 
     /// A new watcher gets the events after this revision.

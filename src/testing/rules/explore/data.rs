@@ -52,10 +52,12 @@ fn is_failed_clean_up(case: Case<'_>, difference: &Difference) -> bool {
     if case.fault == PlannedFault::RestartCommand {
         return false;
     }
+    // The clean runs leave no key at all, so all that is left now was meant to be deleted.
     let mut usual_data = case.clean.runs.iter().filter_map(|run| run.data.as_ref());
     if usual_data.all(|data| data.len() == 0) {
         return true;
     }
+    // The fault has affected a delete, and keys are left that no clean run leaves.
     difference.change == Change::New && case.site.call.is_removal()
 }
 
@@ -64,7 +66,7 @@ fn are_writes_comparable(case: Case<'_>) -> bool {
     match case.fault {
         // A second start writes everything again, and a late write changes the order.
         PlannedFault::RestartCommand | PlannedFault::LateWrite => false,
-        // The write had no effect, so there is nothing to undo.
+        // The write has failed, so a later delete undoes nothing.
         PlannedFault::FailRequest => true,
         _ => !is_put_undone(case),
     }
@@ -77,36 +79,53 @@ fn is_put_undone(case: Case<'_>) -> bool {
     !call.is_removal() && next_write.is_removal() && overlap(&next_write.ranges, &call.ranges)
 }
 
-/// The puts count too, because a test may delete its keys before it ends.
+/// A test may delete its keys before it ends, so its puts are compared too.
 fn in_puts(case: Case<'_>) -> Vec<(Difference, String)> {
-    let mut all = case.clean.differences(case.run, |run| Some(&run.written));
-    // A program may take more than one lease, so only missing keys with leases count.
-    for difference in case.clean.differences(case.run, |run| Some(&run.leased)) {
-        if difference.change != Change::Renamed {
-            all.push(Difference { extra: String::new(), ..difference });
-        }
-    }
     let has_ignored_error = has_ignored_failed_put(case);
     let mut counted = Vec::new();
-    for difference in all {
+    for difference in differences_of_puts(case) {
         if !case.run.has_succeeded() && !explains_failure(case, &difference, has_ignored_error) {
             continue;
         }
-        let Difference { name, is_of_keys, missing, extra, .. } = &difference;
-        // A program may skip states that it has not seen. So a missing put counts only after an ignored error.
-        let lacks_put = has_ignored_error && !missing.is_empty();
-        let text = match is_of_keys {
-            true if !extra.is_empty() => format!("Unlike the clean runs, it wrote {extra}."),
-            false if !extra.is_empty() => {
-                format!("Unlike the clean runs, it set {name} to {extra}.")
-            }
-            true if lacks_put => format!("It never wrote {missing}."),
-            false if lacks_put => format!("It never set {name} to {missing}."),
-            _ => continue,
-        };
-        counted.push((difference, text));
+        if !difference.extra.is_empty() {
+            let text = extra_put_text(&difference);
+            counted.push((difference, text));
+        } else if has_ignored_error && !difference.missing.is_empty() {
+            // A program may skip states that it has not seen. So a missing put counts only after an ignored error.
+            let text = missing_put_text(&difference);
+            counted.push((difference, text));
+        }
     }
     counted
+}
+
+/// A correct program takes a new lease after an error, and puts its keys again. So of the puts with a lease, only
+/// missing ones are a difference.
+fn differences_of_puts(case: Case<'_>) -> Vec<Difference> {
+    let mut all = case.clean.differences(case.run, |run| Some(&run.written));
+    for mut difference in case.clean.differences(case.run, |run| Some(&run.leased)) {
+        if difference.change != Change::Renamed {
+            difference.extra.clear();
+            all.push(difference);
+        }
+    }
+    all
+}
+
+fn extra_put_text(Difference { name, is_of_keys, extra, .. }: &Difference) -> String {
+    if *is_of_keys {
+        format!("Unlike the clean runs, it wrote {extra}.")
+    } else {
+        format!("Unlike the clean runs, it set {name} to {extra}.")
+    }
+}
+
+fn missing_put_text(Difference { name, is_of_keys, missing, .. }: &Difference) -> String {
+    if *is_of_keys {
+        format!("It never wrote {missing}.")
+    } else {
+        format!("It never set {name} to {missing}.")
+    }
 }
 
 fn has_ignored_failed_put(case: Case<'_>) -> bool {

@@ -53,7 +53,7 @@ pub(crate) fn judge(case: Case<'_>) -> Judgement {
     let mut symptoms = new_client_bugs(case);
     symptoms.extend(ending::symptoms(case));
     symptoms.extend(answer::wrong_answer(case));
-    if has_delay_ended_lease(case) {
+    if has_lease_expired_during_delay(case) {
         for symptom in &mut symptoms {
             symptom.is_certain = false;
             symptom.text.insert_str(0, LEASE_EXPIRED);
@@ -84,7 +84,7 @@ pub(crate) fn judge(case: Case<'_>) -> Judgement {
 }
 
 /// A slow answer of etcd lets the lease of a correct program expire too, so what follows proves nothing.
-fn has_delay_ended_lease(case: Case<'_>) -> bool {
+fn has_lease_expired_during_delay(case: Case<'_>) -> bool {
     if case.fault == PlannedFault::ExpireLease {
         return false;
     }

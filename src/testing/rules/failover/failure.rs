@@ -2,7 +2,7 @@
 
 use super::recovery::Recovery;
 use super::verdict::Cause;
-use crate::testing::model::{Invariant, ServiceModel, Symptom};
+use crate::testing::model::{Invariant, Problem, ServiceModel, Symptom};
 use crate::testing::trace::RequestGroup;
 
 /// The rules that need no time limit, and so also apply during the faults.
@@ -53,9 +53,20 @@ fn keeps_exiting(recovery: &Recovery<'_>) -> Option<Cause> {
 
 /// The service has had its time to repair a watch, a lease or its requests.
 fn has_overdue_problem(recovery: &Recovery<'_>) -> Option<Cause> {
-    let overdue = recovery.facts.iter().filter(|problem| recovery.is_overdue(problem));
+    let causes = recovery.facts.iter().filter(|problem| !is_consequence(recovery, problem));
+    let overdue = causes.filter(|problem| recovery.is_overdue(problem));
     // A cause that does not depend on timing comes first, because it needs no repetition.
     overdue.cloned().map(Cause::Client).min_by_key(Cause::depends_on_timing)
+}
+
+/// A client whose requests keep failing at a lost member may never get as far as its next watch, for example in a campaign.
+/// These requests are then the cause to report.
+fn is_consequence(recovery: &Recovery<'_>, problem: &Problem) -> bool {
+    if !matches!(problem.symptom, Symptom::WatchEnded(..)) {
+        return false;
+    }
+    let mut of_client = recovery.facts.iter().filter(|other| other.client == problem.client);
+    of_client.any(|other| matches!(other.symptom, Symptom::Requests { .. }))
 }
 
 /// A service that is started while a member is down must become ready without that member.

@@ -72,7 +72,7 @@ fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEv
     for group in model.periodic.expected.keys() {
         if stopped.contains_key(group) {
             missing.push((None, MissingEvidence::PeriodicRequest(group.clone())));
-        } else if !has_had_turn_at_each_member(model, group) {
+        } else if !avoids_or_retries_lost_member(model, group) {
             missing.push((None, MissingEvidence::Turn(group.clone())));
         }
     }
@@ -93,7 +93,7 @@ fn missing_evidence(recovery: &Recovery<'_>) -> Vec<(Option<Arc<str>>, MissingEv
 
 /// A client that uses the members in turn reaches the lost one only after a few requests of each kind. All instances run
 /// the same code, so one of them is enough.
-fn has_had_turn_at_each_member(model: &Model, group: &RequestGroup) -> bool {
+fn avoids_or_retries_lost_member(model: &Model, group: &RequestGroup) -> bool {
     // An operator does not choose the member. Its API server does.
     if model.faults.lost_members.is_empty() || model.process.is_operator() {
         return true;

@@ -194,6 +194,8 @@ fn a_guess_is_a_warning_with_a_probe_and_fails_only_if_the_probe_confirms_it() {
         ("watch 1 1, pause 1, cancel 1 1, put 2 | good", "warning"),
         ("watch 1 1, pause 1, put 2 | good", "watch-on-lost-member"),
         ("watch 1 1, kill 1, closed 1 1, put 2 | good", "watch-not-resumed"),
+        ("grant 1 7 5, lock 1 7, watch 1 1, revoke 1 7, pause 1, put 2", "watch-on-lost-member"),
+        ("watch 1 1, pause 1, closed 1 1, put 2 | lose 1 *", "requests-to-lost-member"),
         // A watch may end with its lock, unless waiters have it too, or the client gets the lock again.
         (&format!("{led}, {successor} | {renewals}"), "passed"),
         (&format!("b: watch 2 5, {led}, {successor} | {renewals}"), "watch-not-resumed"),
@@ -215,6 +217,14 @@ fn a_pass_waits_for_rare_requests_and_for_leases_that_are_being_replaced() {
         (
             &format!("job 1, pause 1 | {reads}job 2, {reads}job 3, {reads}lose-job 1"),
             "requests-to-lost-member",
+        ),
+        // Its first write at the lost member comes after the deadline, and is repeated.
+        (
+            &format!(
+                "job 1, pause 1, {}retry | {reads}job 2",
+                format!("{reads}{reads}{reads}job 2, ").repeat(3)
+            ),
+            "passed",
         ),
         // Each retry has a new key.
         (&format!("job 1, pause 1 | {reads}job 2, {reads}lose-job 1, job 2"), "needs-probe"),
