@@ -321,7 +321,23 @@ async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late
         SavedState::save_when_settled(&client, Selection::default(), 10 * time),
         write
     );
-    assert!(saved.unwrap().has_prefix(b"late"));
+    let saved = saved.unwrap();
+    assert!(saved.has_prefix(b"late"));
+
+    // Only a write that can give a controller work needs the time to settle, even if it was undone.
+    let waits = async |time| {
+        let began = std::time::Instant::now();
+        assert_eq!(saved.reset_until_settled(&client, time).await.unwrap().passes, 0);
+        began.elapsed() >= time
+    };
+    client.put("/registry/leases/kube-system/apiserver-a", "heartbeat").await.unwrap();
+    assert!(!waits(10 * time).await);
+    for key in ["gone", "/registry/leases/shop/operator"] {
+        client.put(key, "").await.unwrap();
+        client.delete(key).await.unwrap();
+        assert!(waits(time).await, "{key}");
+    }
+    assert!(waits(2 * time).await, "the last reset has waited for a shorter time");
 }
 
 #[test]

@@ -185,6 +185,7 @@ pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
     let saved = SavedState::save_when_settled(&call.client, call.selection.clone(), time);
     let saved = call.client.block_on(saved).map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
+    saved.write_marks(call.file);
     let (keys, revision) = (saved.key_count(), saved.revision());
     call.warn_if(keys == 0);
     let plural = if keys == 1 { "" } else { "s" };
