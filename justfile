@@ -73,7 +73,7 @@ test-examples *filters: build-third-party
 test-services *filters: judges build-third-party
     RUST_TEST_THREADS=1 tests/run.sh test-services "$@"
 
-# Run the examples with Kubernetes. Needs Go, Python, curl, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
+# Run the examples with Kubernetes. Needs Go, Python, curl, openssl, pgrep, and a kube-apiserver in TEST_ASSET_KUBE_APISERVER, beside Kubernetes' other programs.
 test-envtest *filters: build-envtest
     RUST_TEST_THREADS=2 tests/run.sh test-envtest "$@"
 

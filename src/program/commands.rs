@@ -93,7 +93,7 @@ const COMMANDS: &[Command] = &[
         arguments: "[flags] [-- COMMAND]",
         help: "Starts a Kubernetes control plane for tests",
         more: kubernetes::more_help,
-        flags: &[(kubernetes::FLAGS, "")],
+        flags: &[(&[kubernetes::VERSION], "KVORUM_"), (kubernetes::FLAGS, "")],
         run: kubernetes::run,
         explain: kubernetes::explain,
         ..PLAIN

@@ -185,6 +185,13 @@ fn config(
     Ok(config)
 }
 
+/// For a client that configures rustls itself: the cryptography, and the CAs that the system trusts, in DER.
+#[doc(hidden)]
+pub fn for_other_libraries() -> (Arc<tokio_rustls::rustls::crypto::CryptoProvider>, Vec<Vec<u8>>) {
+    let roots = rustls_native_certs::load_native_certs().certs;
+    (Arc::new(super::provider(&[])), roots.iter().map(|root| root.to_vec()).collect())
+}
+
 /// The CAs that the system trusts: from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or from the usual paths
 /// of Linux distributions. Invalid certificates are ignored, as in Go.
 fn system_roots(flag: &str) -> Vec<Certificate> {

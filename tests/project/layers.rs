@@ -108,6 +108,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("hickory_resolver", &["os"]),
     ("rustls_native_certs", &["tls"]),
     ("rcgen", &["tls"]),
+    ("ureq", &["program"]),
     ("tracing_subscriber", &["program"]),
     ("opentelemetry", &["trace"]),
     ("opentelemetry_otlp", &["trace"]),

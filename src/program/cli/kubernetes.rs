@@ -15,6 +15,13 @@ use crate::program::test_cluster::kubernetes::{self, Kubernetes, NODES_MAX, Name
 /// The port on which controller-runtime serves webhooks.
 const WEBHOOK_PORT: u16 = 9443;
 
+/// It is also read from `KVORUM_KUBERNETES_VERSION`.
+pub(crate) const VERSION: Flag = string(
+    "kubernetes-version",
+    "",
+    "download this version of Kubernetes once, such as 1.36 or 1.36.2, and use it",
+);
+
 pub(crate) const FLAGS: &[Flag] = &[
     switch(
         "controllers",
@@ -44,7 +51,7 @@ pub(crate) const FLAGS: &[Flag] = &[
     list(
         "api-server-flags",
         "",
-        "more flags for kube-apiserver, such as \"--feature-gates=AllBeta=true\"",
+        "more flags for kube-apiserver, such as \"--feature-gates=AllBeta=true\"; all servers get the gates",
     ),
     string(
         "log-dir",
@@ -56,9 +63,9 @@ pub(crate) const FLAGS: &[Flag] = &[
 
 pub(crate) fn more_help() -> String {
     "COMMAND gets KUBECONFIG, and has kubectl and kvorum in its PATH. Without a\n\
-     command, kvorum prints the variables. The programs of Kubernetes come from\n\
-     $KUBEBUILDER_ASSETS or $PATH. The exit code is that of COMMAND, or 125 if\n\
-     Kubernetes does not run.\n"
+     command, kvorum prints the variables. Without a version, the programs of\n\
+     Kubernetes come from $KUBEBUILDER_ASSETS or $PATH. The exit code is that of\n\
+     COMMAND, or 125 if Kubernetes does not run.\n"
         .to_owned()
 }
 
@@ -117,7 +124,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     if log_directory.is_none() && api_server_flags.iter().any(is_verbosity) {
         warn("the log of the API server is not shown; add --log-dir=logs to keep it");
     }
+    let version = arguments.given("kubernetes-version").filter(|text| !text.trim().is_empty());
+    let version = version.map(str::parse).transpose();
     kubernetes::run(&Kubernetes {
+        version: version
+            .map_err(|error| Failure::usage(format!("--kubernetes-version: {error}")))?,
         members: members(arguments.get("members"))?,
         has_tls: arguments.is_set("tls"),
         has_controllers: arguments.is_set("controllers") || nodes > 0,

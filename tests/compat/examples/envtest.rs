@@ -12,7 +12,7 @@ use super::{common, run};
 const KUBE_APISERVER: &str = "TEST_ASSET_KUBE_APISERVER";
 
 /// The directory of the kube-apiserver.
-fn assets() -> PathBuf {
+pub(super) fn assets() -> PathBuf {
     let path = env::var_os(KUBE_APISERVER);
     let path = path
         .unwrap_or_else(|| panic!("set {KUBE_APISERVER} to a kube-apiserver, beside a kubectl"));
@@ -92,11 +92,12 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
 }
 
 #[test]
-#[ignore = "needs curl, Python and a kube-apiserver: just test-envtest"]
+#[ignore = "needs curl, openssl, Python and a kube-apiserver: just test-envtest"]
 fn a_control_plane_runs_workloads_and_webhooks_and_loses_its_leader() {
     let (assets, port) = (assets(), common::ports::free_port().to_string());
     let script = r#"timeout 10m "$KVORUM" kubernetes --nodes=2 --members=3 --tls --apply=manifests,/dev/stdin \
-        --webhook="shop/hooks=$0" --service-account=shop/operator --log-dir="$LOGS" --api-server-flags=--v=2 \
+        --webhook="shop/hooks=$0" --service-account=shop/operator --log-dir="$LOGS" \
+        --api-server-flags="--v=2 --feature-gates=ContextualLogging=false" \
         -- sh test.sh "$0" >>"$LOGS/kvorum" 2>&1; echo "exit code $?"; cat "$LOGS/kvorum""#;
     let logs = tempfile::tempdir().unwrap();
     let (_, output) = run_in("../tests/compat/examples/kubernetes", || {

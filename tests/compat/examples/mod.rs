@@ -7,6 +7,7 @@
 //! [`bugs`] runs the programs in `examples/bugs` instead, which `kvorum run` must expose.
 
 mod bugs;
+mod download;
 mod envtest;
 mod failover;
 mod go;

@@ -7,15 +7,17 @@ use std::process::Command;
 use super::common::server::kvorum;
 use super::run::text;
 
-/// An API server that writes a key while it starts, and notes each write that fails. Another kvorum takes its port.
+/// An API server that writes a key while it starts, and notes each write that fails. Another kvorum takes its port, and
+/// answers `/readyz`.
 const API_SERVER: &str = r#"#!/bin/sh
 printf '%s\n' "$@" >flags
 for flag; do
     case $flag in --etcd-servers=*) store=${flag#*=} ;; --secure-port=*) port=${flag#*=} ;; esac
+    case $flag in --tls-cert-file=*) cert=${flag#*=} ;; --tls-private-key-file=*) key=${flag#*=} ;; esac
 done
 for _ in 1 2 3 4 5; do "$KVORUM" etcdctl --endpoints="$store" put /registry/own 1 || echo failed >>met; done
-export ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:$port ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:$port
-exec "$KVORUM" --in-memory --listen-peer-urls=http://127.0.0.1:0"#;
+export ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:$port ETCD_ADVERTISE_CLIENT_URLS=https://127.0.0.1:$port
+exec "$KVORUM" --in-memory --cert-file="$cert" --key-file="$key" --listen-peer-urls=http://127.0.0.1:0"#;
 
 /// Runs a script with the stand-ins. No fault may meet an API server. Returns what it has printed.
 fn script(script: &str) -> String {
@@ -46,6 +48,7 @@ fn script(script: &str) -> String {
     let output = command
         .env_remove("TEST_ASSET_KUBE_APISERVER")
         .env_remove("TEST_ASSET_KUBECTL")
+        .env_remove("KVORUM_KUBERNETES_VERSION")
         .output()
         .unwrap();
     let output = text(&output.stdout);
@@ -143,6 +146,8 @@ fn kubernetes_says_what_is_missing() {
     let directory = tempfile::tempdir().unwrap();
     for (flags, variable, code, part) in [
         (&[][..], "", 125, "micromamba create"),
+        (&[], "", 125, "nor in $PATH. Add --kubernetes-version"),
+        (&["--kubernetes-version=../1.36"], "", 2, "write 1.36 or 1.36.2"),
         (&[], "/bin/false", 125, "kube-apiserver has ended with the exit code 1"),
         (&[], "/nowhere", 125, "$TEST_ASSET_KUBE_APISERVER is /nowhere"),
         (&["--apply=crds"], "", 2, "no file \"crds\""),
@@ -167,6 +172,7 @@ fn kubernetes_says_what_is_missing() {
         command
             .arg("kubernetes")
             .args(flags)
+            .env_remove("KVORUM_KUBERNETES_VERSION")
             .env("PATH", directory.path())
             .env("KUBEBUILDER_ASSETS", directory.path());
         let output = command

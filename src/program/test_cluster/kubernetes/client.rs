@@ -20,10 +20,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::super::json::{items, text};
 use super::super::warn;
 
-/// After an error, a watch begins again so much later. Otherwise it does so after the second time.
+/// The delay before a watch is restarted.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A watch is restarted after this time, also without an error.
 const WATCH_MAX: Duration = Duration::from_secs(600);
-/// An object that was postponed is handled again so much later.
+/// An object that was postponed is handled again this much later.
 const POSTPONE_PAUSE: Duration = Duration::from_millis(250);
 /// An API server on a busy machine can take long to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(60);
@@ -72,6 +73,11 @@ impl Client {
         json(self.open(Method::GET, path, &Value::Null).await?).await
     }
 
+    /// Whether a path exists. Its content need not be JSON.
+    pub(super) async fn check(&self, path: &str) -> Result<(), Error> {
+        self.open(Method::GET, path, &Value::Null).await.map(drop)
+    }
+
     /// The body of a `PATCH` is a JSON merge patch.
     pub(super) async fn send(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
         json(self.open(method, path, body).await?).await.map(drop)
@@ -101,7 +107,12 @@ impl Client {
                     match handle(object.clone(), since.elapsed()).await {
                         // Another event follows.
                         Ok(()) | Err(Error::Outdated) => {}
-                        Err(Error::Postponed) => drop(postponed.insert(uid, (since, object))),
+                        Err(Error::Postponed) => {
+                            if postponed.is_empty() {
+                                watch.round = Instant::now() + POSTPONE_PAUSE;
+                            }
+                            postponed.insert(uid, (since, object));
+                        }
                         Err(Error::Refused(reason) | Error::Incomplete(reason)) if !has_warned => {
                             warn(&format!(
                                 "the API server refuses kvorum's write to {path}, so kvorum repeats it: {reason}"
@@ -144,7 +155,13 @@ impl Client {
             }
             _ => Error::Refused,
         };
-        let status = json(body).await?;
+        let body = body.collect().await.map_err(unavailable)?.to_bytes();
+        // The health checks answer with text.
+        let Ok(status) = serde_json::from_slice::<Value>(&body) else {
+            let text = String::from_utf8_lossy(&body);
+            let failed: Vec<&str> = text.lines().filter(|line| !line.starts_with("[+]")).collect();
+            return Err(Error::Unavailable(format!("{}: {}", head.status, failed.join("; "))));
+        };
         // An object that only lacks a field of a list item, such as the image of a container, is wrong and no patch.
         let is_missing = |cause: &Value| {
             text(cause, "/reason") == "FieldValueRequired" && !text(cause, "/field").contains('[')

@@ -20,8 +20,9 @@ use tokio::net::{TcpStream, UnixListener, UnixStream};
 
 use super::super::json::{field, items, text};
 use super::client::Client;
+use super::imitation::addresses;
+use super::variables;
 use super::webhooks::{Ports, port_of};
-use super::{nodes, variables};
 
 /// The longest head of a request to connect.
 const HEAD_BYTES_MAX: u64 = 8 << 10;
@@ -98,7 +99,7 @@ async fn connect(stream: UnixStream, client: Arc<Client>, ports: Ports) -> io::R
 
 async fn dial(target: &str, client: &Client, ports: &Ports) -> Result<TcpStream, String> {
     let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
-    if host.parse().is_ok_and(nodes::is_imitated) {
+    if host.parse().is_ok_and(addresses::is_imitated) {
         return Err("kvorum only imitates nodes and pods, so no container runs".to_owned());
     }
     let services = client.cached("/api/v1/services").await.map_err(|error| error.to_string())?;

@@ -2,22 +2,24 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `programs`, `plane` | find the programs of Kubernetes, and run them |
-//! | `manifests`, `nodes`, `volumes`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
+//! | `programs`, `plane` | find or download the programs of Kubernetes, and run them |
+//! | `flags`, `credentials` | their flags, certificates and kubeconfigs |
+//! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `client`, `kubectl` | their requests |
 //! | `variables` | what the command gets |
 
 mod client;
+mod credentials;
 mod egress;
+mod flags;
+mod imitation;
 mod kubectl;
 mod manifests;
-mod nodes;
 mod plane;
 mod programs;
 mod references;
 mod variables;
-mod volumes;
 mod warnings;
 mod webhooks;
 
@@ -36,10 +38,13 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use self::client::{Client, Error};
-pub(crate) use self::nodes::NODES_MAX;
-use self::plane::{OF_SERVICE_ACCOUNT, Plane};
+use self::credentials::OF_SERVICE_ACCOUNT;
+pub(crate) use self::imitation::addresses::NODES_MAX;
+use self::imitation::{Kubelets, nodes};
+use self::plane::Plane;
 use self::programs::Programs;
-use self::variables::KUBECONFIGS;
+pub(crate) use self::programs::WantedVersion;
+use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
 use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
 use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
@@ -62,6 +67,8 @@ const TOKEN_OF_POD: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
 /// What to start.
 pub(crate) struct Kubernetes {
+    /// Without one, the programs must be installed.
+    pub(crate) version: Option<WantedVersion>,
     pub(crate) members: usize,
     pub(crate) has_tls: bool,
     pub(crate) has_controllers: bool,
@@ -86,7 +93,11 @@ pub(crate) struct Name {
 /// The failure has the exit code of the command.
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
     let has_nodes = options.nodes > 0;
-    let programs = Programs::find(options.has_controllers, has_nodes).map_err(trouble)?;
+    let programs = match &options.version {
+        Some(version) => Programs::of_release(version, options.has_controllers, has_nodes),
+        None => Programs::find(options.has_controllers, has_nodes),
+    };
+    let programs = programs.map_err(trouble)?;
     let has_scheduler = programs.scheduler.is_some();
     if has_nodes && !has_scheduler {
         warn(
@@ -127,6 +138,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         let webhooks = Webhooks::prepare(&options.webhooks, directory, &store)
             .map_err(|error| trouble(unwritable(directory, &error)))?;
         let warnings = warnings::Warnings::default();
+        let kubelets = Kubelets::new(&client, &warnings, options.nodes, has_scheduler);
         let work = async {
             let variables = tokio::select! {
                 variables = set_up(options, &mut plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
@@ -140,7 +152,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
                 error = plane.failure() => Err(trouble(error)),
             };
             if has_nodes {
-                let _ = timeout(LAST_CHECK_MAX, nodes::check_waiting(&client, &warnings)).await;
+                let _ = timeout(LAST_CHECK_MAX, kubelets.check_waiting()).await;
             }
             ended
         };
@@ -149,8 +161,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
-            never = Box::pin(nodes::imitate(&client, options.nodes, has_scheduler, &warnings)), if has_nodes => match never {},
-            never = Box::pin(volumes::provision(&client)), if has_nodes => match never {},
+            never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
         }
     })
 }
@@ -178,7 +189,7 @@ async fn set_up(
     let [first, rest] =
         manifests::read(&options.manifests, options.has_controllers, &plane.kubectl).await?;
     manifests::apply(&first, &plane.kubectl, client).await?;
-    plane.start_controllers(options.nodes > 0).await?;
+    plane.start_controllers(options, client).await?;
     manifests::apply(&rest, &plane.kubectl, client).await?;
     let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
@@ -202,7 +213,7 @@ async fn set_up(
         variables.retain(|(name, _)| !KUBECONFIGS.contains(&&**name));
         variables
             .extend(KUBECONFIGS.map(|name| set(name, directory.join(OF_SERVICE_ACCOUNT).into())));
-        variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join("kubeconfig").into()));
+        variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join(OF_ADMINISTRATOR).into()));
     }
     store.ready().map(|()| variables)
 }

@@ -1,37 +1,42 @@
 //! The processes and files of a control plane.
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
-use kvorum::testing::Certificates;
-use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::super::process::{Output, Process};
 use super::super::store::Store;
-use super::client::Client;
+use super::client::{Client, Error};
+use super::credentials::Credentials;
 use super::egress::Egress;
+use super::flags::{Flags, flag};
 use super::kubectl::{INTERVAL, Kubectl, START_MAX};
 use super::programs::Programs;
-use super::{Kubernetes, Name, unwritable, variables};
+use super::{Kubernetes, unwritable, variables};
 
 /// The API server cannot choose a free port itself, and another program may take the one that it gets.
 const PORTS_MAX: usize = 3;
-/// An error has so many lines of a log.
+/// An error has this many lines of a log.
 const LOG_LINES_MAX: usize = 5;
-
-/// The name of the kubeconfig of `--service-account`.
-pub(super) const OF_SERVICE_ACCOUNT: &str = "kubeconfig-service-account";
+/// The time for one request that asks whether a server is ready, and the pause between two.
+const READY_REQUEST_MAX: Duration = Duration::from_secs(5);
+const READY_INTERVAL: Duration = Duration::from_millis(50);
+/// The objects that show that the controller manager works, and that a first pod needs.
+const OF_CONTROLLERS: [&str; 2] = [
+    "/api/v1/namespaces/default/serviceaccounts/default",
+    "/api/v1/namespaces/default/configmaps/kube-root-ca.crt",
+];
 
 /// Dropping it kills its processes.
 pub(super) struct Plane {
     programs: Programs,
     pub(super) kubectl: Kubectl,
-    files: Certificates,
+    credentials: Credentials,
     log_directory: Option<PathBuf>,
     servers: Vec<(&'static str, Process, Output)>,
 }
@@ -49,12 +54,13 @@ impl Plane {
         let egress = Egress::open(&directory)?;
         let variables =
             variables::of_plane(&directory, store).map_err(io::Error::other).map_err(unwritable)?;
-        let files = Certificates::generate(&directory).map_err(|error| error.to_string())?;
+        let credentials = Credentials::generate(&directory).map_err(unwritable)?;
         let kubectl =
             Kubectl { program: programs.kubectl.clone(), directory: directory.clone(), variables };
         let log_directory = options.log_directory.clone();
-        let (mut plane, mut attempts) =
-            (Plane { programs, kubectl, files, log_directory, servers: Vec::new() }, 0);
+        let mut plane =
+            Plane { programs, kubectl, credentials, log_directory, servers: Vec::new() };
+        let mut attempts = 0;
         let client = loop {
             attempts += 1;
             plane.servers.clear();
@@ -68,32 +74,24 @@ impl Plane {
 
     /// Starts the controller manager and the scheduler, if they are wanted. The garbage collector looks for new kinds
     /// only every 30 seconds, so create the CRDs first.
-    pub(super) async fn start_controllers(&mut self, has_nodes: bool) -> Result<(), String> {
+    pub(super) async fn start_controllers(
+        &mut self,
+        options: &Kubernetes,
+        client: &Client,
+    ) -> Result<(), String> {
         let Some(manager) = self.programs.controller_manager.clone() else { return Ok(()) };
-        let mut flags = vec![
-            flag("kubeconfig", self.kubectl.directory.join("kubeconfig")),
-            // Each is the only one, and would exit when the store has no leader for a while.
-            flag("leader-elect", "false"),
-            flag("secure-port", "0"),
-        ];
         if let Some(scheduler) = self.programs.scheduler.clone() {
-            self.spawn("kube-scheduler", scheduler, flags.clone())?;
+            self.spawn("kube-scheduler", scheduler, self.flags(options).of_scheduler())?;
         }
-        flags.extend([
-            flag("service-account-private-key-file", &self.files.key),
-            flag("root-ca-file", &self.files.ca),
-            flag("flex-volume-plugin-dir", self.kubectl.directory.join("plugins")),
-        ]);
-        // These controllers would wait for the heartbeats of nodes, and for the driver of their volumes.
-        flags.extend(has_nodes.then(|| flag("controllers", "*,-nodelifecycle,-attachdetach")));
-        self.spawn("kube-controller-manager", manager, flags)?;
-        self.wait_for(&[
-            "get",
-            "--namespace=default",
-            "serviceaccount/default",
-            "configmap/kube-root-ca.crt",
-        ])
-        .await
+        self.spawn(
+            "kube-controller-manager",
+            manager,
+            self.flags(options).of_controller_manager(),
+        )?;
+        for path in OF_CONTROLLERS {
+            self.wait_for_path(client, path).await?;
+        }
+        Ok(())
     }
 
     async fn start_api_server(
@@ -102,79 +100,32 @@ impl Plane {
         store: &Store,
         egress: &Egress,
     ) -> Result<Client, String> {
-        let files = &self.files;
-        let (address, client) = self
-            .write_kubeconfigs(options.service_account.as_ref())
-            .map_err(|error| format!("cannot prepare the API server: {error}"))?;
-        let mut flags = vec![
+        let unprepared = |error: io::Error| format!("cannot prepare the API server: {error}");
+        let free_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
+        let address = free_port.map_err(unprepared)?;
+        let account = options.service_account.as_ref();
+        let token = self.credentials.write_kubeconfigs(address, account).map_err(unprepared)?;
+        let client =
+            Client::new(address, token, &self.credentials.ca.certificate).map_err(unprepared)?;
+
+        let mut flags = self.flags(options).of_api_server();
+        flags.extend([
             flag("etcd-servers", store.endpoints.join(",")),
-            flag("bind-address", "127.0.0.1"),
             flag("secure-port", address.port().to_string()),
-            flag("advertise-address", "127.0.0.1"),
-            flag("endpoint-reconciler-type", "none"),
-            flag("service-cluster-ip-range", variables::SERVICE_ADDRESSES),
-            flag("tls-cert-file", &files.cert),
-            flag("tls-private-key-file", &files.key),
-            flag("token-auth-file", self.kubectl.directory.join("tokens.csv")),
-            flag("authorization-mode", "RBAC"),
             flag("egress-selector-config-file", &egress.config),
-            flag("allow-privileged", "true"),
-            flag("service-account-issuer", "https://kubernetes.default.svc"),
-            flag("service-account-key-file", &files.cert),
-            flag("service-account-signing-key-file", &files.key),
-        ];
-        if !options.has_controllers {
-            // As in envtest. Each pod would need a service account that only a controller creates.
-            flags.push(flag("disable-admission-plugins", "ServiceAccount"));
-        }
+        ]);
         let of_store = store.certificates().into_iter().flatten();
         let names = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
         flags.extend(names.into_iter().zip(of_store).map(|(name, file)| flag(name, file)));
         flags.extend(options.api_server_flags.iter().map(OsString::from));
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
-        // A kubectl takes more processor time than this.
-        let began = Instant::now();
-        while TcpStream::connect(address).is_err() {
-            if began.elapsed() > START_MAX {
-                return Err(format!(
-                    "kube-apiserver does not listen on {address} after {START_MAX:?}; check its flags"
-                ));
-            }
-            self.pause().await?;
-        }
-        self.wait_for(&["get", "--raw=/readyz"]).await?;
-        self.wait_for(&["get", "--namespace=default", "service/kubernetes"]).await.map(|()| client)
+        self.wait_for_path(&client, "/readyz").await?;
+        self.wait_for_kubectl().await?;
+        Ok(client)
     }
 
-    /// Chooses a port and the tokens. That of a service account works before the account exists, and does not expire.
-    fn write_kubeconfigs(&self, account: Option<&Name>) -> io::Result<(SocketAddr, Client)> {
-        let files = &self.files;
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let (directory, mut tokens) = (&self.kubectl.directory, String::new());
-        let mut write = |file: &str, user: &str, groups: &str, namespace: &str| {
-            let token = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
-            tokens += &format!("{token},{user},{user},\"{groups}\"\n");
-            let cluster = json!({ "server": format!("https://{address}"), "certificate-authority": files.ca.to_string_lossy() });
-            let config = json!({
-                "apiVersion": "v1", "kind": "Config", "current-context": "kvorum",
-                "clusters": [{ "name": "kvorum", "cluster": cluster }],
-                "users": [{ "name": user, "user": { "token": token } }],
-                "contexts": [{ "name": "kvorum", "context": { "cluster": "kvorum", "user": user, "namespace": namespace } }],
-            });
-            fs::write(directory.join(file), format!("{config:#}\n")).map(|()| token)
-        };
-        let token = write("kubeconfig", "admin", "system:masters", "default")?;
-        if let Some(Name { namespace, name }) = account {
-            let groups = format!("system:serviceaccounts,system:serviceaccounts:{namespace}");
-            write(
-                OF_SERVICE_ACCOUNT,
-                &format!("system:serviceaccount:{namespace}:{name}"),
-                &groups,
-                namespace,
-            )?;
-        }
-        fs::write(directory.join("tokens.csv"), tokens)?;
-        Ok((address, Client::new(address, token, &files.ca)?))
+    fn flags<'a>(&'a self, options: &'a Kubernetes) -> Flags<'a> {
+        Flags { options, credentials: &self.credentials, directory: &self.kubectl.directory }
     }
 
     fn spawn(
@@ -196,25 +147,40 @@ impl Plane {
         Ok(())
     }
 
-    /// Repeats a kubectl until it succeeds.
-    async fn wait_for(&mut self, arguments: &[&str]) -> Result<(), String> {
+    /// Asks the API server for a path until that succeeds.
+    async fn wait_for_path(&mut self, client: &Client, path: &str) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            match self.kubectl.run(&[arguments, &["--request-timeout=5s"]].concat()).await {
-                Ok(_) => return Ok(()),
-                Err(error) if began.elapsed() > START_MAX => {
-                    return Err(format!(
-                        "Kubernetes is not ready after {START_MAX:?}; check --api-server-flags and the load of the machine. kubectl says: {error}"
-                    ));
-                }
-                Err(_) => self.pause().await?,
+            let error = match timeout(READY_REQUEST_MAX, client.check(path)).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(Error::Outdated)) => "it does not exist".to_owned(),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "there is no answer".to_owned(),
+            };
+            if began.elapsed() > START_MAX {
+                return Err(not_ready(&format!("{path}: {error}")));
             }
+            self.pause(READY_INTERVAL).await?;
         }
     }
 
+    /// Waits for the Service of the API server, which can come after `/readyz`. That also shows that kubectl works.
+    async fn wait_for_kubectl(&mut self) -> Result<(), String> {
+        let arguments =
+            ["get", "--namespace=default", "service/kubernetes", "--request-timeout=5s"];
+        let began = Instant::now();
+        while let Err(error) = self.kubectl.run(&arguments).await {
+            if began.elapsed() > START_MAX {
+                return Err(not_ready(&format!("kubectl says: {error}")));
+            }
+            self.pause(INTERVAL).await?;
+        }
+        Ok(())
+    }
+
     /// Waits a moment. The error says why a server has ended.
-    async fn pause(&mut self) -> Result<(), String> {
-        sleep(INTERVAL).await;
+    async fn pause(&mut self, time: Duration) -> Result<(), String> {
+        sleep(time).await;
         for (name, process, output) in &mut self.servers {
             if let Some(code) = process.code() {
                 return Err(format!(
@@ -229,7 +195,7 @@ impl Plane {
     /// Waits until a server has ended, and says why.
     pub(super) async fn failure(&mut self) -> String {
         loop {
-            if let Err(error) = self.pause().await {
+            if let Err(error) = self.pause(INTERVAL).await {
                 return error;
             }
         }
@@ -256,8 +222,10 @@ fn open_log(directory: &Path, server: &str) -> Result<fs::File, String> {
         .map_err(|error| format!("cannot write {}: {error}; check --log-dir", path.display()))
 }
 
-fn flag(name: &str, value: impl Into<OsString>) -> OsString {
-    [format!("--{name}=").into(), value.into()].into_iter().collect::<OsString>()
+fn not_ready(cause: &str) -> String {
+    format!(
+        "Kubernetes is not ready after {START_MAX:?}; check --api-server-flags and the load of the machine. {cause}"
+    )
 }
 
 fn last_lines(output: &str) -> String {

@@ -10,7 +10,12 @@ use super::super::request;
 use super::super::store::{CERTIFICATES, Store};
 use crate::program::terminal::command_line;
 
+/// The name of the kubeconfig with all rights.
+pub(super) const OF_ADMINISTRATOR: &str = "kubeconfig";
+
 pub(super) const SERVICE_ADDRESSES: &str = "10.0.0.0/16";
+/// The first of them, which the Service `kubernetes` has.
+pub(super) const API_SERVER_ADDRESS: &str = "10.0.0.1";
 
 /// Whether an address is one of [`SERVICE_ADDRESSES`].
 pub(super) fn is_of_service(address: Ipv4Addr) -> bool {
@@ -50,7 +55,8 @@ const OF_OTHER_CLUSTERS: &[&str] = &[
 pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env::JoinPathsError> {
     let path = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([directory.join("bin")].into_iter().chain(env::split_paths(&path)))?;
-    let mut set = Vec::from(KUBECONFIGS.map(|name| (name, directory.join("kubeconfig").into())));
+    let mut set =
+        Vec::from(KUBECONFIGS.map(|name| (name, directory.join(OF_ADMINISTRATOR).into())));
     set.extend([
         ("KUBECACHEDIR", directory.join("cache").into()),
         (request::VARIABLE, store.control.clone().into()),

@@ -18,8 +18,8 @@ use super::webhooks::{Ports, port_of};
 /// Time for an object that is created together with the pod that needs it.
 pub(super) const GRACE: Duration = Duration::from_secs(2);
 /// Time for a server that starts, or for the next attempt of the scheduler.
-const LONG_GRACE: Duration = Duration::from_secs(15);
-/// After so many warnings, the earlier ones can be repeated.
+pub(super) const LONG_GRACE: Duration = Duration::from_secs(15);
+/// After this many warnings, the earlier ones can be repeated.
 const REMEMBERED_MAX: usize = 10_000;
 
 /// The problems that were named, each with the UID of the object or of its owner.
@@ -81,8 +81,14 @@ impl Warnings {
         self.give(pod, &reason, waited >= grace, &warning)
     }
 
-    /// Warns once for all objects of one owner.
-    fn give(
+    /// Like [`Warnings::give`], for a problem that waiting does not change.
+    pub(super) fn give_now(&self, object: &Value, problem: &str, warning: &str) {
+        // Only a problem that has not lasted is postponed.
+        let _ = self.give(object, problem, true, warning);
+    }
+
+    /// Warns once for all objects of one owner. Postpones the object until the problem has lasted.
+    pub(super) fn give(
         &self,
         object: &Value,
         problem: &str,

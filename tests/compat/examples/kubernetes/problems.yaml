@@ -11,7 +11,7 @@ spec: {group: gauges.example.com, version: v1, groupPriorityMinimum: 1, versionP
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: kept}
-provisioner: disks.example.com
+provisioner: kvorum
 reclaimPolicy: Retain
 ---
 apiVersion: v1

@@ -49,6 +49,9 @@ says 'No resources found' kubectl get pods --field-selector=spec.nodeName=node-1
 kubectl uncordon node-1
 grep -q 'FLAG: --v="2"' "$LOGS/kube-apiserver.log"
 
+sh setup.sh
+sh imitation.sh
+
 # Workloads become ready, also after the loss of the leader, and end.
 kubectl apply -f workloads.yaml
 kubectl rollout status statefulset/db

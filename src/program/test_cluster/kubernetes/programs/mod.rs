@@ -1,14 +1,30 @@
-//! Finds the programs of Kubernetes: where envtest looks, then beside the API server, and in `PATH`.
+//! Finds the programs of Kubernetes. With a version, they are those of the cache. Otherwise they are where envtest
+//! looks, beside the API server, or in `PATH`.
+
+mod cache;
+mod mirror;
+mod version;
 
 use std::env::{split_paths, var_os};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
+pub(crate) use self::version::WantedVersion;
 use crate::program::terminal::warn;
 
 /// The default of `KUBEBUILDER_ASSETS`.
 const ASSETS: &str = "/usr/local/kubebuilder/bin";
+
+const API_SERVER: &str = "kube-apiserver";
+const KUBECTL: &str = "kubectl";
+const CONTROLLER_MANAGER: &str = "kube-controller-manager";
+const SCHEDULER: &str = "kube-scheduler";
+
+/// The commands that install the programs without kvorum.
+const OTHER_SOURCES: &str = "  \
+    micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server kubernetes-client && export KUBEBUILDER_ASSETS=~/kubernetes/bin\n  \
+    export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager and kube-scheduler";
 
 pub(super) struct Programs {
     pub(super) api_server: PathBuf,
@@ -19,9 +35,31 @@ pub(super) struct Programs {
 }
 
 impl Programs {
+    /// Downloads those that the cache lacks. Blocks.
+    pub(super) fn of_release(
+        version: &WantedVersion,
+        has_controllers: bool,
+        has_nodes: bool,
+    ) -> Result<Programs, String> {
+        let mut names = vec![API_SERVER, KUBECTL];
+        if has_controllers {
+            names.push(CONTROLLER_MANAGER);
+        }
+        if has_nodes {
+            names.push(SCHEDULER);
+        }
+        let directory = cache::directory_with(version, &names)?;
+        Ok(Programs {
+            api_server: directory.join(API_SERVER),
+            kubectl: directory.join(KUBECTL),
+            controller_manager: has_controllers.then(|| directory.join(CONTROLLER_MANAGER)),
+            scheduler: has_nodes.then(|| directory.join(SCHEDULER)),
+        })
+    }
+
     /// The error says how to install what is missing.
     pub(super) fn find(has_controllers: bool, has_nodes: bool) -> Result<Programs, String> {
-        let api_server = find("kube-apiserver", None)?;
+        let api_server = find(API_SERVER, None)?;
         let assets = var_os("KUBEBUILDER_ASSETS").and_then(|path| std::path::absolute(path).ok());
         if let Some(assets) = assets.filter(|assets| !api_server.starts_with(assets)) {
             warn(&format!(
@@ -31,15 +69,11 @@ impl Programs {
             ));
         }
         Ok(Programs {
-            kubectl: find("kubectl", api_server.parent())?,
+            kubectl: find(KUBECTL, api_server.parent())?,
             controller_manager: has_controllers
-                .then(|| find("kube-controller-manager", api_server.parent()))
+                .then(|| find(CONTROLLER_MANAGER, api_server.parent()))
                 .transpose()?,
-            scheduler: if has_nodes {
-                search("kube-scheduler", api_server.parent())?
-            } else {
-                None
-            },
+            scheduler: if has_nodes { search(SCHEDULER, api_server.parent())? } else { None },
             api_server,
         })
     }
@@ -71,11 +105,15 @@ fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> 
 }
 
 fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
+    let advice = if cfg!(target_os = "linux") {
+        "Add --kubernetes-version 1.36 or another version, and kvorum downloads it. In pytest and Node.js, set \
+         $KVORUM_KUBERNETES_VERSION. Or install it"
+    } else {
+        "Install it"
+    };
     search(name, beside)?.ok_or_else(|| {
         format!(
-            "{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. Install it in one of these ways:\n  \
-             micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server kubernetes-client && export KUBEBUILDER_ASSETS=~/kubernetes/bin\n  \
-             export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager and kube-scheduler"
+            "{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. {advice} in one of these ways:\n{OTHER_SOURCES}"
         )
     })
 }

@@ -1,0 +1,170 @@
+//! The certificates, tokens and kubeconfigs of a control plane.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kvorum::tls::authority::{Authority, PemPair, Subject};
+use serde_json::{Value, json};
+
+use super::Name;
+use super::variables::{self, OF_ADMINISTRATOR};
+
+/// The names of the other kubeconfigs.
+pub(super) const OF_SERVICE_ACCOUNT: &str = "kubeconfig-service-account";
+pub(super) const OF_CONTROLLER_MANAGER: &str = "kubeconfig-controller-manager";
+pub(super) const OF_SCHEDULER: &str = "kubeconfig-scheduler";
+
+/// The name under which the API server calls an aggregated API.
+pub(super) const FRONT_PROXY: &str = "front-proxy-client";
+const ADMINISTRATOR: &str = "admin";
+const ADMINISTRATORS: &str = "system:masters";
+
+const HOSTS: [&str; 7] = [
+    "127.0.0.1",
+    "localhost",
+    variables::API_SERVER_ADDRESS,
+    "kubernetes",
+    "kubernetes.default",
+    "kubernetes.default.svc",
+    "kubernetes.default.svc.cluster.local",
+];
+
+/// The files of a certificate and of its key.
+pub(super) struct PairFiles {
+    pub(super) certificate: PathBuf,
+    pub(super) key: PathBuf,
+}
+
+/// See the module documentation. Only the owner can read the directory.
+pub(super) struct Credentials {
+    directory: PathBuf,
+    /// It signs the certificates of the server and of users.
+    pub(super) ca: PairFiles,
+    /// Its key also signs the tokens of service accounts.
+    pub(super) server: PairFiles,
+    /// Whoever this CA has signed may speak for any user, so it is another one.
+    pub(super) front_proxy_ca: PathBuf,
+    pub(super) front_proxy: PairFiles,
+    pub(super) tokens: PathBuf,
+    ca_pem: String,
+    administrator: PemPair,
+}
+
+/// Whom a kubeconfig is for.
+struct User<'a> {
+    file: &'a str,
+    name: String,
+    groups: String,
+    namespace: &'a str,
+}
+
+impl Credentials {
+    pub(super) fn generate(directory: &Path) -> io::Result<Credentials> {
+        let ca = Authority::new("kubernetes")?;
+        let front_proxy_ca = Authority::new("front-proxy-ca")?;
+        let front_proxy =
+            front_proxy_ca.issue(Subject::Client { name: FRONT_PROXY, group: None })?;
+        let administrator = Subject::Client { name: ADMINISTRATOR, group: Some(ADMINISTRATORS) };
+        Ok(Credentials {
+            directory: directory.to_owned(),
+            ca: write_pair(directory, "ca", &ca.own)?,
+            server: write_pair(directory, "apiserver", &ca.issue(Subject::Server(&HOSTS))?)?,
+            front_proxy_ca: write_pair(directory, "front-proxy-ca", &front_proxy_ca.own)?
+                .certificate,
+            front_proxy: write_pair(directory, FRONT_PROXY, &front_proxy)?,
+            tokens: directory.join("tokens.csv"),
+            administrator: ca.issue(administrator)?,
+            ca_pem: ca.own.certificate,
+        })
+    }
+
+    /// Writes the kubeconfigs for a server at this address, and the file with their tokens. Returns the token of the
+    /// administrator. The token of a service account works before the account exists, and does not expire.
+    pub(super) fn write_kubeconfigs(
+        &self,
+        address: SocketAddr,
+        account: Option<&Name>,
+    ) -> io::Result<String> {
+        let mut others = vec![
+            User::new(OF_CONTROLLER_MANAGER, "system:kube-controller-manager", ""),
+            User::new(OF_SCHEDULER, "system:kube-scheduler", ""),
+        ];
+        if let Some(Name { namespace, name }) = account {
+            others.push(User {
+                file: OF_SERVICE_ACCOUNT,
+                name: format!("system:serviceaccount:{namespace}:{name}"),
+                groups: format!("system:serviceaccounts,system:serviceaccounts:{namespace}"),
+                namespace,
+            });
+        }
+        let administrator = User::new(OF_ADMINISTRATOR, ADMINISTRATOR, ADMINISTRATORS);
+        let own_token = new_token()?;
+        let mut tokens = administrator.line_with(&own_token);
+        // The token still works if --api-server-flags names another CA for clients.
+        let login = json!({
+            "client-certificate-data": BASE64_STANDARD.encode(&self.administrator.certificate),
+            "client-key-data": BASE64_STANDARD.encode(&self.administrator.key),
+            "token": own_token,
+        });
+        self.write_kubeconfig(address, &administrator, &login)?;
+        for user in &others {
+            let token = new_token()?;
+            tokens += &user.line_with(&token);
+            self.write_kubeconfig(address, user, &json!({ "token": token }))?;
+        }
+        fs::write(&self.tokens, tokens)?;
+        Ok(own_token)
+    }
+
+    /// The file refers to no other, so it also works in a Secret or a container.
+    fn write_kubeconfig(
+        &self,
+        address: SocketAddr,
+        user: &User<'_>,
+        login: &Value,
+    ) -> io::Result<()> {
+        let cluster = json!({
+            "server": format!("https://{address}"),
+            "certificate-authority-data": BASE64_STANDARD.encode(&self.ca_pem),
+        });
+        let context =
+            json!({ "cluster": "kvorum", "user": user.name, "namespace": user.namespace });
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "kvorum",
+            "clusters": [{ "name": "kvorum", "cluster": cluster }],
+            "users": [{ "name": user.name, "user": login }],
+            "contexts": [{ "name": "kvorum", "context": context }],
+        });
+        fs::write(self.directory.join(user.file), format!("{config:#}\n"))
+    }
+}
+
+impl<'a> User<'a> {
+    fn new(file: &'a str, name: &str, groups: &str) -> User<'a> {
+        User { file, name: name.to_owned(), groups: groups.to_owned(), namespace: "default" }
+    }
+
+    /// Its line in the file of tokens: the token, the name, the UID, and the groups if it has some.
+    fn line_with(&self, token: &str) -> String {
+        let User { name, groups, .. } = self;
+        if groups.is_empty() {
+            format!("{token},{name},{name}\n")
+        } else {
+            format!("{token},{name},{name},\"{groups}\"\n")
+        }
+    }
+}
+
+fn new_token() -> io::Result<String> {
+    Ok(format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?))
+}
+
+fn write_pair(directory: &Path, name: &str, pair: &PemPair) -> io::Result<PairFiles> {
+    let certificate = directory.join(format!("{name}.crt"));
+    let key = directory.join(format!("{name}.key"));
+    fs::write(&certificate, &pair.certificate)?;
+    fs::write(&key, &pair.key)?;
+    Ok(PairFiles { certificate, key })
+}

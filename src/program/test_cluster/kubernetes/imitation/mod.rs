@@ -1,0 +1,40 @@
+//! `--nodes`: writes what kubelets, a provisioner and a load balancer would. No container runs.
+//!
+//! A status that a test or another controller has written stays as it is.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `nodes`, `addresses` | create the nodes, and follow their conditions |
+//! | `kubelet` | decides what happens to each pod |
+//! | `pod_status` | the status that a kubelet would write |
+//! | `refusal`, `image` | the containers that no kubelet starts |
+//! | `volumes`, `services` | volumes for claims, and addresses for load balancers |
+
+pub(super) mod addresses;
+mod image;
+mod kubelet;
+pub(super) mod nodes;
+mod objects;
+mod pod_status;
+mod refusal;
+mod services;
+mod volumes;
+
+use std::convert::Infallible;
+
+pub(super) use self::kubelet::Kubelets;
+use super::client::Client;
+use super::warnings::Warnings;
+
+/// Does all this work for as long as it is polled.
+pub(super) async fn run(
+    client: &Client,
+    kubelets: &Kubelets<'_>,
+    warnings: &Warnings,
+) -> Infallible {
+    tokio::select! {
+        never = kubelets.run() => never,
+        never = volumes::provision(client, warnings) => never,
+        never = services::balance(client) => never,
+    }
+}
