@@ -70,6 +70,8 @@ export function attachCluster(options?: Pick<Options, 'rootPassword' | 'timeout'
 
 /** The flags of `kvorum kubernetes`, and a timeout. */
 export interface KubernetesOptions {
+  /** Downloads this version once, such as "1.36". Without it, the programs of Kubernetes must be installed. */
+  kubernetesVersion?: string;
   /** Files or directories with manifests. */
   apply?: string | readonly string[];
   /** Also runs kube-controller-manager. */
@@ -87,7 +89,7 @@ export interface KubernetesOptions {
   apiServerFlags?: string | readonly string[];
   /** Keeps the logs of the servers in this directory. */
   logDir?: string;
-  /** Milliseconds for the start and for each call. The default is five minutes. */
+  /** Milliseconds for the start and for each call. The default is five minutes, and half an hour more for a download. */
   timeout?: number;
 }
 

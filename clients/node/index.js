@@ -12,6 +12,8 @@ const TIMEOUT_MS = 60_000;
 const SCHEDULE_TIMEOUT_MS = 600_000;
 // Longer than kvorum waits for a program of Kubernetes.
 const KUBERNETES_TIMEOUT_MS = 300_000;
+// The start gets this much more if it may have to download Kubernetes.
+const DOWNLOAD_MS = 1_800_000;
 
 // Each of these is a method in camel case. It takes the words of the action, and then its options.
 const ACTIONS = [
@@ -85,13 +87,15 @@ async function attachCluster({ rootPassword, timeout = TIMEOUT_MS } = {}) {
 }
 
 /** @param {import('./index.js').KubernetesOptions} options */
-async function startKubernetes({ timeout = KUBERNETES_TIMEOUT_MS, apply, webhook, ...options } = {}) {
+async function startKubernetes({ timeout: givenTimeout, apply, webhook, ...options } = {}) {
+  const timeout = givenTimeout ?? KUBERNETES_TIMEOUT_MS;
+  const mayDownload = options.kubernetesVersion || process.env.KVORUM_KUBERNETES_VERSION;
   const binary = findBinary();
   // These lists have commas between their items.
   const lists = { apply: apply?.toString(), webhook: webhook?.toString() };
   const flags = optionWords({ ...options, ...lists, writeOut: 'json' }).map((option) => `--${option}`);
   const child = new Process(binary, ['kubernetes', ...flags]);
-  const ready = await child.ready(timeout);
+  const ready = await child.ready(givenTimeout ?? timeout + (mayDownload ? DOWNLOAD_MS : 0));
   const plane = new Kubernetes(ready, new Cluster(ready.store, binary, undefined, timeout, child));
   try {
     await plane.save();

@@ -5,7 +5,7 @@
 #     up.sh COMMAND...   runs this command instead
 #
 # It needs kvorum ($KVORUM or $PATH). kube-apiserver and kubectl come from $KUBEBUILDER_ASSETS or $PATH.
-# If they are missing, micromamba installs them in ~/.cache/kvorum.
+# If they are missing, micromamba installs them in ~/.cache/kvorum. On Linux without micromamba, kvorum downloads them.
 set -euo pipefail
 
 have() { command -v "$1" >/dev/null; }
@@ -17,6 +17,8 @@ kvorum=$(command -v "${KVORUM:-kvorum}") ||
 if ! { have kube-apiserver && have kubectl; } && have micromamba; then
     echo "installing kube-apiserver and kubectl in $installed" >&2
     micromamba create -y -q -p "$installed" -c conda-forge kubernetes-server=1.34 kubernetes-client=1.34 >&2
+elif ! { have kube-apiserver && have kubectl; } && [ "$(uname)" = Linux ]; then
+    export KVORUM_KUBERNETES_VERSION=${KVORUM_KUBERNETES_VERSION:-1.34}
 fi
 
 if [ $# = 0 ]; then

@@ -18,11 +18,14 @@ __tracebackhide__ = True
 
 # Longer than kvorum waits for a program of Kubernetes, so that its own error arrives first.
 TIMEOUT_SECS = 300.0
+# The start gets this much more if it may have to download Kubernetes.
+DOWNLOAD_SECS = 1800.0
 
 
 class KubernetesOptions(TypedDict, total=False):
     """The flags of `kvorum kubernetes`, and the timeout in seconds for the start and for each call."""
 
+    kubernetes_version: str
     apply: str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
     controllers: bool
     nodes: int
@@ -37,13 +40,16 @@ class KubernetesOptions(TypedDict, total=False):
 
 def start_kubernetes(**options: Unpack[KubernetesOptions]) -> Kubernetes:
     """Starts a control plane and saves its objects. It ends with `close`, `with`, or this process."""
+    may_download = options.get("kubernetes_version") or os.environ.get("KVORUM_KUBERNETES_VERSION")
+    start_timeout = options.get("timeout", TIMEOUT_SECS + (DOWNLOAD_SECS if may_download else 0))
     binary, timeout = find_binary(), options.pop("timeout", TIMEOUT_SECS)
     values = dict(options)
     for name in ("apply", "webhook"):
         if isinstance(items := values.get(name), (list, tuple)):
             values[name] = ",".join(map(os.fspath, items))
     flags = [f"--{option}" for option in _options(values)]
-    plane = Kubernetes(Process(binary, ["kubernetes", "--write-out=json", *flags], timeout), binary, timeout)
+    process = Process(binary, ["kubernetes", "--write-out=json", *flags], start_timeout)
+    plane = Kubernetes(process, binary, timeout)
     try:
         plane.save()
     except BaseException:
