@@ -10,6 +10,7 @@ With --update, it writes the outputs and the pictures into the manual instead. A
                               after each `$ command` are its output, after the shell command FILTER. Both are optional
     <!-- picture FILE -->     the last output, in colour, is this picture
     <!-- start -->            starts the server of the next block, as in another terminal; <!-- stop --> ends it
+    <!-- mirror -->           serves the programs of Kubernetes in PATH for --kubernetes-version, with an empty cache
     <!-- hidden COMMAND -->   runs a command that the reader does by hand, or has done before
     <!-- update COMMAND -->   the same, only with --update
 
@@ -20,7 +21,10 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
+import hashlib
 import html
+import json
 import os
 import pty
 import re
@@ -29,8 +33,10 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import tty
 from concurrent.futures import ThreadPoolExecutor
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -38,8 +44,9 @@ COLUMNS = 80
 PAGES_AT_A_TIME = 2
 COMMAND_SECS_MAX = 600
 PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "etcd3gw==2.8.0", "kopf==1.45.2", "kubernetes==37.0.3"]
+KUBERNETES = ["kube-apiserver", "kubectl", "kube-controller-manager", "kube-scheduler"]
 STEP = re.compile(
-    r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
+    r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|mirror|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
 )
 # A line of progress that was erased.
@@ -92,6 +99,31 @@ def picture(text: str) -> str:
         'font-family="Menlo, Consolas, DejaVu Sans Mono, monospace" font-size="13" >\n'
         f'<rect width="100%" height="100%" rx="6" fill="#0d1117"/>\n{rows}</svg>\n'
     )
+
+
+class QuietHandler(SimpleHTTPRequestHandler):
+    def log_message(self, *_: object, **__: object) -> None:
+        pass
+
+
+def start_mirror() -> None:
+    """Serves the installed programs as Kubernetes' release site would, until this process ends."""
+    version = json.loads(subprocess.check_output(["kubectl", "version", "--client", "--output=json"]))
+    release, platform = version["clientVersion"]["gitVersion"], version["clientVersion"]["platform"]
+    site = Path(tempfile.mkdtemp(prefix=".mirror", dir=".")).resolve()
+    programs = site / "release" / release / "bin" / platform
+    programs.mkdir(parents=True)
+    minor = ".".join(release.removeprefix("v").split(".")[:2])
+    (site / f"release/stable-{minor}.txt").write_text(release)
+    for name in KUBERNETES:
+        (programs / name).symlink_to(shutil.which(name) or sys.exit(f"there is no {name} in PATH"))
+        (programs / f"{name}.sha256").write_text(hashlib.sha256((programs / name).read_bytes()).hexdigest())
+    server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(QuietHandler, directory=str(site)))
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    # Go would use the new cache directory too.
+    os.environ["GOCACHE"] = subprocess.check_output(["go", "env", "GOCACHE"], text=True).strip()
+    os.environ["XDG_CACHE_HOME"] = str(site / "cache")
+    os.environ["KVORUM_KUBERNETES_MIRROR"] = f"http://127.0.0.1:{server.server_port}"
 
 
 class Page:
@@ -147,6 +179,8 @@ class Page:
             self.server.send_signal(signal.SIGINT)
             if self.server.wait() != 0:
                 sys.exit(f"{self.path}: the server has failed at its end")
+        elif kind == "mirror":
+            start_mirror()
         elif kind == "hidden" or (kind == "update" and self.updates):
             self.run(argument)
         return found[0]
