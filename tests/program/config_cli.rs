@@ -245,6 +245,7 @@ fn every_sample_file_is_read_without_complaint() {
             "one-machine-2.yml",
             "one-machine-3.yml",
             "single-node.yml",
+            "slow-network.yml",
             "three-nodes-1.yml",
             "three-nodes-2.yml",
             "three-nodes-3.yml"
