@@ -125,7 +125,7 @@ ln -s kvorum "$staging/etcdctl"
 ln -s kvorum "$staging/etcdutl"
 install -m 644 LICENSE config/kvorum.service config/kvorum.env "$staging"
 # The manual, and the files that it links to.
-git ls-files ':(glob)*.md' clients config docs examples tests/chaos/README.md | while IFS= read -r file; do
+git ls-files ':(glob)*.md' clients config docs examples packaging/README.md tests/README.md tests/chaos/README.md | while IFS= read -r file; do
     mkdir -p "$staging/$(dirname "$file")"
     install -m "$([ -x "$file" ] && echo 755 || echo 644)" "$file" "$staging/$file"
 done

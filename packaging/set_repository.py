@@ -19,7 +19,7 @@ from typing import NoReturn
 ROOT = Path(__file__).resolve().parent.parent
 
 # These files describe the state without an address.
-UNCHANGED = {"CHANGELOG.md", "CONTRIBUTING.md", "packaging/set_repository.py", "tests/set-repository.sh"}
+UNCHANGED = {"CHANGELOG.md", "packaging/README.md", "packaging/set_repository.py", "tests/set-repository.sh"}
 
 # Where `kvorum` is the Go module, except in imports: in go.mod, in flags of `go mod edit`, and in packages.
 # The name comes before its context, because Python finds a pattern with a fixed start much faster.

@@ -74,10 +74,10 @@ done
 refuses https://example.com/other/kvorum "another address"
 pass "a second run changes nothing"
 
-! git grep -n REPOSITORY_URL -- '*.md' ':!CONTRIBUTING.md' || fail "the manual still has the token"
+! git grep -n REPOSITORY_URL -- '*.md' ':!packaging/README.md' || fail "the manual still has the token"
 ! git grep -n "^\`$url\`" -- '*.md' || fail "the manual still explains the token"
 old='^(import |[[:space:]]+)"kvorum"$|[ "`]kvorum/(controlplane|internal|\.\.\.)|(require|replace)="?kvorum|kvorum => \.|[[:space:]]kvorum v0\.0\.0'
-! git grep -nIE "$old" -- ':!CHANGELOG.md' ':!CONTRIBUTING.md' ':!packaging/set_repository.py' ':!tests/set-repository.sh' ||
+! git grep -nIE "$old" -- ':!CHANGELOG.md' ':!packaging/README.md' ':!packaging/set_repository.py' ':!tests/set-repository.sh' ||
     fail "these lines still have the old name of the Go module"
 git grep -qF "go get $module@latest" docs/clients.md || fail "docs/clients.md has no line with go get"
 git ls-files '*Cargo.toml' '*pyproject.toml' '*package.json' | "$python" -c '

@@ -2,7 +2,7 @@
 # image for two architectures, and the tag of the Go module. A version with a `-` is a release candidate.
 # If the repository variable PUBLISH_PYPI is `true`, it also publishes the wheels. If PUBLISH_NPM is `true`,
 # it publishes the npm packages. Both registries must have this workflow as a trusted publisher, so there is
-# no secret. CONTRIBUTING.md lists the steps.
+# no secret. packaging/README.md lists the steps.
 # Started by hand, it builds and tests the files, and keeps them as artifacts of the run.
 name: release
 

@@ -67,7 +67,7 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
-    let pages = ["", "bench", "docs", "tests/chaos"]
+    let pages = ["", "bench", "config", "docs", "packaging", "proto", "tests", "tests/chaos"]
         .into_iter()
         .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
