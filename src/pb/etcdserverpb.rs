@@ -1151,6 +1151,7 @@ pub mod kv_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Returns the keys of a range, at the current or an earlier revision.
         pub async fn range(
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
@@ -1169,6 +1170,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Range"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the result of a Range in several messages.
         pub async fn range_stream(
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
@@ -1193,6 +1195,7 @@ pub mod kv_client {
                 .insert(GrpcMethod::new("etcdserverpb.KV", "RangeStream"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Stores the value of one key.
         pub async fn put(
             &mut self,
             request: impl tonic::IntoRequest<super::PutRequest>,
@@ -1211,6 +1214,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Put"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes the keys of a range.
         pub async fn delete_range(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRangeRequest>,
@@ -1235,6 +1239,7 @@ pub mod kv_client {
                 .insert(GrpcMethod::new("etcdserverpb.KV", "DeleteRange"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks conditions, and atomically runs one of two lists of operations.
         pub async fn txn(
             &mut self,
             request: impl tonic::IntoRequest<crate::pb::txn::TxnRequest>,
@@ -1256,6 +1261,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.KV", "Txn"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes the history before a revision.
         pub async fn compact(
             &mut self,
             request: impl tonic::IntoRequest<super::CompactionRequest>,
@@ -1292,6 +1298,7 @@ pub mod kv_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
     #[async_trait]
     pub trait Kv: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the keys of a range, at the current or an earlier revision.
         async fn range(
             &self,
             request: tonic::Request<super::RangeRequest>,
@@ -1302,6 +1309,7 @@ pub mod kv_server {
             >
             + std::marker::Send
             + 'static;
+        /// Returns the result of a Range in several messages.
         async fn range_stream(
             &self,
             request: tonic::Request<super::RangeRequest>,
@@ -1309,10 +1317,12 @@ pub mod kv_server {
             tonic::Response<Self::RangeStreamStream>,
             tonic::Status,
         >;
+        /// Stores the value of one key.
         async fn put(
             &self,
             request: tonic::Request<super::PutRequest>,
         ) -> std::result::Result<tonic::Response<super::PutResponse>, tonic::Status>;
+        /// Deletes the keys of a range.
         async fn delete_range(
             &self,
             request: tonic::Request<super::DeleteRangeRequest>,
@@ -1320,6 +1330,7 @@ pub mod kv_server {
             tonic::Response<super::DeleteRangeResponse>,
             tonic::Status,
         >;
+        /// Checks conditions, and atomically runs one of two lists of operations.
         async fn txn(
             &self,
             request: tonic::Request<crate::pb::txn::TxnRequest>,
@@ -1327,6 +1338,7 @@ pub mod kv_server {
             tonic::Response<crate::pb::txn::TxnResponse>,
             tonic::Status,
         >;
+        /// Removes the history before a revision.
         async fn compact(
             &self,
             request: tonic::Request<super::CompactionRequest>,
@@ -1803,6 +1815,7 @@ pub mod watch_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Creates and cancels watchers, and sends their events.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::WatchRequest>,
@@ -1845,6 +1858,7 @@ pub mod watch_server {
             >
             + std::marker::Send
             + 'static;
+        /// Creates and cancels watchers, and sends their events.
         async fn watch(
             &self,
             request: tonic::Request<tonic::Streaming<super::WatchRequest>>,
@@ -2103,6 +2117,7 @@ pub mod lease_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Creates a lease, whose keys are deleted when it ends.
         pub async fn lease_grant(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseGrantRequest>,
@@ -2127,6 +2142,7 @@ pub mod lease_client {
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseGrant"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends a lease at once.
         pub async fn lease_revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseRevokeRequest>,
@@ -2151,6 +2167,7 @@ pub mod lease_client {
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseRevoke"));
             self.inner.unary(req, path, codec).await
         }
+        /// Renews a lease for each request on the stream.
         pub async fn lease_keep_alive(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -2177,6 +2194,7 @@ pub mod lease_client {
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseKeepAlive"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Returns the remaining time of a lease, and its keys if they are asked for.
         pub async fn lease_time_to_live(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseTimeToLiveRequest>,
@@ -2201,6 +2219,7 @@ pub mod lease_client {
                 .insert(GrpcMethod::new("etcdserverpb.Lease", "LeaseTimeToLive"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the IDs of all leases.
         pub async fn lease_leases(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseLeasesRequest>,
@@ -2240,6 +2259,7 @@ pub mod lease_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LeaseServer.
     #[async_trait]
     pub trait Lease: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a lease, whose keys are deleted when it ends.
         async fn lease_grant(
             &self,
             request: tonic::Request<super::LeaseGrantRequest>,
@@ -2247,6 +2267,7 @@ pub mod lease_server {
             tonic::Response<super::LeaseGrantResponse>,
             tonic::Status,
         >;
+        /// Ends a lease at once.
         async fn lease_revoke(
             &self,
             request: tonic::Request<super::LeaseRevokeRequest>,
@@ -2260,6 +2281,7 @@ pub mod lease_server {
             >
             + std::marker::Send
             + 'static;
+        /// Renews a lease for each request on the stream.
         async fn lease_keep_alive(
             &self,
             request: tonic::Request<tonic::Streaming<super::LeaseKeepAliveRequest>>,
@@ -2267,6 +2289,7 @@ pub mod lease_server {
             tonic::Response<Self::LeaseKeepAliveStream>,
             tonic::Status,
         >;
+        /// Returns the remaining time of a lease, and its keys if they are asked for.
         async fn lease_time_to_live(
             &self,
             request: tonic::Request<super::LeaseTimeToLiveRequest>,
@@ -2274,6 +2297,7 @@ pub mod lease_server {
             tonic::Response<super::LeaseTimeToLiveResponse>,
             tonic::Status,
         >;
+        /// Lists the IDs of all leases.
         async fn lease_leases(
             &self,
             request: tonic::Request<super::LeaseLeasesRequest>,
@@ -2711,6 +2735,7 @@ pub mod cluster_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Adds a voter or a learner, which is started afterwards.
         pub async fn member_add(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberAddRequest>,
@@ -2735,6 +2760,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberAdd"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes a member for good.
         pub async fn member_remove(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberRemoveRequest>,
@@ -2759,6 +2785,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberRemove"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the peer URLs of a member.
         pub async fn member_update(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberUpdateRequest>,
@@ -2783,6 +2810,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberUpdate"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the members and their URLs.
         pub async fn member_list(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberListRequest>,
@@ -2807,6 +2835,7 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("etcdserverpb.Cluster", "MemberList"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes a learner a voter, if it has caught up.
         pub async fn member_promote(
             &mut self,
             request: impl tonic::IntoRequest<super::MemberPromoteRequest>,
@@ -2846,6 +2875,7 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
+        /// Adds a voter or a learner, which is started afterwards.
         async fn member_add(
             &self,
             request: tonic::Request<super::MemberAddRequest>,
@@ -2853,6 +2883,7 @@ pub mod cluster_server {
             tonic::Response<super::MemberAddResponse>,
             tonic::Status,
         >;
+        /// Removes a member for good.
         async fn member_remove(
             &self,
             request: tonic::Request<super::MemberRemoveRequest>,
@@ -2860,6 +2891,7 @@ pub mod cluster_server {
             tonic::Response<super::MemberRemoveResponse>,
             tonic::Status,
         >;
+        /// Changes the peer URLs of a member.
         async fn member_update(
             &self,
             request: tonic::Request<super::MemberUpdateRequest>,
@@ -2867,6 +2899,7 @@ pub mod cluster_server {
             tonic::Response<super::MemberUpdateResponse>,
             tonic::Status,
         >;
+        /// Lists the members and their URLs.
         async fn member_list(
             &self,
             request: tonic::Request<super::MemberListRequest>,
@@ -2874,6 +2907,7 @@ pub mod cluster_server {
             tonic::Response<super::MemberListResponse>,
             tonic::Status,
         >;
+        /// Makes a learner a voter, if it has caught up.
         async fn member_promote(
             &self,
             request: tonic::Request<super::MemberPromoteRequest>,
@@ -3312,6 +3346,7 @@ pub mod maintenance_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Lists, raises or disarms alarms.
         pub async fn alarm(
             &mut self,
             request: impl tonic::IntoRequest<super::AlarmRequest>,
@@ -3333,6 +3368,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Alarm"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the version, the sizes and the raft state of this member.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -3354,6 +3390,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Status"));
             self.inner.unary(req, path, codec).await
         }
+        /// Frees the disk space of compacted versions on this member.
         pub async fn defragment(
             &mut self,
             request: impl tonic::IntoRequest<super::DefragmentRequest>,
@@ -3378,6 +3415,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Defragment"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a hash of all data of this member.
         pub async fn hash(
             &mut self,
             request: impl tonic::IntoRequest<super::HashRequest>,
@@ -3399,6 +3437,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Hash"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a hash of the keys and their history up to a revision.
         pub async fn hash_kv(
             &mut self,
             request: impl tonic::IntoRequest<super::HashKvRequest>,
@@ -3420,6 +3459,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "HashKV"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends a backup of the whole store.
         pub async fn snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotRequest>,
@@ -3444,6 +3484,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "Snapshot"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Asks the leader to hand its leadership to another voter.
         pub async fn move_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveLeaderRequest>,
@@ -3468,6 +3509,7 @@ pub mod maintenance_client {
                 .insert(GrpcMethod::new("etcdserverpb.Maintenance", "MoveLeader"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks, begins or cancels a downgrade of the cluster version.
         pub async fn downgrade(
             &mut self,
             request: impl tonic::IntoRequest<super::DowngradeRequest>,
@@ -3507,14 +3549,17 @@ pub mod maintenance_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MaintenanceServer.
     #[async_trait]
     pub trait Maintenance: std::marker::Send + std::marker::Sync + 'static {
+        /// Lists, raises or disarms alarms.
         async fn alarm(
             &self,
             request: tonic::Request<super::AlarmRequest>,
         ) -> std::result::Result<tonic::Response<super::AlarmResponse>, tonic::Status>;
+        /// Returns the version, the sizes and the raft state of this member.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
+        /// Frees the disk space of compacted versions on this member.
         async fn defragment(
             &self,
             request: tonic::Request<super::DefragmentRequest>,
@@ -3522,10 +3567,12 @@ pub mod maintenance_server {
             tonic::Response<super::DefragmentResponse>,
             tonic::Status,
         >;
+        /// Returns a hash of all data of this member.
         async fn hash(
             &self,
             request: tonic::Request<super::HashRequest>,
         ) -> std::result::Result<tonic::Response<super::HashResponse>, tonic::Status>;
+        /// Returns a hash of the keys and their history up to a revision.
         async fn hash_kv(
             &self,
             request: tonic::Request<super::HashKvRequest>,
@@ -3536,10 +3583,12 @@ pub mod maintenance_server {
             >
             + std::marker::Send
             + 'static;
+        /// Sends a backup of the whole store.
         async fn snapshot(
             &self,
             request: tonic::Request<super::SnapshotRequest>,
         ) -> std::result::Result<tonic::Response<Self::SnapshotStream>, tonic::Status>;
+        /// Asks the leader to hand its leadership to another voter.
         async fn move_leader(
             &self,
             request: tonic::Request<super::MoveLeaderRequest>,
@@ -3547,6 +3596,7 @@ pub mod maintenance_server {
             tonic::Response<super::MoveLeaderResponse>,
             tonic::Status,
         >;
+        /// Checks, begins or cancels a downgrade of the cluster version.
         async fn downgrade(
             &self,
             request: tonic::Request<super::DowngradeRequest>,
@@ -4119,6 +4169,7 @@ pub mod auth_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Turns authentication on.
         pub async fn auth_enable(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthEnableRequest>,
@@ -4143,6 +4194,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthEnable"));
             self.inner.unary(req, path, codec).await
         }
+        /// Turns authentication off.
         pub async fn auth_disable(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthDisableRequest>,
@@ -4167,6 +4219,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthDisable"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns whether authentication is on.
         pub async fn auth_status(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthStatusRequest>,
@@ -4191,6 +4244,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "AuthStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// Checks a password, and returns a token for later calls.
         pub async fn authenticate(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthenticateRequest>,
@@ -4215,6 +4269,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "Authenticate"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a user.
         pub async fn user_add(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserAddRequest>,
@@ -4238,6 +4293,7 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserAdd"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the roles of a user.
         pub async fn user_get(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserGetRequest>,
@@ -4261,6 +4317,7 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "UserGet"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the names of all users.
         pub async fn user_list(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserListRequest>,
@@ -4285,6 +4342,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserList"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a user.
         pub async fn user_delete(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserDeleteRequest>,
@@ -4309,6 +4367,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserDelete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Replaces the password of a user.
         pub async fn user_change_password(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserChangePasswordRequest>,
@@ -4333,6 +4392,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserChangePassword"));
             self.inner.unary(req, path, codec).await
         }
+        /// Gives a role to a user.
         pub async fn user_grant_role(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserGrantRoleRequest>,
@@ -4357,6 +4417,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserGrantRole"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes a role from a user.
         pub async fn user_revoke_role(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthUserRevokeRoleRequest>,
@@ -4381,6 +4442,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "UserRevokeRole"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a role without permissions.
         pub async fn role_add(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleAddRequest>,
@@ -4404,6 +4466,7 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleAdd"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the permissions of a role.
         pub async fn role_get(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleGetRequest>,
@@ -4427,6 +4490,7 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGet"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the names of all roles.
         pub async fn role_list(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleListRequest>,
@@ -4451,6 +4515,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleList"));
             self.inner.unary(req, path, codec).await
         }
+        /// Deletes a role, and takes it from its users.
         pub async fn role_delete(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleDeleteRequest>,
@@ -4475,6 +4540,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleDelete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Allows a role to read or write a range of keys.
         pub async fn role_grant_permission(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleGrantPermissionRequest>,
@@ -4499,6 +4565,7 @@ pub mod auth_client {
                 .insert(GrpcMethod::new("etcdserverpb.Auth", "RoleGrantPermission"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes the permission of a role for a range of keys.
         pub async fn role_revoke_permission(
             &mut self,
             request: impl tonic::IntoRequest<super::AuthRoleRevokePermissionRequest>,
@@ -4538,6 +4605,7 @@ pub mod auth_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AuthServer.
     #[async_trait]
     pub trait Auth: std::marker::Send + std::marker::Sync + 'static {
+        /// Turns authentication on.
         async fn auth_enable(
             &self,
             request: tonic::Request<super::AuthEnableRequest>,
@@ -4545,6 +4613,7 @@ pub mod auth_server {
             tonic::Response<super::AuthEnableResponse>,
             tonic::Status,
         >;
+        /// Turns authentication off.
         async fn auth_disable(
             &self,
             request: tonic::Request<super::AuthDisableRequest>,
@@ -4552,6 +4621,7 @@ pub mod auth_server {
             tonic::Response<super::AuthDisableResponse>,
             tonic::Status,
         >;
+        /// Returns whether authentication is on.
         async fn auth_status(
             &self,
             request: tonic::Request<super::AuthStatusRequest>,
@@ -4559,6 +4629,7 @@ pub mod auth_server {
             tonic::Response<super::AuthStatusResponse>,
             tonic::Status,
         >;
+        /// Checks a password, and returns a token for later calls.
         async fn authenticate(
             &self,
             request: tonic::Request<super::AuthenticateRequest>,
@@ -4566,6 +4637,7 @@ pub mod auth_server {
             tonic::Response<super::AuthenticateResponse>,
             tonic::Status,
         >;
+        /// Creates a user.
         async fn user_add(
             &self,
             request: tonic::Request<super::AuthUserAddRequest>,
@@ -4573,6 +4645,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserAddResponse>,
             tonic::Status,
         >;
+        /// Returns the roles of a user.
         async fn user_get(
             &self,
             request: tonic::Request<super::AuthUserGetRequest>,
@@ -4580,6 +4653,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserGetResponse>,
             tonic::Status,
         >;
+        /// Lists the names of all users.
         async fn user_list(
             &self,
             request: tonic::Request<super::AuthUserListRequest>,
@@ -4587,6 +4661,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserListResponse>,
             tonic::Status,
         >;
+        /// Deletes a user.
         async fn user_delete(
             &self,
             request: tonic::Request<super::AuthUserDeleteRequest>,
@@ -4594,6 +4669,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserDeleteResponse>,
             tonic::Status,
         >;
+        /// Replaces the password of a user.
         async fn user_change_password(
             &self,
             request: tonic::Request<super::AuthUserChangePasswordRequest>,
@@ -4601,6 +4677,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserChangePasswordResponse>,
             tonic::Status,
         >;
+        /// Gives a role to a user.
         async fn user_grant_role(
             &self,
             request: tonic::Request<super::AuthUserGrantRoleRequest>,
@@ -4608,6 +4685,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserGrantRoleResponse>,
             tonic::Status,
         >;
+        /// Takes a role from a user.
         async fn user_revoke_role(
             &self,
             request: tonic::Request<super::AuthUserRevokeRoleRequest>,
@@ -4615,6 +4693,7 @@ pub mod auth_server {
             tonic::Response<super::AuthUserRevokeRoleResponse>,
             tonic::Status,
         >;
+        /// Creates a role without permissions.
         async fn role_add(
             &self,
             request: tonic::Request<super::AuthRoleAddRequest>,
@@ -4622,6 +4701,7 @@ pub mod auth_server {
             tonic::Response<super::AuthRoleAddResponse>,
             tonic::Status,
         >;
+        /// Returns the permissions of a role.
         async fn role_get(
             &self,
             request: tonic::Request<super::AuthRoleGetRequest>,
@@ -4629,6 +4709,7 @@ pub mod auth_server {
             tonic::Response<super::AuthRoleGetResponse>,
             tonic::Status,
         >;
+        /// Lists the names of all roles.
         async fn role_list(
             &self,
             request: tonic::Request<super::AuthRoleListRequest>,
@@ -4636,6 +4717,7 @@ pub mod auth_server {
             tonic::Response<super::AuthRoleListResponse>,
             tonic::Status,
         >;
+        /// Deletes a role, and takes it from its users.
         async fn role_delete(
             &self,
             request: tonic::Request<super::AuthRoleDeleteRequest>,
@@ -4643,6 +4725,7 @@ pub mod auth_server {
             tonic::Response<super::AuthRoleDeleteResponse>,
             tonic::Status,
         >;
+        /// Allows a role to read or write a range of keys.
         async fn role_grant_permission(
             &self,
             request: tonic::Request<super::AuthRoleGrantPermissionRequest>,
@@ -4650,6 +4733,7 @@ pub mod auth_server {
             tonic::Response<super::AuthRoleGrantPermissionResponse>,
             tonic::Status,
         >;
+        /// Removes the permission of a role for a range of keys.
         async fn role_revoke_permission(
             &self,
             request: tonic::Request<super::AuthRoleRevokePermissionRequest>,

@@ -145,6 +145,7 @@ pub mod health_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Returns whether the server serves requests.
         pub async fn check(
             &mut self,
             request: impl tonic::IntoRequest<super::HealthCheckRequest>,
@@ -169,6 +170,7 @@ pub mod health_client {
                 .insert(GrpcMethod::new("grpc.health.v1.Health", "Check"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends that status, and each change of it.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::HealthCheckRequest>,
@@ -208,6 +210,7 @@ pub mod health_server {
     /// Generated trait containing gRPC methods that should be implemented for use with HealthServer.
     #[async_trait]
     pub trait Health: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns whether the server serves requests.
         async fn check(
             &self,
             request: tonic::Request<super::HealthCheckRequest>,
@@ -221,6 +224,7 @@ pub mod health_server {
             >
             + std::marker::Send
             + 'static;
+        /// Sends that status, and each change of it.
         async fn watch(
             &self,
             request: tonic::Request<super::HealthCheckRequest>,

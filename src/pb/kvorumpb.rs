@@ -712,7 +712,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "PullImage"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Answered by the leader alone.
+        /// Renews a lease for a client of the caller. Only the leader answers.
         pub async fn lease_keep_alive(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -739,6 +739,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kvorumpb.Peer", "LeaseKeepAlive"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the remaining time of a lease. Only the leader answers.
         pub async fn lease_time_to_live(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -765,6 +766,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kvorumpb.Peer", "LeaseTimeToLive"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes a learner a voter. Only the leader answers, because it knows whether the learner has caught up.
         pub async fn member_promote(
             &mut self,
             request: impl tonic::IntoRequest<
@@ -985,7 +987,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::PullImageRequest>,
         ) -> std::result::Result<tonic::Response<Self::PullImageStream>, tonic::Status>;
-        /// Answered by the leader alone.
+        /// Renews a lease for a client of the caller. Only the leader answers.
         async fn lease_keep_alive(
             &self,
             request: tonic::Request<super::super::etcdserverpb::LeaseKeepAliveRequest>,
@@ -993,6 +995,7 @@ pub mod peer_server {
             tonic::Response<super::super::etcdserverpb::LeaseKeepAliveResponse>,
             tonic::Status,
         >;
+        /// Returns the remaining time of a lease. Only the leader answers.
         async fn lease_time_to_live(
             &self,
             request: tonic::Request<super::super::etcdserverpb::LeaseTimeToLiveRequest>,
@@ -1000,6 +1003,7 @@ pub mod peer_server {
             tonic::Response<super::super::etcdserverpb::LeaseTimeToLiveResponse>,
             tonic::Status,
         >;
+        /// Makes a learner a voter. Only the leader answers, because it knows whether the learner has caught up.
         async fn member_promote(
             &self,
             request: tonic::Request<super::super::etcdserverpb::MemberPromoteRequest>,

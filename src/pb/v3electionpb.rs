@@ -151,6 +151,7 @@ pub mod election_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Waits until the caller is the leader of an election.
         pub async fn campaign(
             &mut self,
             request: impl tonic::IntoRequest<super::CampaignRequest>,
@@ -175,6 +176,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Campaign"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the leader's value without a new election.
         pub async fn proclaim(
             &mut self,
             request: impl tonic::IntoRequest<super::ProclaimRequest>,
@@ -199,6 +201,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Proclaim"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the key and the value of the current leader.
         pub async fn leader(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaderRequest>,
@@ -220,6 +223,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Leader"));
             self.inner.unary(req, path, codec).await
         }
+        /// Sends the current leader, and each later leader or value.
         pub async fn observe(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaderRequest>,
@@ -244,6 +248,7 @@ pub mod election_client {
                 .insert(GrpcMethod::new("v3electionpb.Election", "Observe"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Gives up the leadership, so that the next candidate gets it.
         pub async fn resign(
             &mut self,
             request: impl tonic::IntoRequest<super::ResignRequest>,
@@ -280,6 +285,7 @@ pub mod election_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ElectionServer.
     #[async_trait]
     pub trait Election: std::marker::Send + std::marker::Sync + 'static {
+        /// Waits until the caller is the leader of an election.
         async fn campaign(
             &self,
             request: tonic::Request<super::CampaignRequest>,
@@ -287,6 +293,7 @@ pub mod election_server {
             tonic::Response<super::CampaignResponse>,
             tonic::Status,
         >;
+        /// Changes the leader's value without a new election.
         async fn proclaim(
             &self,
             request: tonic::Request<super::ProclaimRequest>,
@@ -294,6 +301,7 @@ pub mod election_server {
             tonic::Response<super::ProclaimResponse>,
             tonic::Status,
         >;
+        /// Returns the key and the value of the current leader.
         async fn leader(
             &self,
             request: tonic::Request<super::LeaderRequest>,
@@ -304,10 +312,12 @@ pub mod election_server {
             >
             + std::marker::Send
             + 'static;
+        /// Sends the current leader, and each later leader or value.
         async fn observe(
             &self,
             request: tonic::Request<super::LeaderRequest>,
         ) -> std::result::Result<tonic::Response<Self::ObserveStream>, tonic::Status>;
+        /// Gives up the leadership, so that the next candidate gets it.
         async fn resign(
             &self,
             request: tonic::Request<super::ResignRequest>,

@@ -114,6 +114,7 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// Waits until the caller holds the lock, and returns the key that represents it.
         pub async fn lock(
             &mut self,
             request: impl tonic::IntoRequest<super::LockRequest>,
@@ -132,6 +133,7 @@ pub mod lock_client {
             req.extensions_mut().insert(GrpcMethod::new("v3lockpb.Lock", "Lock"));
             self.inner.unary(req, path, codec).await
         }
+        /// Releases a lock, so that the next waiter gets it.
         pub async fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
@@ -165,10 +167,12 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
+        /// Waits until the caller holds the lock, and returns the key that represents it.
         async fn lock(
             &self,
             request: tonic::Request<super::LockRequest>,
         ) -> std::result::Result<tonic::Response<super::LockResponse>, tonic::Status>;
+        /// Releases a lock, so that the next waiter gets it.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
