@@ -180,6 +180,8 @@ pub(crate) struct Parts {
     pub(crate) stopping: watch::Receiver<bool>,
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
+    /// Whether the data has reached half of the quota since the start. It causes at most one warning.
+    pub(crate) has_checked_compaction: AtomicBool,
     pub(crate) limits: Limits,
     pub(crate) versions: Versions,
 }

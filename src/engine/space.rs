@@ -1,5 +1,6 @@
 //! Decides whether there is space for a write: in the quota and on the disk.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Engine;
@@ -21,7 +22,12 @@ impl Engine {
             Box::pin(self.wait_for_checkpoint(cost)).await?;
         }
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
-        if self.parts.shared.published.size_bytes().saturating_add(cost) <= quota {
+        let size = self.parts.shared.published.size_bytes().saturating_add(cost);
+        if size <= quota {
+            if size > quota / 2 && !self.parts.has_checked_compaction.swap(true, Ordering::Relaxed)
+            {
+                Box::pin(self.warn_if_never_compacted(quota)).await;
+            }
             return self.take_room(cost).await;
         }
         let this = self.member_id();
@@ -34,6 +40,19 @@ impl Engine {
             self.raise_alarm(AlarmType::Nospace, this).await?;
         }
         Err(Error::NoSpace)
+    }
+
+    /// A program that embeds a store seldom knows that it keeps all old versions, and would learn it from refused writes.
+    async fn warn_if_never_compacted(&self, quota: u64) {
+        let compact_revision =
+            self.parts.shared.read(|state| Ok(state.store().compact_revision())).await;
+        if compact_revision.is_ok_and(|revision| revision <= 0) {
+            tracing::warn!(
+                quota,
+                "half of the quota is used, and the store has never been compacted, so it keeps each old version \
+                 of each key. Set --auto-compaction-retention (Config::auto_compaction_retention), or compact regularly"
+            );
+        }
     }
 
     /// Delays a write of this cost while the checkpoint is far behind. Fails only if the checkpoint stays
