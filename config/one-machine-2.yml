@@ -32,5 +32,3 @@ initial-cluster-token: kvorum-one-machine
 # after which an election starts. Do not set them too low, because three members share one disk.
 heartbeat-interval: 100
 election-timeout: 1000
-
-log-format: console

@@ -40,5 +40,6 @@ auto-compaction-retention: "1h"
 #   trusted-ca-file: /etc/kvorum/ca.crt
 #   client-cert-auth: true
 
-log-level: info
-log-outputs: [stderr]
+# Without these keys, a terminal gets short lines, and a pipe or a file gets JSON.
+# log-level: info
+# log-outputs: [stderr]

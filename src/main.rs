@@ -60,9 +60,9 @@ fn main() -> ExitCode {
                 Ok(limit) => config.snapshot_send_bytes_per_sec = limit,
                 Err(message) => return fail(&message, 1),
             }
-            let is_readable = logging::readable::is_wanted(&arguments);
+            let style = logging::Style::choose(&arguments, &notices);
             // Must be dropped last: the reason why the program ends is logged just before.
-            let _log = match logging::install(&config, is_readable) {
+            let _log = match logging::install(&config, style) {
                 Ok(log) => log,
                 Err(message) => return fail(&format!("{message}\n"), 1),
             };
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
             if cfg!(debug_assertions) {
                 info!("this build is not optimized; for full speed, use `cargo run --release`");
             }
-            if let Err(error) = run(*config, is_readable)
+            if let Err(error) = run(*config, style != logging::Style::Configured)
                 && !is_removal(error.as_ref())
             {
                 error!(%error, "server stopped because of an error");

@@ -297,6 +297,17 @@ impl Engine {
         Some(ResponseHeader { revision: 0, ..self.header() })
     }
 
+    /// Says at the start why a member of a cluster does not serve clients yet.
+    pub(crate) fn log_if_waiting_for_majority(&self) {
+        let voters = self.member_records().iter().filter(|one| !one.is_learner).count();
+        if voters > 1 && self.parts.shared.published.role.borrow().leader == 0 {
+            let quorum = reconfig::quorum(voters);
+            tracing::info!(
+                "waiting for a majority: {quorum} of {voters} voting members must run to elect a leader"
+            );
+        }
+    }
+
     /// Logs which members are unreachable while there is no leader. etcd logs an election every
     /// second instead.
     pub(crate) fn log_who_is_missing(&self) {

@@ -1,5 +1,6 @@
 //! Logs the start and the shutdown of a server with etcd's messages and fields, because scripts and
-//! container entrypoints wait for them. docs/logging.md lists them.
+//! container entrypoints wait for them. docs/logging.md lists them. The program's shortest log has
+//! only the events that are named `milestone`.
 
 use tracing::info;
 
@@ -14,10 +15,11 @@ fn texts(urls: &[Url]) -> Vec<&str> {
 
 pub(super) fn starting(config: &Config) {
     info!(
+        name: "milestone",
+        name = config.name,
         "etcd-version" = version::ETCD_VERSION,
         "kvorum-version" = version::KVORUM_VERSION,
         "git-sha" = version::GIT_SHA,
-        name = config.name,
         "data-dir" = %config.data_dir.display(),
         "force-new-cluster" = config.force_new_cluster,
         "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
@@ -102,7 +104,7 @@ impl Closing {
 
 /// The member serves clients. Its start was at `began`.
 pub(super) fn ready(began: std::time::Instant) {
-    tracing::info!(took = ?began.elapsed(), "ready to serve client requests");
+    info!(name: "milestone", took = ?began.elapsed(), "ready to serve client requests");
     // The status of the health service, which never changes afterwards.
     info!(service = "", status = "SERVING", "grpc service status changed");
 }

@@ -126,3 +126,64 @@ fn a_terminal_gets_a_command_that_works_unless_the_log_is_configured() {
     let (log, ..) = start("--log-format=json", "ready to serve client requests");
     assert!(log.contains(r#""msg":"ready to serve client requests"#), "{log}");
 }
+
+#[test]
+#[ignore = "needs root: just test-root"]
+fn a_first_try_and_the_sample_files_get_a_short_log_on_a_terminal() {
+    let Some(_) = crate::common::namespaces::enter(&[]) else { return };
+    let start = |flags: &str, last: &str| {
+        let directory = tempfile::tempdir().unwrap();
+        let mut process = Process::new(Path::new("script"), directory.path().join("log"));
+        let mut command = Command::new("script");
+        command.args([
+            "-qc",
+            &format!(r#"exec setpriv --pdeathsig KILL "$KVORUM" {flags}"#),
+            "/dev/null",
+        ]);
+        command.env("KVORUM", kvorum()).env("ROOT", env!("CARGO_MANIFEST_DIR"));
+        process.launch(command.current_dir(directory.path())).unwrap();
+        process.wait_for_log(last);
+        (process.log(), process, directory)
+    };
+    let (log, _process, _directory) = start("", "put greeting hello");
+    assert!(log.lines().count() <= 6 && !log.contains(" warn "), "{log}");
+    assert!(
+        log.contains("data-dir=default.etcd") && log.contains("ready to serve client requests"),
+        "{log}"
+    );
+    let file = r#"--config-file="$ROOT/config/one-machine-2.yml""#;
+    let (log, ..) = start(file, "waiting for a majority: 2 of 3");
+    assert!(log.contains(" info  starting an etcd server"), "{log}");
+}
+
+#[test]
+fn a_store_that_was_never_compacted_warns_once_at_half_of_its_quota() {
+    let mut server = TestServer::start(&kvorum(), &["--quota-backend-bytes=1000000"]);
+    let etcdctl = |server: &TestServer, words: &[&str]| {
+        let mut command = Command::new(kvorum());
+        let output = command
+            .args(["etcdctl", "--endpoints", &server.client_url()])
+            .args(words)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    // A shutdown writes the rest of the log.
+    let warnings = |server: &mut TestServer| {
+        assert!(server.terminate().success());
+        server.serve();
+        server.log().matches("has never been compacted").count()
+    };
+    let value = "v".repeat(100_000);
+    let put = |server: &TestServer, times| {
+        (0..times).for_each(|_| etcdctl(server, &["put", "k", &value]))
+    };
+    put(&server, 4);
+    assert_eq!(warnings(&mut server), 0);
+    put(&server, 3);
+    assert_eq!(warnings(&mut server), 1);
+    etcdctl(&server, &["compact", "2", "--physical"]);
+    server.restart();
+    put(&server, 1);
+    assert_eq!(warnings(&mut server), 1, "a compaction before the start counts");
+}

@@ -35,6 +35,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use self::output::Outputs;
 pub(crate) use self::output::count_in;
+pub(crate) use self::readable::Style;
 
 /// How long the program waits at exit until its last log lines are written.
 const EXIT_PATIENCE: Duration = Duration::from_secs(2);
@@ -64,14 +65,15 @@ impl Drop for Log {
 ///
 /// # Errors
 /// A log file cannot be opened. The text names the file.
-pub(crate) fn install(config: &Config, is_readable: bool) -> Result<Log, String> {
+pub(crate) fn install(config: &Config, style: Style) -> Result<Log, String> {
     let format = match config.log_format {
-        _ if is_readable => Format::Readable,
+        _ if style != Style::Configured => Format::Readable,
         LogFormat::Json => Format::Json,
         LogFormat::Console => Format::Console,
     };
     let rotation = config.log_rotation()?;
     let (subscriber, log) = subscriber(config.log_level, format, &config.log_outputs, rotation)?;
+    let subscriber = subscriber.with(FilterFn::new(move |event| style.shows_event(event)));
     tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())?;
     // The standard library's hook writes to standard error and can block there for ever.
     let outputs = log.0.clone();

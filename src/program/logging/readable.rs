@@ -9,29 +9,84 @@ use std::fmt;
 use std::io::{self, IsTerminal as _};
 use std::ops::Range;
 
+use kvorum::config::Notice;
 use serde_json::{Map, Value};
+use tracing::{Level, Metadata};
 use url::Url;
 
 use crate::program::terminal::{command_line, without_escapes};
 
 /// The beginnings of the flags that can configure the log.
-const FLAGS: [&str; 3] = ["log", "enable-log-rotation", "config-file"];
+const FLAGS: [&str; 2] = ["log", "enable-log-rotation"];
 /// The time of day in a timestamp.
 const CLOCK: Range<usize> = 11..19;
 /// The `info` lines of these modules repeat the configuration, so they have only these fields.
 const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::member::data"];
 const FIELDS_OF_START: [&str; 4] = ["address", "data-dir", "data_dir", "status"];
+/// A [brief](Style::Brief) log leaves out the `info` lines of these modules, unless the event has the name `milestone`.
+const OF_DETAILS: [&str; 4] = [
+    "kvorum::server::events",
+    "kvorum::server::member",
+    "kvorum::runtime::raft_thread",
+    "kvorum::program::systemd",
+];
+/// It leaves out the warnings of this module too. Without any flag, they only concern the default name and directory.
+const OF_NOTICES: &str = "kvorum::config::report";
 /// etcdctl needs no flag for these.
 const DEFAULT_URLS: [&str; 2] = ["http://localhost:2379", "http://127.0.0.1:2379"];
 
-/// Whether standard error is a terminal, and no flag or variable configures the log.
-pub(crate) fn is_wanted(arguments: &[OsString]) -> bool {
-    let flags = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
-    let flags = flags.map(|flag| flag.trim_start_matches('-').to_owned());
-    let variables = std::env::vars_os()
-        .filter_map(|(name, _)| Some(name.to_str()?.strip_prefix("ETCD_")?.to_owned()));
-    let mut names = flags.chain(variables).map(|name| name.to_lowercase().replace('_', "-"));
-    io::stderr().is_terminal() && !names.any(|name| FLAGS.iter().any(|flag| name.starts_with(flag)))
+/// Who reads the log.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Style {
+    /// A program, or a person who has configured the log.
+    Configured,
+    /// A person at a terminal.
+    Readable,
+    /// A person who tries kvorum out, without any flag or variable.
+    Brief,
+}
+
+impl Style {
+    pub(crate) fn choose(arguments: &[OsString], notices: &[Notice]) -> Style {
+        let flags = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
+        let flags = flags.map(|flag| flag.trim_start_matches('-').to_owned());
+        let variables = std::env::vars_os()
+            .filter_map(|(name, _)| Some(name.to_str()?.strip_prefix("ETCD_")?.to_owned()));
+        let names: Vec<String> =
+            flags.chain(variables).map(|name| name.to_lowercase().replace('_', "-")).collect();
+        let is_configured =
+            names.iter().any(|name| FLAGS.iter().any(|flag| name.starts_with(flag)))
+                || notices.iter().any(is_file_with_log_keys);
+        if is_configured || !io::stderr().is_terminal() {
+            return Style::Configured;
+        }
+        if names.is_empty() { Style::Brief } else { Style::Readable }
+    }
+
+    pub(super) fn shows_event(self, event: &Metadata<'_>) -> bool {
+        if self != Style::Brief {
+            return true;
+        }
+        if event.target() == OF_NOTICES {
+            return false;
+        }
+        if *event.level() != Level::INFO || event.name() == "milestone" {
+            return true;
+        }
+        !OF_DETAILS.iter().any(|module| event.target().starts_with(module))
+    }
+}
+
+/// The configuration does not tell `log-format: json` from the default, so this reads the file again.
+fn is_file_with_log_keys(notice: &Notice) -> bool {
+    let Notice::FileLoaded { path } = notice else { return false };
+    // A pipe can be read only once.
+    if !path.is_file() {
+        return true;
+    }
+    let Ok(text) = std::fs::read_to_string(path) else { return true };
+    let mut lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    lines.any(|line| line.to_lowercase().replace('_', "-").contains("log-"))
 }
 
 /// Removes the fields that say nothing new from an `info` line of this module.

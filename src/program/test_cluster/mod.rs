@@ -102,7 +102,7 @@ fn block_on<T>(
     let parent = parent::find();
     let config = Config { log_level, ..Config::default() };
     // Must be dropped last: the members write to it.
-    let _log = logging::install(&config, false).map_err(Failure::new)?;
+    let _log = logging::install(&config, logging::Style::Configured).map_err(Failure::new)?;
     open_files::allow_all()
         .unwrap_or_else(|error| tracing::warn!(%error, "cannot raise the limit of open files"));
     // The members have a runtime of their own.

@@ -77,6 +77,7 @@ impl Readiness {
         let mut applied = self.published.applied.subscribe();
         let mut tell = interval_at(Instant::now() + TELL_EVERY, TELL_EVERY);
         tell.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.engine.log_if_waiting_for_majority();
         // A member that has published is listed as started, and cannot join again with an empty directory.
         loop {
             let has_leader = role.borrow().leader != 0;
