@@ -22,7 +22,7 @@
 //!
 //! Only etcd's API is used, so the [`Store`] can also be a cluster or an etcd. A reset makes ordinary
 //! writes: revisions increase, and watchers get events. It is safe under a running Kubernetes API server;
-//! `docs/state.md` in the repository has the rules.
+//! `docs/state.md` in the repository has its limits.
 
 mod compare;
 mod diff;
