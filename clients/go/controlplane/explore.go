@@ -54,6 +54,19 @@ type exploration struct {
 // and then repeats them, each time with one fault at a write or an uncached read of the manager. It fails the
 // test if the objects after a step do not become those of the runs without a fault. Each run begins with a reset.
 //
+// Events, Leases, access reviews, dry runs and repeated writes that change nothing get no faults. A plan whose
+// fault has no effect does not count as tried. The test fails if no plan was tried, or if a reconcile keeps
+// failing after every step even without a fault.
+//
+// The comparison ignores UIDs, versions, generations, times, generated names, the order of lists, and whatever
+// differs between the clean runs. Of observedGeneration, it compares only whether it is up to date. The output
+// hides the values of Secrets.
+//
+// Explore cannot read the results of reconciles with ManagerConfig, another logger than that of StartManager, a
+// LogConstructor that does not use that logger, or your own type of request. It then waits the longest time
+// whenever a work queue has a delayed item, and calls any remaining difference a bug. A reconcile that keeps
+// failing then gets only a note.
+//
 // It ends before the test's deadline, and then says how many plans it has not tried.
 func (p *Plane) Explore(t T, steps ...Step) {
 	t.Helper()

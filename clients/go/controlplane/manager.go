@@ -16,6 +16,9 @@ import (
 
 // NewManager creates a manager from this config and these options, and adds its controllers. It can add to
 // the options. It must create each reconciler anew, so that a restart loses what is in memory.
+//
+// Keep options.Logger, from which Explore reads the result of each reconcile. It forwards all messages to the
+// logger of ctrl.SetLogger, whose level still applies, although V(5).Enabled() is always true.
 type NewManager func(*rest.Config, manager.Options) (manager.Manager, error)
 
 type runningManager struct {
@@ -26,6 +29,8 @@ type runningManager struct {
 
 // ManagerConfig returns the config for a manager that you start yourself. ManagerFault and Explore affect only
 // its requests, so give the test's client the config of envtest. Call it after environment.Start.
+//
+// Also set options.Cache.NewInformer to NewInformer. Explore cannot restart such a manager or read its log.
 func (p *Plane) ManagerConfig() *rest.Config {
 	if p.environment.Config == nil {
 		panic(errNotStarted)

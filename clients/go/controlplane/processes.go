@@ -21,10 +21,14 @@ import (
 )
 
 // New makes kvorum the store of an environment that has not started yet. If Etcd.Path or $TEST_ASSET_ETCD
-// names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault.
+// names an etcd, or with DownloadBinaryAssets, etcd is the store, and everything works except for Fault and
+// UseMembers.
 //
 // The store and the API server end with this process, also after a panic, except with DownloadBinaryAssets.
 // If you set BinaryAssetsDirectory, that holds for the API server only if New comes after the assignment.
+// It does not hold for a kube-apiserver that is only in envtest's default directory, /usr/local/kubebuilder/bin.
+// To end the API server, New writes a script to kvorum/envtest in your cache directory, and sets APIServer.Path
+// to it. envtest's temporary directories remain after a panic.
 func New(environment *envtest.Environment) *Plane {
 	plane := &Plane{environment: environment, program: command.Binary()}
 	if environment.DownloadBinaryAssets {
