@@ -9,6 +9,16 @@
 //! Checks that apply to all calls are in `intercept`. `status` converts the engine's errors to gRPC
 //! statuses. The routes are an [`axum::Router`], which `transport` serves on a listener or without a
 //! network.
+//!
+//! These differences from etcd are too small for the manual:
+//!
+//! - A call that fails before its first message has its status in the headers, also with TLS. With TLS, etcd does so
+//!   only if `--listen-client-http-urls` is set.
+//! - At a stop, waiting watches, locks and elections end at once with `Unavailable`. etcd closes their connections
+//!   after its request timeout, which clients report with the same code.
+//! - The HTTP/2 windows are fixed. etcd's grow from 64 KiB to 16 MiB, and are 1 MiB with TLS.
+//! - A `grpc-timeout` ends a call up to a millisecond late. Clients enforce the same deadline themselves.
+//! - `/metrics` returns Prometheus' text format also to clients that prefer the binary format. They accept both.
 
 #[cfg(feature = "gateway")]
 pub mod gateway;
