@@ -7,6 +7,14 @@
 //! ```
 //!
 //! `auto` decides whether a node joins at all. `returning` has the checks of a node that has data.
+//!
+//! Nodes that join at once take turns. After a turn of at least 10 seconds, the next node removes that learner if
+//! it is gone, and otherwise joins beside it. A learner of `member add` that has never started counts as such a
+//! turn. An empty node replaces the member with its name if that is gone; at another peer URL, it must have been
+//! gone for 10 seconds.
+//!
+//! If the learner of an interrupted join was removed and the node has a `--wal-dir`, the operator must empty both
+//! directories.
 
 mod auto;
 mod calls;

@@ -12,6 +12,14 @@
 //! Raft messages and commands for the leader are passed to the receiver in batches as they arrive,
 //! in the task of their connection. The caller is checked again for each batch: it may have been removed,
 //! or authentication may have been enabled, since it opened the stream.
+//!
+//! A second cluster is not stopped if it was restored or forced, has connected to a member of its own, or has
+//! another `--initial-cluster-token`. Members of an earlier version cannot stop it. A member that has been down
+//! since before another one first voted or acknowledged data cannot refuse that one's empty directory.
+//!
+//! A member checks callers once it has applied `auth enable`, and whenever it may have missed that entry: from its
+//! start until it has caught up, and while it has no leader. It sends a copy of the store without a proof only
+//! after a majority has confirmed that authentication is off.
 
 mod callers;
 pub(super) mod contacts;
