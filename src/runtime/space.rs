@@ -20,6 +20,8 @@
 //! (`Shortage::is_tight`).
 //!
 //! Writes are also refused while the checkpoint waits for space ([`super::checkpoint_thread`]).
+//!
+//! A disk that does not report its size (ramfs, some FUSE file systems) is never considered full.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
