@@ -17,6 +17,8 @@
 //! So the save is given up, with an error that names the reason, when the client takes nothing for
 //! [`SAVE_STALL_MAX`], or when the pin keeps [too much](super::held). When the client disconnects,
 //! the pin is released.
+//!
+//! A save writes nothing to the server's disk, and needs about 25 MiB of memory.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
