@@ -19,6 +19,10 @@
 //!
 //! A checkpoint has its versions in sled or in the version file: see [`super::layout`]. For the version file, sled
 //! stores its length, record count and last key. After an overflow, its versions follow those in sled.
+//!
+//! Another program can open the checkpoint of a stopped member with sled 0.34.7 and `segment_size(4 << 20)`. It
+//! must open a copy, because sled writes to it. In the default tree, each key that begins with the byte 2 has one
+//! or more versions in envelopes. After a crash, the last of these keys can be empty.
 
 mod appender;
 mod cache;
