@@ -108,7 +108,9 @@ class QuietHandler(SimpleHTTPRequestHandler):
 
 def start_mirror() -> None:
     """Serves the installed programs as Kubernetes' release site would, until this process ends."""
-    version = json.loads(subprocess.check_output(["kubectl", "version", "--client", "--output=json"]))
+    # The first kubectl in PATH may have another version than the servers.
+    installed = Path(shutil.which("kube-apiserver") or sys.exit("there is no kube-apiserver in PATH")).parent
+    version = json.loads(subprocess.check_output([installed / "kubectl", "version", "--client", "--output=json"]))
     release, platform = version["clientVersion"]["gitVersion"], version["clientVersion"]["platform"]
     site = Path(tempfile.mkdtemp(prefix=".mirror", dir=".")).resolve()
     programs = site / "release" / release / "bin" / platform
@@ -116,7 +118,7 @@ def start_mirror() -> None:
     minor = ".".join(release.removeprefix("v").split(".")[:2])
     (site / f"release/stable-{minor}.txt").write_text(release)
     for name in KUBERNETES:
-        (programs / name).symlink_to(shutil.which(name) or sys.exit(f"there is no {name} in PATH"))
+        (programs / name).symlink_to(installed / name)
         (programs / f"{name}.sha256").write_text(hashlib.sha256((programs / name).read_bytes()).hexdigest())
     server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(QuietHandler, directory=str(site)))
     threading.Thread(target=server.serve_forever, daemon=True).start()
