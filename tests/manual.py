@@ -110,7 +110,9 @@ def start_mirror() -> None:
     """Serves the installed programs as Kubernetes' release site would, until this process ends."""
     # The first kubectl in PATH may have another version than the servers.
     installed = Path(shutil.which("kube-apiserver") or sys.exit("there is no kube-apiserver in PATH")).parent
-    version = json.loads(subprocess.check_output([installed / "kubectl", "version", "--client", "--output=json"]))
+    version = json.loads(
+        subprocess.check_output([installed / "kubectl", "version", "--client", "--output=json"])
+    )
     release, platform = version["clientVersion"]["gitVersion"], version["clientVersion"]["platform"]
     site = Path(tempfile.mkdtemp(prefix=".mirror", dir=".")).resolve()
     programs = site / "release" / release / "bin" / platform
