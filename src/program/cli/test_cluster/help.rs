@@ -180,7 +180,7 @@ pub(super) fn of(mode: Mode) -> String {
              The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
             &[OF_FAILOVER],
             format!(
-                "Scenarios (a group selects its first scenario; stale runs with all or by name, and restore only by name):\n{}",
+                "Scenarios (a group selects its first scenario; stale runs with all or by name,\nand restore only by name):\n{}",
                 groups(&Scenario::names())
             ),
         ),
