@@ -127,7 +127,8 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
     for result in timeout(PATIENCE, waiting.join_all()).await.unwrap() {
         result.unwrap();
     }
-    for server in servers {
+    // All servers must still run: the others notice at once when their leader is dropped.
+    for server in &servers {
         let now = server.engine().raft_status();
         assert_eq!((now.leader, now.term), (before.leader, before.term));
     }
