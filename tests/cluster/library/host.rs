@@ -62,7 +62,7 @@ fn a_call_from_a_thread_without_a_runtime_does_not_panic() {
     let (client, engine, _channel) = (server.client(), server.engine(), server.channel());
     let session = runtime.block_on(client.session(60)).unwrap();
     assert!(matches!(without_runtime(client.put("key", "value")), Err(Error::NoRuntime(_))));
-    // A read needs a runtime only while it must wait, for example until the grant of the session counts as applied.
+    // A read needs a runtime only while it must wait, for example because another thread has locked the state.
     let found =
         until_blocking("a read that need not wait", || match without_runtime(client.get("key")) {
             Err(Error::NoRuntime(_)) => None,
