@@ -17,6 +17,9 @@ import (
 const (
 	// A stale cache lasts until the manager is idle, or this long.
 	staleMax = 2 * time.Second
+	// The manager must be idle for this long. On a busy machine, the event that makes it read the stale cache
+	// can take longer than shortQuiet to arrive.
+	staleQuiet = 600 * time.Millisecond
 	// So many requests of a run are recorded.
 	requestsMax = 10_000
 )
@@ -139,7 +142,7 @@ func (i *interceptor) answer(c call, name string, send func() (*http.Response, e
 		i.endFault(func() error {
 			ctx, cancel := context.WithTimeout(context.Background(), staleMax)
 			defer cancel()
-			i.host.waitForIdle(ctx, shortQuiet)
+			i.host.waitForIdle(ctx, staleQuiet)
 			held.release()
 			return nil
 		})
