@@ -262,6 +262,8 @@ async fn a_disk_filled_by_writing_is_emptied_by_defragmenting(layout: Layout) {
     let load = Load::start(&rig.node.channel(), &rig.history, mix, &mut rig.rng);
     assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
     load.finish().await;
+    // The compaction reaches only as far as the watcher has read, so that must catch up first.
+    rig.verify().await;
     rig.check_what_is_still_served().await;
     let mut maintenance = MaintenanceClient::new(rig.node.channel());
     maintenance.defragment(DefragmentRequest {}).await.expect("defragments");
