@@ -72,8 +72,8 @@ pub(crate) fn install(config: &Config, style: Style) -> Result<Log, String> {
         LogFormat::Console => Format::Console,
     };
     let rotation = config.log_rotation()?;
-    let (subscriber, log) = subscriber(config.log_level, format, &config.log_outputs, rotation)?;
-    let subscriber = subscriber.with(FilterFn::new(move |event| style.shows_event(event)));
+    let (subscriber, log) =
+        subscriber(config.log_level, style, format, &config.log_outputs, rotation)?;
     tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())?;
     // The standard library's hook writes to standard error and can block there for ever.
     let outputs = log.0.clone();
@@ -107,6 +107,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
 
 fn subscriber(
     level: LogLevel,
+    style: Style,
     format: Format,
     outputs: &[LogOutput],
     rotation: Option<LogRotation>,
@@ -117,11 +118,11 @@ fn subscriber(
         .with_writer(outputs.clone())
         // Internal errors go to standard error, which can block.
         .log_internal_errors(false)
-        .with_filter(filter(level));
+        .with_filter(filter(level, style));
     Ok((tracing_subscriber::registry().with(lines), Log(outputs)))
 }
 
-fn filter(level: LogLevel) -> FilterFn<impl Fn(&tracing::Metadata<'_>) -> bool> {
+fn filter(level: LogLevel, style: Style) -> FilterFn<impl Fn(&tracing::Metadata<'_>) -> bool> {
     let level = match level {
         LogLevel::Debug => Level::DEBUG,
         LogLevel::Info => Level::INFO,
@@ -130,7 +131,8 @@ fn filter(level: LogLevel) -> FilterFn<impl Fn(&tracing::Metadata<'_>) -> bool> 
     };
     let keep = move |metadata: &tracing::Metadata<'_>| {
         let ours = metadata.target() == "kvorum" || metadata.target().starts_with("kvorum::");
-        *metadata.level() <= if ours { level } else { level.min(Level::WARN) }
+        let most_detailed = if ours { level } else { level.min(Level::WARN) };
+        *metadata.level() <= most_detailed && style.shows_event(metadata)
     };
     FilterFn::new(keep).with_max_level_hint(LevelFilter::from_level(level))
 }
@@ -293,7 +295,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let (subscriber, written) =
-            subscriber(level, format, &[LogOutput::File(path.clone())], None).unwrap();
+            subscriber(level, Style::Configured, format, &[LogOutput::File(path.clone())], None)
+                .unwrap();
         tracing::subscriber::with_default(subscriber, log);
         drop(written);
         std::fs::read_to_string(path).unwrap().lines().map(str::to_owned).collect()
@@ -359,7 +362,8 @@ mod tests {
         let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
         assert!(made.success());
         let outputs = [LogOutput::File(path.clone())];
-        let (subscriber, log) = subscriber(LogLevel::Info, Format::Json, &outputs, None).unwrap();
+        let (subscriber, log) =
+            subscriber(LogLevel::Info, Style::Configured, Format::Json, &outputs, None).unwrap();
         let metrics = kvorum::metrics::Metrics::new().unwrap();
         count_in(&metrics);
         // This is more than the queue holds. Nobody reads the pipe, and logging must not block.
@@ -387,7 +391,9 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_opened_is_named() {
         let outputs = [LogOutput::File("/no/such/directory/log".into())];
-        let error = subscriber(LogLevel::Info, Format::Json, &outputs, None).map(drop).unwrap_err();
+        let error = subscriber(LogLevel::Info, Style::Configured, Format::Json, &outputs, None)
+            .map(drop)
+            .unwrap_err();
         assert!(error.contains("/no/such/directory/log of --log-outputs"), "{error}");
     }
 

@@ -48,6 +48,9 @@ pub(crate) enum Style {
 
 impl Style {
     pub(crate) fn choose(arguments: &[OsString], notices: &[Notice]) -> Style {
+        if !io::stderr().is_terminal() {
+            return Style::Configured;
+        }
         let flags = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix('-'));
         let flags = flags.map(|flag| flag.trim_start_matches('-').to_owned());
         let variables = std::env::vars_os()
@@ -57,7 +60,7 @@ impl Style {
         let is_configured =
             names.iter().any(|name| FLAGS.iter().any(|flag| name.starts_with(flag)))
                 || notices.iter().any(is_file_with_log_keys);
-        if is_configured || !io::stderr().is_terminal() {
+        if is_configured {
             return Style::Configured;
         }
         if names.is_empty() { Style::Brief } else { Style::Readable }
