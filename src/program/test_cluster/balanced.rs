@@ -3,6 +3,9 @@
 //! ```text
 //! API server ──▶ --listen-client-urls ──▶ the next member that accepts the connection
 //! ```
+//!
+//! Inside `run`, the members are those of its cluster. The faults then begin once an API server has started on it, and
+//! no CRD or webhook has been installed for `SETUP_PAUSE`.
 
 use std::time::{Duration, Instant};
 

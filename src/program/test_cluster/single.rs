@@ -1,5 +1,7 @@
 //! `--listen-control-url`: a server that offers the HTTP API of a test cluster, for tools such as envtest that
 //! start the server themselves. It is a test cluster of one member, which has the server's configuration.
+//!
+//! The process keeps running after a fatal error of that member, so that the action `restart` works.
 
 use std::sync::Arc;
 

@@ -6,6 +6,9 @@
 //! JSON ─▶ gateway ──┘                     │
 //! other HTTP ─────────────────────────────┘
 //! ```
+//!
+//! So JSON is answered by kvorum's gateway and not by that of the process, and the process does not get the user name of
+//! a client certificate.
 
 use std::io;
 use std::sync::Arc;

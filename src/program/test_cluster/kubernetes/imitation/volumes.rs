@@ -6,6 +6,9 @@
 //! | has another provisioner, or none | that provisioner, or the administrator |
 //! | does not exist, but volumes of the administrator name it | the administrator |
 //! | does not exist, or is not named | kvorum, because charts expect the classes of their cluster |
+//!
+//! A claim that names a volume, has a selector, or has an empty `storageClassName` is left alone. A volume is deleted
+//! with its claim, unless it or its class has the policy `Retain`.
 
 use std::convert::Infallible;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Finds the manifests and kustomizations in a directory and below it.
+//!
+//! Hidden subdirectories are left out. Of a directory with a kustomization, only that is applied, and a base that another
+//! kustomization below the same path includes is not applied alone.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs;
