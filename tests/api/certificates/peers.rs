@@ -169,6 +169,13 @@ fn start_two(pki: &Pki, host: &str, server: &str, client: &str, more: &[&str]) -
     })
 }
 
+/// Borrows the members: dropping one kills it, and the other then has no majority to become ready.
+fn wait_until_ready(members: &[Process; 2]) {
+    for member in members {
+        member.wait_for_log("ready to serve client requests");
+    }
+}
+
 #[test]
 #[ignore = "needs other programs: just test-tools"]
 fn members_on_one_machine_need_no_other_names() {
@@ -176,9 +183,7 @@ fn members_on_one_machine_need_no_other_names() {
     for (host, certificate) in
         [("127.0.0.1", "address"), ("localhost", "localhost"), ("127.0.0.1", "address-mapped")]
     {
-        for member in start_two(&pki, host, certificate, certificate, &[]) {
-            member.wait_for_log("ready to serve client requests");
-        }
+        wait_until_ready(&start_two(&pki, host, certificate, certificate, &[]));
     }
 }
 
@@ -199,7 +204,5 @@ fn a_member_with_the_names_of_another_machine_is_refused_with_the_reason() {
     for part in ["address 127.0.0.1 ", "10.0.0.1", SKIP] {
         assert!(error.contains(part), "{part} is not in: {error}");
     }
-    for member in start_two(&pki, "127.0.0.1", "address", "other-address", &[SKIP]) {
-        member.wait_for_log("ready to serve client requests");
-    }
+    wait_until_ready(&start_two(&pki, "127.0.0.1", "address", "other-address", &[SKIP]));
 }
