@@ -457,18 +457,15 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
 
     /// The time after which a run of this plan hangs.
     fn limit(&self, plan: &Plan, patience: Duration) -> Duration {
+        let usual = self.explorer.timeout.unwrap_or(2 * self.length.get() + patience);
+        let limit = usual.saturating_add(plan.wait);
+        if plan.fault != PlannedFault::RestartCommand {
+            return limit;
+        }
+        // The second start may wait for a lock until the lease of the first one has expired.
         let runs = &self.baseline.borrow().runs;
-        let limit = self
-            .explorer
-            .timeout
-            .unwrap_or(2 * self.length.get() + patience)
-            .saturating_add(plan.wait);
-        let ttl = runs.iter().flat_map(|run| &run.calls).filter_map(|call| call.ttl).max();
-        limit.saturating_add(
-            ttl.filter(|_| plan.fault == PlannedFault::RestartCommand)
-                .unwrap_or_default()
-                .min(LOCK_MAX),
-        )
+        let longest_ttl = runs.iter().flat_map(|run| &run.calls).filter_map(|call| call.ttl).max();
+        limit.saturating_add(longest_ttl.unwrap_or_default().min(LOCK_MAX))
     }
 
     async fn run(

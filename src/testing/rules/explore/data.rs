@@ -30,20 +30,34 @@ fn at_the_end(case: Case<'_>) -> Vec<(Difference, String)> {
         if is_failed_clean_up(case, &difference) {
             continue;
         }
-        let Difference { name, is_of_keys, missing, extra, .. } = &difference;
-        let text = match (is_of_keys, &**missing, &**extra) {
-            (true, _, "") => format!("Missing at the end: {missing}."),
-            (true, "", _) => format!("Unlike the clean runs, it leaves {extra}."),
-            (true, ..) => format!("It leaves {extra} instead of {missing}."),
-            (false, "", _) => format!("At the end, {name} has {extra}. No clean run has that."),
-            (false, _, "") => format!("At the end, {name} lacks {missing}."),
-            (false, ..) => {
-                format!("At the end, {name} is {extra}. In the clean runs it is {missing}.")
-            }
+        let text = if difference.is_of_keys {
+            final_keys_text(&difference)
+        } else {
+            final_value_text(&difference)
         };
         counted.push((difference, text));
     }
     counted
+}
+
+fn final_keys_text(Difference { missing, extra, .. }: &Difference) -> String {
+    if extra.is_empty() {
+        format!("Missing at the end: {missing}.")
+    } else if missing.is_empty() {
+        format!("Unlike the clean runs, it leaves {extra}.")
+    } else {
+        format!("It leaves {extra} instead of {missing}.")
+    }
+}
+
+fn final_value_text(Difference { name, missing, extra, .. }: &Difference) -> String {
+    if missing.is_empty() {
+        format!("At the end, {name} has {extra}. No clean run has that.")
+    } else if extra.is_empty() {
+        format!("At the end, {name} lacks {missing}.")
+    } else {
+        format!("At the end, {name} is {extra}. In the clean runs it is {missing}.")
+    }
 }
 
 /// A test that deletes its keys rarely checks that this has worked, so the keys that it leaves are no bug.
