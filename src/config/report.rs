@@ -148,6 +148,11 @@ pub enum Notice {
         /// Its path.
         path: PathBuf,
     },
+    /// A key of the configuration file was used.
+    FileKeyUsed {
+        /// The flag that it sets, without dashes.
+        flag: String,
+    },
     /// The configuration file has an unknown key.
     FileKeyUnknown {
         /// The key, with dots between the levels.
@@ -195,6 +200,7 @@ impl Notice {
             }
             Notice::IgnoredBesideFile { what } => tracing::warn!(ignored = what, "{self}"),
             Notice::FileLoaded { path } => tracing::info!(path = %path.display(), "{self}"),
+            Notice::FileKeyUsed { flag } => tracing::debug!("flag-name" = flag, "{self}"),
             Notice::FileKeyUnknown { key } => tracing::warn!(key, "{self}"),
             Notice::Deprecated { flag, detail } => {
                 tracing::warn!("flag-name" = flag, detail, "{self}")
@@ -224,6 +230,7 @@ impl fmt::Display for Notice {
             Notice::FileLoaded { .. } => {
                 "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided"
             }
+            Notice::FileKeyUsed { .. } => "the configuration file sets a flag",
             Notice::FileKeyUnknown { .. } => {
                 "unknown key in the configuration file, ignored. Correct or remove it"
             }

@@ -154,6 +154,18 @@ fn a_first_try_and_the_sample_files_get_a_short_log_on_a_terminal() {
     let file = r#"--config-file="$ROOT/config/one-machine-2.yml""#;
     let (log, ..) = start(file, "waiting for a majority: 2 of 3");
     assert!(log.contains(" info  starting an etcd server"), "{log}");
+
+    // Only a key configures the log, even if it has the default value. A value or a comment does not.
+    let files = tempfile::tempdir().unwrap();
+    for (text, first_line) in [
+        ("name: log-store # log-level: debug", " info  loaded server configuration"),
+        ("log-format: json", r#""msg":"loaded server configuration"#),
+    ] {
+        let path = files.path().join("etcd.yml");
+        std::fs::write(&path, text).unwrap();
+        let (log, ..) = start(&format!("--config-file={}", path.display()), "loaded server");
+        assert!(log.contains(first_line), "{text}\n{log}");
+    }
 }
 
 #[test]

@@ -117,8 +117,11 @@ impl Builder {
         if let Some(surprise) = surprise(kind, value, &text) {
             self.advise(name, format!("line {line}: {key}: {surprise}"));
         }
-        if let Err(Rejected { error, expected }) = self.apply(known, &text, origin.clone()) {
-            self.invalid_value(leaf, &written, origin, error.message(), &expected);
+        match self.apply(known, &text, origin.clone()) {
+            Ok(()) => self.notices.push(Notice::FileKeyUsed { flag: name.to_owned() }),
+            Err(Rejected { error, expected }) => {
+                self.invalid_value(leaf, &written, origin, error.message(), &expected);
+            }
         }
     }
 

@@ -57,10 +57,10 @@ impl Style {
             .filter_map(|(name, _)| Some(name.to_str()?.strip_prefix("ETCD_")?.to_owned()));
         let names: Vec<String> =
             flags.chain(variables).map(|name| name.to_lowercase().replace('_', "-")).collect();
-        let is_configured =
-            names.iter().any(|name| FLAGS.iter().any(|flag| name.starts_with(flag)))
-                || notices.iter().any(is_file_with_log_keys);
-        if is_configured {
+        let is_set_in_file = notices
+            .iter()
+            .any(|notice| matches!(notice, Notice::FileKeyUsed { flag } if is_flag_of_log(flag)));
+        if is_set_in_file || names.iter().any(|name| is_flag_of_log(name)) {
             return Style::Configured;
         }
         if names.is_empty() { Style::Brief } else { Style::Readable }
@@ -80,16 +80,8 @@ impl Style {
     }
 }
 
-/// The configuration does not tell `log-format: json` from the default, so this reads the file again.
-fn is_file_with_log_keys(notice: &Notice) -> bool {
-    let Notice::FileLoaded { path } = notice else { return false };
-    // A pipe can be read only once.
-    if !path.is_file() {
-        return true;
-    }
-    let Ok(text) = std::fs::read_to_string(path) else { return true };
-    let mut lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
-    lines.any(|line| line.to_lowercase().replace('_', "-").contains("log-"))
+fn is_flag_of_log(name: &str) -> bool {
+    FLAGS.iter().any(|beginning| name.starts_with(beginning))
 }
 
 /// Removes the fields that say nothing new from an `info` line of this module.
