@@ -108,7 +108,6 @@ build-go: judges build-envtest
 fix:
     cargo fmt --all
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
-    KVORUM_UPDATE_DOCS=1 cargo test --lib config
     KVORUM_REGENERATE=1 cargo test --test project proto
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml

@@ -1,7 +1,7 @@
 # A cluster with one member. Start it with: kvorum --config-file=/etc/kvorum/single-node.yml
 #
 # If a configuration file is used, the server ignores all other flags and all ETCD_* variables.
-# The keys are the names of flags (docs/flags.md lists them). Write a duration as 5s, or in
+# The keys are the names of flags (kvorum --help lists them). Write a duration as 5s, or in
 # nanoseconds as etcd requires.
 
 # The name of this member. Set it, because the server stores it in the data directory.

@@ -95,8 +95,8 @@ pub fn flags_help() -> String {
     text + "\nCAUTIOUS with unsafe flags! They may break the guarantees given by the consensus\nprotocol!\n"
 }
 
-/// Returns a flag's default as shown in the help text and the documentation.
-pub(super) fn shown_default(flag: &Flag, defaults: &mut Config) -> String {
+/// Returns a flag's default as shown in the help text.
+fn shown_default(flag: &Flag, defaults: &mut Config) -> String {
     match flag.name {
         "data-dir" => "${name}.etcd".to_owned(),
         "version" => "false".to_owned(),

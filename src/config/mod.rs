@@ -8,8 +8,8 @@
 //! ```
 //!
 //! The table `config::flag` has everything about a flag: its field, name, YAML key and help text,
-//! and whether it has an effect in this server. The parser, the checks, `--help` and
-//! `docs/flags.md` are generated from it.
+//! and whether it has an effect in this server. The parser, the checks and `--help` are
+//! generated from it.
 //!
 //! Invariants:
 //! - Parsing gets its arguments and environment as values and changes nothing in the process. It

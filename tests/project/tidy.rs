@@ -260,7 +260,7 @@ fn has_test(source: &Source, filter: &str) -> bool {
 }
 
 /// Flags and constants that a document names and that nothing else knows.
-fn dead_names(name: &str, text: &str, flags: &str, known: &BTreeSet<String>) -> Vec<String> {
+fn dead_names(name: &str, text: &str, flags: &[&str], known: &BTreeSet<String>) -> Vec<String> {
     let mut found = Vec::new();
     for span in quoted(text).0 {
         let flag = span.split(['=', ' ']).next().unwrap();
@@ -268,7 +268,7 @@ fn dead_names(name: &str, text: &str, flags: &str, known: &BTreeSet<String>) -> 
             && flag.starts_with("--")
             && flag.chars().all(|c| c.is_ascii_lowercase() || c == '-');
         let is_flag = is_flag && !["--help", "--version"].contains(&flag);
-        if is_flag && !flags.contains(&format!("`{flag}`")) {
+        if is_flag && !flags.contains(&&flag[2..]) {
             found.push(format!("{name}: there is no flag {flag}"));
         }
         let last = span.rsplit("::").next().unwrap();
@@ -343,10 +343,10 @@ fn documents_name_commands_that_run() {
 fn documents_name_flags_and_constants_that_exist() {
     let words = library().iter().flat_map(Source::words);
     let known: BTreeSet<String> = words.map(|word| word.text.clone()).collect();
-    let flags = document("docs/flags.md");
-    // How to contribute is told in other programs' flags, docs/flags.md is made from the code,
-    // and etcd's names are not ours.
-    let of_kvorum = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs/limits.md"];
+    let flags: Vec<&str> = kvorum::config::flags().map(|flag| flag.name).collect();
+    // The other pages also name the flags of commands and of other programs.
+    let of_kvorum =
+        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs/limits.md", "docs/flags.md"];
     let found = of_kvorum.iter().flat_map(|name| dead_names(name, &document(name), &flags, &known));
     none(&found.collect::<Vec<_>>());
 }
@@ -459,7 +459,7 @@ fn dead_documents_are_found() {
     assert_eq!(commands("`cargo run --example embed`"), 1);
 
     let known = BTreeSet::from(["PIN_MAX".to_owned()]);
-    let names = |text| dead_names("README.md", text, "| `--name` |", &known).len();
+    let names = |text| dead_names("README.md", text, &["name"], &known).len();
     assert_eq!(names("`--name`, `--name=x`, `PIN_MAX`, `pins::PIN_MAX`"), 0);
     assert_eq!(names("`--nome`, `PIN_MIN`"), 2);
 }

@@ -1502,91 +1502,24 @@ fn ready_made_configurations_are_valid() {
     assert!(Config::in_memory().listen_client_urls.iter().all(|url| url.port() == Some(0)));
 }
 
-/// Generates `docs/flags.md` from the table.
-fn documentation() -> String {
-    let mut text = String::from(
-        "# Flags\n\n\
-         kvorum takes each flag of etcd, in three ways:\n\n\
-         | Where | Example |\n\
-         |---|---|\n\
-         | On the command line | `--data-dir=data`, `--data-dir data` or `-data-dir data` |\n\
-         | As a variable | `ETCD_DATA_DIR=data` |\n\
-         | In the YAML file of `--config-file` | `data-dir: data` |\n\n\
-         ## Configuration files\n\n\
-         A file is read as by etcd: YAML 1.1, in UTF-8 or UTF-16. Capitals in keys do not matter, `yes` and `off` are truth\n\
-         values, `8.589934592e+09` is a whole number, and a duration that is a whole number is in nanoseconds. Differences:\n\n\
-         | in the file | etcd | kvorum |\n|---|---|---|\n\
-         | a duration as a text (`10m`), URLs as a YAML list, a number in quotes | refuses it | takes it |\n\
-         | a text that looks like a number or a truth value (`name: 010`, `name: on`) | refuses it without quotes | takes it as it is written |\n\
-         | a key twice with different values, a second document, a key that is almost one of those below | says nothing | warns |\n\
-         | `client-transport-security.allowed-cn` | works | refuses it; `allowed-hostname` works |\n",
-    );
-    let mut defaults = Config::default();
-    let mut row = |flag: &flag::Flag, last: &str| {
-        let default = help::shown_default(flag, &mut defaults);
-        let default = if default.is_empty() { String::new() } else { format!("`{default}`") };
-        let key = flag.yaml_path().map(|path| format!("`{path}`")).unwrap_or_default();
-        format!("| `--{}` | {default} | {key} | {last} |\n", flag.name)
-    };
-    const HEADER: &str = "\n\n| flag | default | key in a file | |\n|---|---|---|---|\n";
-    let working = || flag::all().filter(|flag| flag.effect == Effect::Works);
-    let is_own = |flag: &&flag::Flag| flag.group == flag::OWN_GROUP;
-    text.push_str(&format!("\n## Flags that work{HEADER}"));
-    for flag in working().filter(|flag| !is_own(flag)) {
-        let mut help = flag.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-        if flag.name == "feature-gates" {
-            // The help text already has the syntax, and a bar would end the table cell.
-            let gates = flag::gate_lines().join(", ").replace("=true|false", "");
-            help.push_str(&format!(" {gates}."));
-        }
-        text.push_str(&row(flag, &help));
-    }
-    text.push_str(&format!("\n## Flags that etcd does not have{HEADER}"));
-    for flag in working().filter(is_own) {
-        let help = flag.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
-        text.push_str(&row(flag, &help));
-    }
-    text.push_str(
-        "\n## Flags that have no effect\n\nThey are accepted, and the log says so when one is set to something else than its default.\n\n\
-         | flag | default | key in a file | why |\n|---|---|---|---|\n",
-    );
-    for flag in flag::all() {
-        if let Effect::Nothing(why) = flag.effect {
-            text.push_str(&row(flag, why));
-        }
-    }
-    text.push_str("\n## Flags of older etcd versions\n\nThey are accepted, and the log names what to write instead.\n\n| name | now |\n|---|---|\n");
-    for old in DEPRECATED {
-        use super::deprecated::Meaning;
-        let now = match old.meaning {
-            Meaning::Flag(now) => format!("`--{now}`"),
-            Meaning::Gate(gate) => format!("`--feature-gates={}=…`", gate.name()),
-            Meaning::Dropped(_, why) => format!("no effect: {why}"),
-            Meaning::RefusedUnless(harmless, why) => {
-                let harmless: Vec<String> =
-                    harmless.iter().map(|text| format!("`{text:?}`")).collect();
-                format!("refused unless it is {}: {why}", harmless.join(" or "))
-            }
-        };
-        text.push_str(&format!("| `--{}` | {now} |\n", old.name));
-    }
-    text.push_str("\nThese are accepted without a warning, as by etcd: ");
-    text.push_str(&IGNORED.iter().map(|name| format!("`--{name}`")).collect::<Vec<_>>().join(", "));
-    text.push_str(".\n");
-    text
-}
-
+/// `--help` does not show the keys of a file, so the page must have each one that differs from its flag.
 #[test]
-fn the_documentation_lists_the_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/flags.md");
-    if std::env::var_os("KVORUM_UPDATE_DOCS").is_some() {
-        std::fs::write(&path, documentation()).unwrap();
+fn the_documentation_has_each_key_that_is_not_the_name_of_its_flag() {
+    let page = include_str!("../../../docs/flags.md");
+    let line_with = |text: &str| page.lines().find(|line| line.contains(text));
+    for flag in flag::all() {
+        let Some(path) = flag.yaml_path() else {
+            let line = line_with("have no key").unwrap();
+            assert!(line.contains(&format!("`--{}`", flag.name)), "{} has no key", flag.name);
+            continue;
+        };
+        let Some((section, key)) = path.rsplit_once('.') else {
+            assert_eq!(path, flag.name);
+            continue;
+        };
+        let row = line_with(&format!("| `{section}` |")).unwrap_or_else(|| panic!("{section}"));
+        assert!(row.contains(&format!("`{key}`")), "docs/flags.md lacks the key {path}");
     }
-    let written = std::fs::read_to_string(&path).unwrap();
-    assert!(
-        written == documentation(),
-        "docs/flags.md is stale: run KVORUM_UPDATE_DOCS=1 cargo test --lib config"
-    );
 }
 
 #[test]
