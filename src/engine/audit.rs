@@ -75,6 +75,9 @@ impl Audit {
     }
 
     /// Whether the error means that a client may not do what it asked for.
+    ///
+    /// A JWT that is outdated by a change of users or roles is no denial, because its client only logs
+    /// in again.
     pub(crate) fn is_denial(error: &Error) -> bool {
         matches!(
             error,

@@ -1,6 +1,7 @@
 //! Rewrites the checkpoint of a stopped member without compacted data: `etcdutl defrag`.
 //!
 //! The raft log is not opened. The new checkpoint has the state of the old one, and replaces it atomically.
+//! So a compaction in the last second before the stop, which only the log has, may not count.
 
 use std::path::Path;
 use std::sync::Arc;

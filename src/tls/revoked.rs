@@ -17,6 +17,7 @@ pub(super) struct Revoked(HashSet<Vec<u8>>);
 
 impl Revoked {
     /// Reads a file with one list in DER, as in etcd, or with any number of lists in PEM.
+    /// Unlike etcd, this also accepts lists of version 1.
     pub(super) fn parse(file: &[u8]) -> Result<Revoked, String> {
         let mut lists = vec![file.to_owned()];
         if file.first() != Some(&0x30) {

@@ -1,6 +1,8 @@
 //! `check perf` and `check datascale`: write keys below a prefix, judge the result, and delete the keys.
 //!
 //! The loads, the limits and the lines with `PASS` and `FAIL` are those of etcdctl.
+//! Unlike there, all requests share one connection, and the keys are also deleted after SIGINT or
+//! SIGTERM.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,4 +1,7 @@
 //! Keeps the versions in sled while they fit, and moves them with a rewrite: see [`SledLimit`].
+//!
+//! Compacted versions count until a rewrite has removed them. So after most of a large store was
+//! deleted and compacted, the rest returns to sled only with the second rewrite.
 
 use super::CheckpointThread;
 use crate::snapshot::records;

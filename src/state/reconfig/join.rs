@@ -2,6 +2,8 @@
 //!
 //! A join has no state of its own. Its member publishes a name only after its promotion, so a learner without a
 //! name is a join that has not ended. Until then the quorum is unchanged, and a failure stops no write.
+//!
+//! A voter that was lost before it published its name cannot be replaced by name, and needs `member remove`.
 
 use super::quorum;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
