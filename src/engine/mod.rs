@@ -181,7 +181,7 @@ pub(crate) struct Parts {
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
     /// Whether the data has reached half of the quota since the start. It causes at most one warning.
-    pub(crate) has_checked_compaction: AtomicBool,
+    pub(crate) has_reached_half_of_quota: AtomicBool,
     pub(crate) limits: Limits,
     pub(crate) versions: Versions,
 }

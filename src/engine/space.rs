@@ -24,7 +24,7 @@ impl Engine {
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
         let size = self.parts.shared.published.size_bytes().saturating_add(cost);
         if size <= quota {
-            if size > quota / 2 && !self.parts.has_checked_compaction.load(Ordering::Relaxed) {
+            if size > quota / 2 && !self.parts.has_reached_half_of_quota.load(Ordering::Relaxed) {
                 Box::pin(self.warn_if_never_compacted(quota)).await;
             }
             return self.take_room(cost).await;
@@ -44,7 +44,7 @@ impl Engine {
     /// A program that embeds a store seldom knows that it keeps all old versions, and would learn it from refused writes.
     async fn warn_if_never_compacted(&self, quota: u64) {
         // Several writes can cross the limit at once.
-        if self.parts.has_checked_compaction.swap(true, Ordering::Relaxed) {
+        if self.parts.has_reached_half_of_quota.swap(true, Ordering::Relaxed) {
             return;
         }
         let compact_revision =
@@ -53,7 +53,7 @@ impl Engine {
             tracing::warn!(
                 quota,
                 "half of the quota is used, and the store has never been compacted, so it keeps each old version \
-                 of each key. Set --auto-compaction-retention (Config::auto_compaction_retention), or compact regularly"
+                 of each key. Compact it, and set or shorten --auto-compaction-retention (Config::auto_compaction_retention)"
             );
         }
     }

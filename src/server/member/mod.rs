@@ -210,7 +210,7 @@ impl Member {
             tracer,
             stopping: signal.subscribe(),
             is_absent: AtomicBool::new(false),
-            has_checked_compaction: AtomicBool::new(false),
+            has_reached_half_of_quota: AtomicBool::new(false),
             limits: limits.clone(),
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
