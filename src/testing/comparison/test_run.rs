@@ -23,7 +23,7 @@ pub(crate) struct TestRun {
     pub(crate) has_framework: bool,
     pub(crate) exception: Option<Exception>,
     /// The output of a check that has failed.
-    pub(crate) check: Option<String>,
+    pub(crate) failed_check: Option<String>,
     pub(crate) length: Duration,
     /// In the order in which they were sent.
     pub(crate) calls: Vec<Call>,

@@ -89,7 +89,7 @@ fn check_variation(baseline: &Baseline) -> Result<Option<String>, Error> {
 
 /// Checks that a run without faults can be compared with others. This many have passed before it.
 fn checked(run: TestRun, passed: usize) -> Result<TestRun, Error> {
-    let mut why = match (run.code, &run.check) {
+    let mut why = match (run.code, &run.failed_check) {
         (None, _) if run.has_framework => format!(
             "the test did not end within {:.1?} without faults; give a longer --timeout",
             run.length

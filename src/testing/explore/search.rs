@@ -443,7 +443,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
                     return Ok(&[Kind::LateFailure, Kind::Assertion, Kind::Crash]);
                 }
                 Some(1..) => return Ok(&[Kind::LateFailure, Kind::Assertion]),
-                Some(0) if run.check.is_some() => return Ok(&[Kind::Check]),
+                Some(0) if run.failed_check.is_some() => return Ok(&[Kind::Check]),
                 Some(0) if run.is_too_long => {}
                 Some(0) => {
                     baseline.runs.truncate(CLEAN_RUNS_MAX - 1);

@@ -119,7 +119,7 @@ impl Reader for TrialReader {
         match event {
             Event::Output(text) => run.output.add(text, false),
             Event::Answer(text) => run.output.add(text, true),
-            Event::CheckFailed(output) => run.check = Some(output.clone()),
+            Event::CheckFailed(output) => run.failed_check = Some(output.clone()),
             Event::Stored(entries) => {
                 let data = run.data.insert(Facts::default());
                 for one in entries {

@@ -16,6 +16,8 @@ const REPAIR_TIME: Duration = Duration::from_secs(8);
 const READ_TIME: Duration = Duration::from_secs(2);
 /// The time that a client has to recover from the lasting loss of a member, as by default in `failover`.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
+/// A storm of requests that begins later than this after the cluster works again may be the next phase of a test.
+const STORM_DELAY_MAX: Duration = Duration::from_secs(15);
 /// A client has sent requests regularly if it did so in three different seconds of this time.
 const REGULARITY_WINDOW: Duration = Duration::from_secs(15);
 
@@ -87,7 +89,7 @@ fn deadline(model: &Model, since: Duration, time: Duration) -> Duration {
     since.max(model.faults.expected_reconnect()).saturating_add(time)
 }
 
-/// No program may still depend on a member that has been lost for long.
+/// Whether the loss of a member has caused this problem, and the client still has it after its time to recover.
 pub(crate) fn outlasts_loss(problem: &Problem, loss: LastingLoss, now: Duration) -> bool {
     // Scripts and checks have no name, and may use one member on purpose.
     if *problem.client == *UNNAMED {
@@ -98,8 +100,7 @@ pub(crate) fn outlasts_loss(problem: &Problem, loss: LastingLoss, now: Duration)
     }
     let is_caused_by_loss = match Kind::of(&problem.symptom) {
         Kind::WatchOnLostMember | Kind::RequestsToLostMember | Kind::LeaseLost => true,
-        // A later storm may be the next phase of a test.
-        Kind::Storm => problem.since.at < loss.works_since + RECOVERY_TIME / 2,
+        Kind::Storm => problem.since.at < loss.works_since + STORM_DELAY_MAX,
         _ => false,
     };
     is_caused_by_loss && is_overdue(problem, now, loss.deadline())

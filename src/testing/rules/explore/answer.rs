@@ -20,7 +20,7 @@ pub(super) fn wrong_answer(case: Case<'_>) -> Option<TestSymptom> {
     let missing: Vec<_> = usual.difference(&answer).take(COMPARED_LINES_MAX).collect();
     let added: Vec<_> = answer.difference(usual).take(COMPARED_LINES_MAX).collect();
     for line in &missing {
-        if let Some(other) = added.iter().find(|other| is_wrong_version(case, line, other)) {
+        if let Some(other) = added.iter().find(|other| has_wrong_values(case, line, other)) {
             let text = format!("It printed {other:?}. The clean runs print {line:?}.");
             return Some(case.symptom(Kind::WrongAnswer, text));
         }
@@ -46,14 +46,14 @@ fn must_answer_as_usual(case: Case<'_>) -> bool {
 }
 
 /// A line with the same words and other values is a wrong result, and not another message.
-fn is_wrong_version(case: Case<'_>, usual: &str, printed: &str) -> bool {
+fn has_wrong_values(case: Case<'_>, usual: &str, printed: &str) -> bool {
     if !is_changed(usual, printed) {
         return false;
     }
-    // After a write has failed, a lower number can tell honestly that less was done.
-    let has_write_failed = case.site.call.is_write && !case.fault.is_of_watch();
+    // After a fault of a write, a lower number can tell honestly that less was done. The first number that differs decides.
+    let is_fault_of_write = case.site.call.is_write && !case.fault.is_of_watch();
     let is_lower = numbers(printed.as_bytes()).lt(numbers(usual.as_bytes()));
-    !(has_write_failed && is_lower)
+    !(is_fault_of_write && is_lower)
 }
 
 /// A missing line counts only if the fault has kept data from the program: events that it could have got by resuming its

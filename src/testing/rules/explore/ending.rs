@@ -82,7 +82,7 @@ fn hangs(case: Case<'_>) -> Option<TestSymptom> {
 
 /// The user has said that the check must succeed, however the test has ended.
 fn fails_check(case: Case<'_>) -> Option<TestSymptom> {
-    let output = case.run.check.as_ref()?;
+    let output = case.run.failed_check.as_ref()?;
     // A program that has failed to remove something, and says so, has to leave it.
     if case.site.call.is_removal() && !case.run.has_succeeded() {
         return None;

@@ -28,6 +28,7 @@ const STALLED_PART: u32 = 5;
 
 /// `None` until it is known.
 pub(crate) fn verdict(service: &ServiceModel, now: Duration) -> Option<ScenarioVerdict> {
+    // There is no verdict before the first fault.
     service.model.faults.first_action?;
     if let Some(cause) = failure::at_any_time(service) {
         return Some(ScenarioVerdict::Failed(cause));
