@@ -157,14 +157,15 @@ fn a_first_try_and_the_sample_files_get_a_short_log_on_a_terminal() {
 
     // Only a key configures the log, even if it has the default value. A value or a comment does not.
     let files = tempfile::tempdir().unwrap();
-    for (text, first_line) in [
-        ("name: log-store # log-level: debug", " info  loaded server configuration"),
-        ("log-format: json", r#""msg":"loaded server configuration"#),
+    let urls = "listen-client-urls: http://127.0.0.1:0\nlisten-peer-urls: http://127.0.0.1:0";
+    for (text, expected) in [
+        ("name: log-store # log-level: debug", " info  ready to serve"),
+        ("log-format: json", r#""msg":"ready to serve"#),
     ] {
         let path = files.path().join("etcd.yml");
-        std::fs::write(&path, text).unwrap();
-        let (log, ..) = start(&format!("--config-file={}", path.display()), "loaded server");
-        assert!(log.contains(first_line), "{text}\n{log}");
+        std::fs::write(&path, format!("{urls}\n{text}")).unwrap();
+        let (log, ..) = start(&format!("--config-file={}", path.display()), "ready to serve");
+        assert!(log.contains(expected), "{text}\n{log}");
     }
 }
 
@@ -180,7 +181,7 @@ fn a_store_that_was_never_compacted_warns_once_at_half_of_its_quota() {
             .unwrap();
         assert!(output.status.success(), "{output:?}");
     };
-    // A shutdown writes the rest of the log.
+    // Counts the warnings of all starts so far. A shutdown writes the rest of the log.
     let warnings = |server: &mut TestServer| {
         assert!(server.terminate().success());
         server.serve();

@@ -1,4 +1,5 @@
-//! The log for a person at a terminal. It has etcd's messages, because a script can wait for them there too.
+//! The log for a person at a terminal. It has etcd's messages, because a script can wait for them there too. Only a
+//! server without any flag or variable leaves most of them out, and keeps `ready to serve client requests`.
 //!
 //! ```text
 //! 15:04:05 info  serving peer traffic  address=127.0.0.1:2380

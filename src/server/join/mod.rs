@@ -8,10 +8,12 @@
 //!
 //! `auto` decides whether a node joins at all. `returning` has the checks of a node that has data.
 //!
-//! Nodes that join at once take turns. After a turn of at least 10 seconds, the next node removes that learner if
-//! it is gone, and otherwise joins beside it. A learner of `member add` that has never started counts as such a
-//! turn. An empty node replaces the member with its name if that is gone; at another peer URL, it must have been
-//! gone for 10 seconds.
+//! A joining node is a learner until it has caught up. If the cluster has no room for another learner, the next node
+//! waits for at least 10 seconds. It then removes the earlier learner if that is gone, and otherwise joins beside it.
+//! This also applies to a learner of `member add` that has never started.
+//!
+//! An empty node replaces the member with its name if that member is gone. If their peer URLs differ, the member must
+//! have been gone for 10 seconds.
 //!
 //! If the learner of an interrupted join was removed and the node has a `--wal-dir`, the operator must empty both
 //! directories.

@@ -13,9 +13,12 @@
 //! in the task of their connection. The caller is checked again for each batch: it may have been removed,
 //! or authentication may have been enabled, since it opened the stream.
 //!
-//! A second cluster is not stopped if it was restored or forced, has connected to a member of its own, or has
-//! another `--initial-cluster-token`. Members of an earlier version cannot stop it. A member that has been down
-//! since before another one first voted or acknowledged data cannot refuse that one's empty directory.
+//! A member that has lost its directory, and whose flags name only itself, creates a *second cluster* at its old
+//! address. Its earlier peers tell it so, and it stops. It keeps running if it was restored or forced, has connected
+//! to a member of its own, or has another `--initial-cluster-token`, or if its peers have an earlier version.
+//!
+//! A member refuses a peer with an empty directory only if it knows the ID of that peer's earlier directory. It does
+//! not know the ID if it has been down since before the peer first voted or acknowledged data.
 //!
 //! A member checks callers once it has applied `auth enable`, and whenever it may have missed that entry: from its
 //! start until it has caught up, and while it has no leader. It sends a copy of the store without a proof only
