@@ -96,9 +96,11 @@ impl Schedule {
 pub(crate) async fn run(shared: Shared, proposer: Arc<Proposer>, retention: Retention) {
     let began = Instant::now();
     let mut schedule = Schedule::new(retention, Duration::ZERO);
-    let mut ticks = tokio::time::interval(schedule.interval().max(Duration::from_millis(1)));
+    let interval = schedule.interval().max(Duration::from_millis(1));
+    // There is no tick at the start. With tokio's paused clock, it could fire only when a test advances the time, and
+    // would then postpone the first step by a whole interval.
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + interval, interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    ticks.tick().await;
     loop {
         ticks.tick().await;
         let newest = shared.state.outline().revision;

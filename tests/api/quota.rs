@@ -490,8 +490,6 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
         ..Config::in_memory()
     };
     let server = Server::start(config).await.unwrap();
-    // What is due at once is only seen when the clock moves.
-    tokio::time::advance(Duration::from_secs(1)).await;
     let engine = server.engine();
     for _ in 0..50 {
         engine.put(put("k", "v")).await.unwrap();
