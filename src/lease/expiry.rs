@@ -43,8 +43,6 @@ pub(crate) enum Renewal {
     Expired,
     /// The lease does not exist.
     NotFound,
-    /// This member is not the leader, or has not yet loaded its deadlines.
-    NotPrimary,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -71,6 +69,11 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Whether the log contains, or will soon contain, a remaining TTL for this lease.
+    fn has_remainder(&self) -> bool {
+        self.remainder > self.taken_back
+    }
+
     /// Maximum time to wait for the next keepalive before the lease counts as abandoned.
     fn patience(&self) -> Duration {
         (secs(self.ttl_secs) / 3).max(self.interval) + LATE_KEEPALIVE
@@ -88,7 +91,7 @@ impl Entry {
     }
 }
 
-/// Deadlines of all leases while this member is the leader; empty otherwise.
+/// The deadlines of all leases, for one term of a leader.
 ///
 /// While nobody renews a lease, the leader commits its remaining TTL (etcd: lease checkpoint), so
 /// that a leader change does not restart the whole TTL:
@@ -113,10 +116,8 @@ impl Entry {
 /// even a large number of expired leases is processed in batches.
 #[derive(Debug)]
 pub(crate) struct Expiry {
-    primary: bool,
     checkpoint_interval: Duration,
-    /// The last token issued. [`Expiry::demote`] does not reset it, so a token from an earlier
-    /// leadership is never valid in a later one.
+    /// The last token issued.
     token: u64,
     pub(super) entries: BTreeMap<i64, Entry>,
     by_report: BTreeSet<(Duration, i64)>,
@@ -124,11 +125,14 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    /// Starts without leadership. `checkpoint_interval` is the longest time between two remaining
-    /// TTLs of a lease that [`Expiry::due_checkpoints`] reports. Zero disables them.
+    /// Starts without deadlines. The new leader then calls [`Expiry::schedule`] for every lease, with the
+    /// election timeout as `extend`, in as many steps as it likes. Until then, a lease cannot be renewed and
+    /// does not expire.
+    ///
+    /// `checkpoint_interval` is the longest time between two remaining TTLs of a lease that
+    /// [`Expiry::due_checkpoints`] reports. Zero disables them.
     pub(crate) fn new(checkpoint_interval: Duration) -> Expiry {
         Expiry {
-            primary: false,
             checkpoint_interval,
             token: 0,
             entries: BTreeMap::new(),
@@ -137,33 +141,16 @@ impl Expiry {
         }
     }
 
-    /// This member became leader. Clears the deadlines of an earlier leadership. The caller must
-    /// then call [`Expiry::schedule`] for every lease, with the election timeout as `extend`, in as
-    /// many steps as it likes. Until then, a lease cannot be renewed and does not expire.
-    pub(crate) fn promote(&mut self) {
-        self.demote();
-        self.primary = true;
-    }
-
-    /// This member is no longer the leader: no lease expires here and none can be renewed.
-    pub(crate) fn demote(&mut self) {
-        self.primary = false;
-        self.entries.clear();
-        self.by_report.clear();
-        self.by_checkpoint.clear();
-    }
-
     /// Sets the first deadline of a lease: after the committed remaining TTL, or else after the
     /// whole TTL plus `extend`. Call it for a newly granted lease (with `extend` zero) and for
-    /// every lease after becoming leader. Does nothing if this member is not the leader or the
-    /// lease already has a deadline.
+    /// every lease after becoming leader. Does nothing if the lease already has a deadline.
     ///
     /// `extend` covers keepalives that the previous leader may still answer. The previous leader
     /// answers none for a lease with a committed remaining TTL, because it would have to cancel
     /// that first. So `extend` is not added to a remaining TTL; otherwise a lease would never end
     /// if leaders changed often enough.
     pub(crate) fn schedule(&mut self, lease: &Lease, now: Duration, extend: Duration) {
-        if !self.primary || self.entries.contains_key(&lease.id()) {
+        if self.entries.contains_key(&lease.id()) {
             return;
         }
         let remaining = lease.remaining_ttl_secs();
@@ -204,14 +191,11 @@ impl Expiry {
     /// it is. That occurs after a leader change, when [`Expiry::schedule`] has added `extend` for
     /// clients to which the previous leader promised that much.
     pub(crate) fn renew(&mut self, id: i64, now: Duration) -> Renewal {
-        if !self.primary {
-            return Renewal::NotPrimary;
-        }
         let Some(mut entry) = self.entries.get(&id).copied() else { return Renewal::NotFound };
         if entry.deadline <= now {
             return Renewal::Expired;
         }
-        if entry.remainder > entry.taken_back {
+        if entry.has_remainder() {
             return Renewal::CommitFirst { token: entry.remainder };
         }
         let ttl_secs = entry.ttl_secs;
@@ -225,8 +209,7 @@ impl Expiry {
         Renewal::Renewed { ttl_secs }
     }
 
-    /// The time until a lease expires; zero if it has expired. `None` if the lease does not exist
-    /// or this member is not the leader.
+    /// The time until a lease expires; zero if it has expired. `None` if the lease does not exist.
     pub(crate) fn remaining(&self, id: i64, now: Duration) -> Option<Duration> {
         self.entries.get(&id).map(|entry| entry.deadline.saturating_sub(now))
     }
@@ -234,6 +217,11 @@ impl Expiry {
     /// Whether the lease exists and has expired.
     pub(crate) fn is_due(&self, id: i64, now: Duration) -> bool {
         self.entries.get(&id).is_some_and(|entry| entry.deadline <= now)
+    }
+
+    /// Whether the lease exists, and has a remaining TTL that no keepalive has cancelled.
+    pub(crate) fn has_remainder(&self, id: i64) -> bool {
+        self.entries.get(&id).is_some_and(Entry::has_remainder)
     }
 
     /// Whether any lease has expired, reported or not.

@@ -4,7 +4,7 @@
 //!
 //! - [`Lessor`] is replicated. Only committed requests change the set of leases, their TTLs and the
 //!   keys attached to them, so every member has the same state. It does not use time.
-//! - [`Expiry`] exists only on the leader. It keeps a deadline for every lease, extends it on each
+//! - [`Expiry`] exists only on the leader, for one term. It keeps a deadline for every lease, extends it on each
 //!   keepalive, and reports which leases have expired. It does not revoke them: a lease ends when
 //!   the revocation proposed by the leader has been committed.
 //!

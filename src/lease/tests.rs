@@ -31,7 +31,6 @@ fn lessor(leases: &[(i64, i64)]) -> Lessor {
 /// The leader's [`Expiry`] at time zero, with all leases of `lessor`.
 fn leading(lessor: &Lessor, interval: Duration) -> Expiry {
     let mut expiry = Expiry::new(interval);
-    expiry.promote();
     for lease in lessor.iter() {
         expiry.schedule(lease, Duration::ZERO, Duration::ZERO);
     }
@@ -119,34 +118,21 @@ fn a_keepalive_starts_the_ttl_afresh() {
     assert_eq!(expiry.expired(secs(19), 9), [7]);
 }
 
-// etcd #14087, etcd #14150: a former leader continues to send lease checkpoints; a lease is revoked
-// twice.
 #[test]
-fn only_the_leader_expires_and_renews() {
+fn a_lease_gets_its_first_deadline_once() {
     let lessor = lessor(&[(7, 10)]);
     let mut expiry = Expiry::new(INTERVAL);
     let lease = lessor.get(7).unwrap();
-    expiry.schedule(lease, secs(0), secs(0));
-    assert_eq!(expiry.renew(7, secs(1)), Renewal::NotPrimary);
-    assert!(expiry.entries.is_empty());
-
-    expiry.promote();
     assert_eq!(expiry.renew(7, secs(1)), Renewal::NotFound);
     expiry.schedule(lease, secs(100), secs(1));
-    // A second call has no effect.
     expiry.schedule(lease, secs(105), secs(1));
     assert_eq!(expiry.remaining(7, secs(100)), Some(secs(11)));
-    expiry.demote();
-    assert_eq!(expiry.expired(secs(1000), 9), Vec::<i64>::new());
-    assert_eq!(expiry.renew(7, secs(100)), Renewal::NotPrimary);
-    assert_eq!(expiry.remaining(7, secs(100)), None);
 }
 
 #[test]
 fn a_keepalive_right_after_taking_over_takes_nothing_back() {
     let lessor = lessor(&[(7, 10)]);
     let mut expiry = Expiry::new(INTERVAL);
-    expiry.promote();
     // At 100.9 s, the previous leader may have told a client that its lease has ten seconds.
     expiry.schedule(lessor.get(7).unwrap(), secs(100), secs(1));
     assert_eq!(expiry.renew(7, secs(100)), Renewal::Renewed { ttl_secs: 10 });
@@ -187,7 +173,6 @@ fn leases_share_the_entry_that_has_their_remainders() {
     let leases: Vec<(i64, i64)> = (1..=5).map(|id| (id, 3600)).collect();
     let lessor = lessor(&leases);
     let mut expiry = Expiry::new(INTERVAL);
-    expiry.promote();
     for lease in lessor.iter() {
         // Grant the leases at intervals of nine seconds.
         expiry.schedule(lease, secs(9 * lease.id().unsigned_abs()), NEVER);
@@ -256,7 +241,6 @@ fn lives_for(ttl_secs: i64, extend: Duration, uptime: Duration, in_order: bool) 
     let mut lived = Duration::ZERO;
     while lived < 20 * secs(ttl_secs.unsigned_abs()) {
         let mut expiry = Expiry::new(INTERVAL);
-        expiry.promote();
         // The member's clock does not start when it becomes leader.
         let began = Duration::from_millis(12_345);
         expiry.schedule(lessor.get(7).unwrap(), began, extend);
@@ -315,7 +299,6 @@ fn a_new_leader_goes_by_the_committed_remainder() {
     let mut lessor = lessor(&[(7, 1000)]);
     lessor.set_remaining(7, 400);
     let mut expiry = Expiry::new(INTERVAL);
-    expiry.promote();
     expiry.schedule(lessor.get(7).unwrap(), secs(50), secs(1));
     assert_eq!(expiry.remaining(7, secs(50)), Some(secs(400)), "no extension");
     assert!(matches!(expiry.renew(7, secs(60)), Renewal::CommitFirst { .. }));
@@ -329,7 +312,6 @@ fn the_committed_remainder_outlives_any_number_of_leaders() {
     for leader in 1..=4 {
         let now = secs(50 * leader);
         let mut expiry = Expiry::new(INTERVAL);
-        expiry.promote();
         expiry.schedule(lessor.get(7).unwrap(), now, secs(1));
         assert_eq!(expiry.remaining(7, now), Some(secs(400)), "leader {leader}");
         lessor = Lessor::restore(lessor.iter().map(Lease::to_record));
@@ -352,19 +334,6 @@ fn a_renewal_takes_back_what_the_log_holds() {
     expiry.renewal_committed(7, token);
     assert_eq!(expiry.renew(7, secs(602)), Renewal::Renewed { ttl_secs: 1000 });
     assert_eq!(expiry.remaining(7, secs(602)), Some(secs(1000)));
-}
-
-#[test]
-fn a_token_of_an_earlier_leadership_means_nothing() {
-    let mut lessor = lessor(&[(7, 1000)]);
-    let mut expiry = leading(&lessor, INTERVAL);
-    expiry.due_checkpoints(secs(300), 9);
-    let Renewal::CommitFirst { token } = expiry.renew(7, secs(400)) else { panic!() };
-    lessor.set_remaining(7, 700);
-    expiry.promote();
-    expiry.schedule(lessor.get(7).unwrap(), secs(500), secs(1));
-    expiry.renewal_committed(7, token);
-    assert!(matches!(expiry.renew(7, secs(501)), Renewal::CommitFirst { .. }));
 }
 
 #[derive(Debug, Clone)]
@@ -455,7 +424,6 @@ proptest! {
     fn expiry_does_what_a_plain_map_does(ticks in prop::collection::vec(any_tick(), 0..120)) {
         let mut now = Duration::ZERO;
         let mut expiry = Expiry::new(NEVER);
-        expiry.promote();
         // id -> (TTL, deadline, time of the next report)
         let mut plain: BTreeMap<i64, (i64, Duration, Duration)> = BTreeMap::new();
         for tick in ticks {

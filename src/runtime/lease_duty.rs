@@ -50,17 +50,16 @@ impl LeaseDuty {
                 changed = role.changed() => if changed.is_err() { return },
             }
             let now = *role.borrow_and_update();
+            if led_term.is_some_and(|term| term != now.term || !now.is_leader) {
+                self.shared.leases.free_deadlines();
+                led_term = None;
+            }
             if !now.is_leader {
-                if led_term.take().is_some() {
-                    self.shared.leases.demote();
-                }
                 continue;
             }
-            if led_term != Some(now.term) {
-                // This member may have led before, and missed changes made by another leader.
-                self.shared.leases.demote();
+            if led_term.is_none() {
                 // Until everything committed by earlier leaders is applied, there may be leases
-                // that this member does not know.
+                // and remaining TTLs that this member does not know.
                 if self.proposer.read_barrier().await.is_err() {
                     continue;
                 }
@@ -82,7 +81,7 @@ impl LeaseDuty {
     /// Revokes the expired leases.
     pub(super) async fn expire(&self, term: u64) {
         loop {
-            let ids = self.shared.leases.expired(EXPIRED_PER_ENTRY);
+            let ids = self.shared.leases.expired(term, EXPIRED_PER_ENTRY);
             if ids.is_empty() {
                 return;
             }
@@ -115,7 +114,7 @@ impl LeaseDuty {
         }
         // In the meantime, a client may have revoked a lease and granted a new one with the same
         // ID.
-        self.shared.leases.retain_due(&mut ids);
+        self.shared.leases.retain_due(term, &mut ids);
         if ids.is_empty() {
             return Ok(());
         }

@@ -341,30 +341,32 @@ impl Proposer {
         index.map_err(|_| Error::Stopped)
     }
 
-    /// Confirms that this member was the leader a moment ago. A leader that was suspended may not
+    /// Confirms that this member was the leader of `term` a moment ago. A leader that was suspended may not
     /// know that a new one was elected, so its answers are not reliable. The moment is shorter than
     /// the election timeout, which a new leader adds to all leases.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
-    pub(crate) async fn confirm_leadership(&self) -> Result<(), Error> {
-        let role = *self.published.role.borrow();
-        if !role.is_leader {
+    pub(crate) async fn confirm_leadership(&self, term: u64) -> Result<(), Error> {
+        if self.is_confirmed_in(term) {
+            return Ok(());
+        }
+        if self.published.leading_term() != Some(term) {
             return Err(Error::NotLeader);
         }
-        if !self.is_confirmed() {
-            // It need not be applied, which can take long.
-            self.read_index(Instant::now() + self.request_timeout()).await?;
-        }
+        // The index need not be applied, which can take long.
+        self.read_index(Instant::now() + self.request_timeout()).await?;
         // Another leader may have answered.
-        if *self.published.role.borrow() == role { Ok(()) } else { Err(Error::NotLeader) }
+        if self.published.leading_term() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
     }
 
-    /// Whether a leader can answer without asking the others: see [`Proposer::confirm_leadership`].
-    pub(super) fn is_confirmed(&self) -> bool {
+    /// Whether [`Proposer::confirm_leadership`] need not ask the others.
+    pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
         let moment = self.election_timeout / 2;
-        self.published.is_lone_leader()
-            || self.published.confirmed_ago().is_some_and(|ago| ago < moment)
+        let is_confirmed = self.published.is_lone_leader()
+            || self.published.confirmed_ago().is_some_and(|ago| ago < moment);
+        // The term is read last, so that the confirmation cannot be that of a later term.
+        is_confirmed && self.published.leading_term() == Some(term)
     }
 
     /// Transfers leadership to another voter, and waits until that member is the leader.

@@ -96,6 +96,12 @@ impl Published {
         self.applied_term() > crate::log::BOOTSTRAP.term || self.role.borrow().is_leader
     }
 
+    /// The term in which this member leads, as far as it knows.
+    pub(crate) fn leading_term(&self) -> Option<u64> {
+        let role = *self.role.borrow();
+        if role.is_leader { Some(role.term) } else { None }
+    }
+
     /// The commit index.
     pub(crate) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)

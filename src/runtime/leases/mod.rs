@@ -1,6 +1,7 @@
 //! Lease deadlines, kept by the leader.
 //!
-//! Deadlines exist only in the leader's memory. Keepalives extend them without writing to the log.
+//! Deadlines exist only in the leader's memory, and belong to one term ([`deadlines`]). Keepalives extend
+//! them without writing to the log, and are answered after a confirmation of that term ([`unconfirmed`]).
 //! When a lease expires, the leader proposes to revoke it, and only the applied proposal ends the
 //! lease. Before it proposes that, the leader confirms that it still leads: it may have been
 //! suspended for minutes without noticing (etcd #15247).
@@ -8,16 +9,20 @@
 //! The remaining time of leases that nobody renews is committed from time to time, and before the
 //! leader stops normally. So leases expire even if no leader stays for as long as their TTL.
 
+mod deadlines;
+mod unconfirmed;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
+use self::deadlines::TermDeadlines;
+use self::unconfirmed::Unconfirmed;
 use super::proposer::Proposer;
 use super::published::Published;
 use crate::error::Error;
@@ -38,6 +43,23 @@ const HANDOVER_MAX: Duration = Duration::from_secs(1);
 /// Maximum leases that get a deadline per hold of the lock when this member becomes leader.
 const SCHEDULED_PER_STEP: usize = 10_000;
 
+/// Deliberate bugs for the simulator to find.
+#[cfg(test)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// A member that leads again uses the deadlines of its earlier term until it has taken over.
+    StaleDeadlines,
+    /// A keepalive is answered without a confirmation of leadership.
+    NoConfirmation,
+    /// The confirmation of a keepalive may be for a later term than its renewal.
+    ConfirmationOfLaterTerm,
+}
+
+#[cfg(test)]
+thread_local! {
+    pub(crate) static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
 /// The lease deadlines. Keepalives, the apply thread (for granted and revoked leases) and the
 /// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
 pub(crate) struct LeaseClock {
@@ -46,9 +68,8 @@ pub(crate) struct LeaseClock {
     runtime: OnceLock<Weak<Handle>>,
     /// How far a test has advanced the clock, in microseconds.
     advanced_micros: AtomicU64,
-    deadlines: Mutex<Deadlines>,
-    /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over, or is no
-    /// longer the leader.
+    deadlines: TermDeadlines,
+    /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over.
     changed: watch::Sender<()>,
     /// Held while remaining times are being committed, so that a keepalive that resets one is
     /// committed after them.
@@ -56,24 +77,14 @@ pub(crate) struct LeaseClock {
     published: Arc<Published>,
 }
 
-struct Deadlines {
-    expiry: Expiry,
-    /// Whether every lease has a deadline. `false` until this member has taken over as leader.
-    complete: bool,
-    /// The term in which this member leads, or last led.
-    term: u64,
-}
-
 impl LeaseClock {
     /// Starts without deadlines. `published` tells whether this member leads.
     pub(crate) fn new(published: Arc<Published>) -> LeaseClock {
-        let expiry = Expiry::new(CHECKPOINT_INTERVAL);
-        let deadlines = Deadlines { expiry, complete: false, term: 0 };
         LeaseClock {
             began: Instant::now(),
             runtime: OnceLock::new(),
             advanced_micros: AtomicU64::new(0),
-            deadlines: Mutex::new(deadlines),
+            deadlines: TermDeadlines::new(Arc::clone(&published)),
             changed: watch::Sender::new(()),
             remainders: AsyncMutex::new(()),
             published,
@@ -107,7 +118,7 @@ impl LeaseClock {
 
     /// Whether there are leases that have expired and are not revoked yet.
     pub(crate) fn has_expired(&self) -> bool {
-        self.deadlines.lock().expiry.has_due(self.now())
+        self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.expiry.has_due(self.now()))
     }
 
     /// Records granted and revoked leases. Called by the apply thread before it reports the
@@ -116,9 +127,9 @@ impl LeaseClock {
         if changes.is_empty() {
             return;
         }
+        let Some((_, mut deadlines)) = self.deadlines.current() else { return };
         let now = self.now();
         let mut forgotten = false;
-        let mut deadlines = self.deadlines.lock();
         for change in changes {
             match *change {
                 LeaseChange::Granted(id) => {
@@ -140,30 +151,27 @@ impl LeaseClock {
 
     /// The remaining time of a lease, if this member leads.
     pub(crate) fn remaining(&self, id: i64) -> Option<Duration> {
-        self.deadlines.lock().expiry.remaining(id, self.now())
+        let (_, deadlines) = self.deadlines.current()?;
+        deadlines.expiry.remaining(id, self.now())
     }
 
     /// Gives every lease a deadline when this member becomes leader in `term`. For `extend` see
     /// [`Expiry::schedule`].
     pub(super) async fn take_over(&self, term: u64, state: &StateLock, extend: Duration) {
-        {
-            let mut deadlines = self.deadlines.lock();
-            deadlines.complete = false;
-            deadlines.term = term;
-            deadlines.expiry.promote();
-        }
+        self.deadlines.begin(term, Expiry::new(CHECKPOINT_INTERVAL));
         let mut after = None;
+        // Returns whether there is nothing more to do.
         let mut step = |state: &StateMachine| {
+            let Some(mut deadlines) = self.deadlines.of_term(term) else { return true };
             let now = self.now();
-            let mut deadlines = self.deadlines.lock();
             let mut scheduled = 0;
             for lease in state.lessor().iter_after(after).take(SCHEDULED_PER_STEP) {
                 deadlines.expiry.schedule(lease, now, extend);
                 after = Some(lease.id());
                 scheduled += 1;
             }
-            deadlines.complete = scheduled < SCHEDULED_PER_STEP;
-            deadlines.complete
+            deadlines.is_complete = scheduled < SCHEDULED_PER_STEP;
+            deadlines.is_complete
         };
         while !state.read(&mut step).await {
             tokio::task::yield_now().await;
@@ -171,31 +179,25 @@ impl LeaseClock {
         self.changed.send_replace(());
     }
 
-    /// Called when this member is no longer the leader.
-    pub(super) fn demote(&self) {
-        let mut deadlines = self.deadlines.lock();
-        deadlines.complete = false;
-        deadlines.expiry.demote();
-        drop(deadlines);
-        self.changed.send_replace(());
+    /// Frees the memory of the deadlines, after this member has stopped leading in their term.
+    pub(super) fn free_deadlines(&self) {
+        self.deadlines.clear();
     }
 
     /// The usual case of [`LeaseClock::keep_alive`], which need not wait: a confirmed leader renews a lease that
     /// exists. After `None`, call that function.
     pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
-        // A renewal that is repeated there would hide the interval of the client's keepalives.
-        if !proposer.is_confirmed() {
+        // Without a confirmation, that function would renew the lease a second time. That would hide the
+        // interval of the client's keepalives.
+        if !proposer.is_confirmed_in(self.published.leading_term()?) {
             return None;
         }
-        let (renewal, term) = {
-            let mut deadlines = self.deadlines.lock();
-            (deadlines.expiry.renew(id, self.now()), deadlines.term)
-        };
-        let Renewal::Renewed { ttl_secs } = renewal else { return None };
-        // The member could have been suspended since the first check.
-        let is_confirmed = proposer.is_confirmed();
-        let role = *self.published.role.borrow();
-        (is_confirmed && role.is_leader && role.term == term).then_some(ttl_secs)
+        match self.try_renew(id)? {
+            (term, Renewal::Renewed { ttl_secs }) => {
+                Unconfirmed::renewed(term, ttl_secs).confirm_at_once(proposer)
+            }
+            _ => None,
+        }
     }
 
     /// Handles a keepalive: restarts the lease's time. Returns the TTL in seconds, or 0 if the
@@ -210,45 +212,66 @@ impl LeaseClock {
     /// [`Error::NotLeader`] when this member does not lead, [`Error::NoLeader`] when it stops
     /// leading during the call; [`Error::Timeout`], [`Error::Stopped`].
     pub(crate) async fn keep_alive(&self, id: i64, proposer: &Proposer) -> Result<i64, Error> {
+        self.renew(id, proposer).await?.confirm(proposer).await
+    }
+
+    /// The part of [`LeaseClock::keep_alive`] before the confirmation of leadership.
+    pub(crate) async fn renew(&self, id: i64, proposer: &Proposer) -> Result<Unconfirmed, Error> {
         let mut waiting = None;
         let mut is_up_to_date = false;
         loop {
-            let (renewal, complete) = {
-                let mut deadlines = self.deadlines.lock();
-                (deadlines.expiry.renew(id, self.now()), deadlines.complete)
-            };
-            match renewal {
-                // etcd does not ask the others. The next leader gives the lease more time.
-                Renewal::Renewed { ttl_secs } if proposer.has_etcd_errors => return Ok(ttl_secs),
-                // Confirm after the renewal: the member could be suspended between an earlier check
-                // and the answer.
-                Renewal::Renewed { ttl_secs } => {
-                    return proposer.confirm_leadership().await.map(|()| ttl_secs);
+            match self.try_renew(id) {
+                Some((term, Renewal::Renewed { ttl_secs })) => {
+                    return Ok(Unconfirmed::renewed(term, ttl_secs));
                 }
-                Renewal::NotFound if complete && is_up_to_date => {
-                    return proposer.confirm_leadership().await.map(|()| 0);
+                Some((term, Renewal::NotFound)) if is_up_to_date => {
+                    return Ok(Unconfirmed::not_found(term));
                 }
-                Renewal::NotFound if complete => {
+                Some((_, Renewal::NotFound)) => {
                     proposer.read_barrier().await?;
                     is_up_to_date = true;
                 }
-                Renewal::NotFound | Renewal::NotPrimary | Renewal::Expired => match &mut waiting {
+                Some((term, Renewal::CommitFirst { token })) => {
+                    self.cancel_remainder(term, id, token, proposer).await?;
+                }
+                Some((_, Renewal::Expired)) | None => match &mut waiting {
                     // Most keepalives do not wait. One that does subscribes first and then checks
                     // once more, so that it misses no change.
                     None => waiting = Some(self.waiting(proposer)),
                     Some(waiting) => self.wait(waiting).await?,
                 },
-                Renewal::CommitFirst { token } => {
-                    // The log says, or is about to say, that the lease has little time left. A
-                    // later leader must not use that value after this keepalive is acknowledged.
-                    drop(self.remainders.lock().await);
-                    let whole = LeaseCheckpoint { id, remaining_ttl: 0 };
-                    let request = LeaseCheckpointRequest { checkpoints: vec![whole] };
-                    proposer.propose(Request::LeaseCheckpoint(request)).await?;
-                    self.deadlines.lock().expiry.renewal_committed(id, token);
-                }
             }
         }
+    }
+
+    /// Renews a lease in the deadlines of the current term, and returns that term with the result. `None` if
+    /// this member does not lead, or may have yet to give the lease its deadline.
+    fn try_renew(&self, id: i64) -> Option<(u64, Renewal)> {
+        let (term, mut deadlines) = self.deadlines.current()?;
+        let renewal = deadlines.expiry.renew(id, self.now());
+        if renewal == Renewal::NotFound && !deadlines.is_complete {
+            return None;
+        }
+        Some((term, renewal))
+    }
+
+    /// The log says, or is about to say, that the lease has little time left. A later leader must not use that
+    /// value after a keepalive is acknowledged, so this commits the whole TTL.
+    async fn cancel_remainder(
+        &self,
+        term: u64,
+        id: i64,
+        token: u64,
+        proposer: &Proposer,
+    ) -> Result<(), Error> {
+        drop(self.remainders.lock().await);
+        let whole = LeaseCheckpoint { id, remaining_ttl: 0 };
+        let request = LeaseCheckpointRequest { checkpoints: vec![whole] };
+        proposer.propose(Request::LeaseCheckpoint(request)).await?;
+        if let Some(mut deadlines) = self.deadlines.of_term(term) {
+            deadlines.expiry.renewal_committed(id, token);
+        }
+        Ok(())
     }
 
     /// Commits the remaining time of leases that nobody renews, before this member transfers
@@ -277,28 +300,32 @@ impl LeaseClock {
         }
     }
 
-    /// Up to `max` expired leases.
-    pub(super) fn expired(&self, max: usize) -> Vec<i64> {
-        let now = self.now();
-        self.deadlines.lock().expiry.expired(now, max)
+    /// Up to `max` expired leases, if this member still leads in `term`.
+    pub(super) fn expired(&self, term: u64, max: usize) -> Vec<i64> {
+        let Some(mut deadlines) = self.deadlines.of_term(term) else { return Vec::new() };
+        deadlines.expiry.expired(self.now(), max)
     }
 
-    /// Keeps only the leases that are still expired.
-    pub(super) fn retain_due(&self, ids: &mut Vec<i64>) {
+    /// Keeps only the leases that are still expired; none if this member no longer leads in `term`.
+    pub(super) fn retain_due(&self, term: u64, ids: &mut Vec<i64>) {
+        let Some(deadlines) = self.deadlines.of_term(term) else { return ids.clear() };
         let now = self.now();
-        let deadlines = self.deadlines.lock();
         ids.retain(|id| deadlines.expiry.is_due(*id, now));
     }
 
     /// Commits the remaining time of leases for which that is due. Returns whether there were any.
     pub(super) async fn commit_due_remainders(&self, term: u64, proposer: &Proposer) -> bool {
         let _on_their_way = self.remainders.lock().await;
-        let now = self.now();
-        let due = self.deadlines.lock().expiry.due_checkpoints(now, CHECKPOINTS_PER_ENTRY);
+        let due = match self.deadlines.of_term(term) {
+            Some(mut deadlines) => {
+                deadlines.expiry.due_checkpoints(self.now(), CHECKPOINTS_PER_ENTRY)
+            }
+            None => return false,
+        };
         if due.is_empty() {
             return false;
         }
-        if let Err(error) = proposer.propose(remainders(term, due)).await {
+        if let Err(error) = self.commit_remainders(term, due, proposer).await {
             tracing::warn!(
                 %error,
                 "failed to save the remaining time of leases; will retry within minutes"
@@ -309,18 +336,45 @@ impl LeaseClock {
 
     async fn commit_all_remainders(&self, proposer: &Proposer) -> Result<(), Error> {
         let _on_their_way = self.remainders.lock().await;
+        let Some(term) = self.published.leading_term() else { return Ok(()) };
         let mut after = None;
         loop {
-            let (term, left) = {
-                let now = self.now();
-                let mut deadlines = self.deadlines.lock();
-                let left = deadlines.expiry.handover(now, after, CHECKPOINTS_PER_ENTRY);
-                (deadlines.term, left)
+            let left = match self.deadlines.of_term(term) {
+                Some(mut deadlines) => {
+                    deadlines.expiry.handover(self.now(), after, CHECKPOINTS_PER_ENTRY)
+                }
+                None => return Ok(()),
             };
             let Some((last, _)) = left.last() else { return Ok(()) };
             after = Some(*last);
-            proposer.propose(remainders(term, left)).await?;
+            self.commit_remainders(term, left, proposer).await?;
         }
+    }
+
+    /// Commits the remaining seconds of leases, as known to the leader of `term`.
+    async fn commit_remainders(
+        &self,
+        term: u64,
+        left: Vec<(i64, i64)>,
+        proposer: &Proposer,
+    ) -> Result<(), Error> {
+        // Through another member, a client may have revoked a lease and granted a new one with the same ID.
+        // The new lease must not get the remaining time of the old one.
+        proposer.read_barrier().await?;
+        let checkpoints: Vec<LeaseCheckpoint> = match self.deadlines.of_term(term) {
+            Some(deadlines) => left
+                .into_iter()
+                .filter(|(id, _)| deadlines.expiry.has_remainder(*id))
+                .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
+                .collect(),
+            None => return Ok(()),
+        };
+        if !checkpoints.is_empty() {
+            proposer
+                .propose(Request::LeaseRemainders(LeaseRemainders { term, checkpoints }))
+                .await?;
+        }
+        Ok(())
     }
 
     /// Waits until every lease has its deadline, shortly after this member became leader.
@@ -330,7 +384,7 @@ impl LeaseClock {
     /// [`Error::Timeout`], [`Error::Stopped`].
     pub(crate) async fn taken_over(&self, proposer: &Proposer) -> Result<(), Error> {
         let mut waiting = self.waiting(proposer);
-        while !self.deadlines.lock().complete {
+        while !self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.is_complete) {
             self.wait(&mut waiting).await?;
         }
         Ok(())
@@ -360,13 +414,6 @@ impl LeaseClock {
 struct Waiting {
     changed: watch::Receiver<()>,
     until: tokio::time::Instant,
-}
-
-/// The command that records the remaining seconds of leases, as known to the leader of `term`.
-fn remainders(term: u64, left: Vec<(i64, i64)>) -> Request {
-    let checkpoints =
-        left.into_iter().map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl });
-    Request::LeaseRemainders(LeaseRemainders { term, checkpoints: checkpoints.collect() })
 }
 
 #[cfg(test)]

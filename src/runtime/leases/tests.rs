@@ -19,6 +19,7 @@ use crate::state::{Effects, Response};
 
 const LEADER: Role = Role { leader: 1, is_leader: true, term: 3 };
 const FOLLOWER: Role = Role { leader: 2, is_leader: false, term: 4 };
+const LEADER_AGAIN: Role = Role { term: 5, ..LEADER };
 const NO_TIME: Duration = Duration::ZERO;
 
 /// A leader that has not taken over its leases yet: one with a long TTL, and one that expires as
@@ -28,6 +29,8 @@ struct Rig {
     proposer: Arc<Proposer>,
     /// The raft thread's mailbox. The test answers its requests.
     mailbox: Inbox<RaftInput>,
+    /// The time since a majority has confirmed this leader. Only the test advances it.
+    boot_micros: Arc<AtomicU64>,
 }
 
 const LONG: i64 = 7;
@@ -38,13 +41,14 @@ fn rig() -> Rig {
     let mut state = StateMachine::of_new_member();
     grant(&mut state, 1, LONG, 60);
     grant(&mut state, 2, OVERDUE, 0);
-    let shared = Shared::new(state, 1, BootClock::System, Metrics::new().unwrap());
-    let published = &shared.published;
-    published.role.send_replace(LEADER);
-    published.set_confirmed(Some(published.boot_clock().now()));
+    let boot_micros = Arc::new(AtomicU64::new(0));
+    let clock = BootClock::Simulated(Arc::clone(&boot_micros));
+    let shared = Shared::new(state, 1, clock, Metrics::new().unwrap());
+    shared.published.role.send_replace(LEADER);
+    shared.published.set_confirmed(Some(Duration::ZERO));
     let (sender, mailbox) = mailbox();
     let proposer = Arc::new(Proposer::for_test(&shared, sender, Arc::new(Nobody)));
-    Rig { shared, proposer, mailbox }
+    Rig { shared, proposer, mailbox, boot_micros }
 }
 
 fn grant(state: &mut StateMachine, index: u64, id: i64, ttl: i64) {
@@ -67,7 +71,8 @@ impl Forwarder for Nobody {
 
 impl Rig {
     fn take_over(&self) {
-        let taking = self.shared.leases.take_over(LEADER.term, &self.shared.state, NO_TIME);
+        let term = self.shared.published.leading_term().expect("it leads");
+        let taking = self.shared.leases.take_over(term, &self.shared.state, NO_TIME);
         taking.now_or_never().expect("nobody writes");
     }
 
@@ -83,6 +88,25 @@ impl Rig {
         grant(&mut state, index, id, ttl);
         self.shared.leases.take_note(&[LeaseChange::Granted(id)], state.lessor());
         self.shared.published.set_applied(index, 3);
+    }
+
+    /// Applies an entry with the remaining time of a lease, which another leader has proposed.
+    fn set_remaining(&self, index: u64, id: i64, remaining_ttl: i64) {
+        let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl }];
+        let request = Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+        apply(&mut self.shared.state.write(), index, request);
+        self.shared.published.set_applied(index, 3);
+    }
+
+    /// Applies entries that revoke a lease and grant one of 60 s with the same ID.
+    fn grant_again(&self, index: u64, id: i64) {
+        apply(
+            &mut self.shared.state.write(),
+            index,
+            Request::LeaseRevoke(LeaseRevokeRequest { id }),
+        );
+        self.end(id);
+        self.grant(index + 1, id, 60);
     }
 
     fn duty(&self) -> LeaseDuty {
@@ -136,14 +160,12 @@ async fn only_a_confirmed_leader_renews_at_once_and_only_a_lease_with_time_left(
     let rig = rig();
     let published = &rig.shared.published;
     let at_once = |id| rig.shared.leases.keep_alive_at_once(id, &rig.proposer);
-    // A time in the future stays recent, however slowly the test runs.
-    published.set_confirmed(Some(published.boot_clock().now() + Duration::from_secs(3600)));
     assert_eq!(at_once(LONG), None);
     rig.take_over();
     tokio::time::advance(Duration::from_secs(10)).await;
     assert_eq!([LONG, OVERDUE, UNKNOWN].map(at_once), [Some(60), None, None]);
     assert_eq!(rig.shared.leases.remaining(LONG), Some(Duration::from_secs(60)));
-    for role in [Role { term: LEADER.term, ..FOLLOWER }, Role { term: 5, ..LEADER }] {
+    for role in [Role { term: LEADER.term, ..FOLLOWER }, LEADER_AGAIN] {
         published.role.send_replace(role);
         assert_eq!(at_once(LONG), None);
     }
@@ -188,7 +210,6 @@ async fn a_keepalive_that_waits_is_told_that_this_member_leads_no_more_or_stops(
     rig.take_over();
     let asked = rig.keep_alive(OVERDUE).await;
     rig.shared.published.role.send_replace(FOLLOWER);
-    rig.shared.leases.demote();
     assert_eq!(asked.await.unwrap(), Err(Error::NoLeader));
     assert_eq!(rig.keep_alive(LONG).await.await.unwrap(), Err(Error::NoLeader));
 
@@ -204,7 +225,7 @@ async fn a_keepalive_waits_until_its_leader_has_taken_over() {
     let rig = rig();
     let asked = [rig.keep_alive(LONG).await, rig.keep_alive(UNKNOWN).await];
     // This member leads and has started to take over, so a missing lease may still appear.
-    rig.shared.leases.deadlines.lock().expiry.promote();
+    rig.shared.leases.deadlines.begin(LEADER.term, Expiry::new(CHECKPOINT_INTERVAL));
     rig.shared.leases.changed.send_replace(());
     settle().await;
     assert!(asked.iter().all(|asked| !asked.is_finished()));
@@ -241,6 +262,7 @@ async fn what_takes_a_remainder_back_comes_after_it_in_the_log() {
             async move { duty.shared.leases.commit_due_remainders(3, &duty.proposer).await },
         );
     settle().await;
+    rig.confirm(3);
     let asked = rig.keep_alive(UNKNOWN).await;
     let remainder = rig.proposed().expect("a remainder");
     assert_eq!(rig.proposed(), None, "the reset waits for the remainder");
@@ -258,13 +280,7 @@ async fn a_lease_is_not_ended_for_an_earlier_one_of_its_id() {
     let duty = rig.duty();
     let expire = task::spawn(async move { duty.expire(3).await });
     settle().await;
-    apply(
-        &mut rig.shared.state.write(),
-        3,
-        Request::LeaseRevoke(LeaseRevokeRequest { id: OVERDUE }),
-    );
-    rig.end(OVERDUE);
-    rig.grant(4, OVERDUE, 60);
+    rig.grant_again(3, OVERDUE);
     rig.confirm(4);
     expire.await.unwrap();
     assert_eq!(rig.proposed(), None);
@@ -295,6 +311,8 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
     tokio::time::advance(Duration::from_secs(20)).await;
     let stopping = hand_over(&rig);
     settle().await;
+    rig.confirm(2);
+    settle().await;
     let left = rig.proposed().expect("remainders");
     let Some(Request::LeaseRemainders(said)) = &left.request else { panic!("{left:?}") };
     let checkpoint = |id, remaining_ttl| LeaseCheckpoint { id, remaining_ttl };
@@ -307,4 +325,148 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
     let began = tokio::time::Instant::now();
     hand_over(&rig).await.unwrap();
     assert!(began.elapsed() <= HANDOVER_MAX + Duration::from_millis(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_does_not_get_the_remaining_time_of_an_earlier_one_of_its_id() {
+    let rig = rig();
+    rig.take_over();
+    tokio::time::advance(Duration::from_secs(50)).await;
+    let duty = rig.duty();
+    let commit =
+        task::spawn(
+            async move { duty.shared.leases.commit_due_remainders(3, &duty.proposer).await },
+        );
+    settle().await;
+    // Another member has acknowledged both entries before this one applies them.
+    rig.confirm(4);
+    rig.grant_again(3, LONG);
+    assert!(commit.await.unwrap(), "the remaining time of the old lease was due");
+    assert_eq!(rig.proposed(), None);
+}
+
+// etcd #14087, etcd #14150: a former leader continues to send lease checkpoints; a lease is revoked
+// twice.
+#[tokio::test(start_paused = true)]
+async fn the_deadlines_of_a_term_are_not_used_after_it() {
+    for role in [Role { term: LEADER.term, ..FOLLOWER }, FOLLOWER, LEADER_AGAIN] {
+        let rig = rig();
+        let leases = &rig.shared.leases;
+        rig.take_over();
+        tokio::time::advance(Duration::from_secs(50)).await;
+        // The lease task has not noticed this yet.
+        rig.shared.published.role.send_replace(role);
+        assert_eq!(leases.remaining(LONG), None);
+        assert!(!leases.has_expired());
+        assert_ne!(leases.taken_over(&rig.proposer).now_or_never(), Some(Ok(())));
+        for term in [LEADER.term, role.term] {
+            rig.duty().expire(term).await;
+            assert!(!leases.commit_due_remainders(term, &rig.proposer).await);
+        }
+        leases.hand_over(&rig.proposer).await;
+        assert_eq!(rig.proposed(), None, "{role:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_returns_cancels_the_remaining_time_that_another_one_has_committed() {
+    let rig = rig();
+    rig.take_over();
+    rig.set_remaining(3, LONG, 5);
+    rig.shared.published.role.send_replace(LEADER_AGAIN);
+    let asked = rig.keep_alive(LONG).await;
+    assert!(!asked.is_finished(), "the old deadlines do not know the remaining time");
+    rig.take_over();
+    settle().await;
+    rig.applied(rig.proposed().expect("the whole time"));
+    assert_eq!(asked.await.unwrap(), Ok(60));
+    assert_eq!(rig.shared.leases.remaining(LONG), Some(Duration::from_secs(60)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_remaining_time_that_was_cancelled_in_an_earlier_term_is_cancelled_again() {
+    let rig = rig();
+    rig.set_remaining(3, LONG, 5);
+    rig.take_over();
+    let asked = rig.keep_alive(LONG).await;
+    let first = rig.proposed().expect("the whole time");
+    // After that entry, another leader commits a remaining time again.
+    rig.set_remaining(4, LONG, 4);
+    rig.shared.published.role.send_replace(LEADER_AGAIN);
+    rig.take_over();
+    rig.applied(first);
+    settle().await;
+    rig.applied(rig.proposed().expect("the whole time again"));
+    assert_eq!(asked.await.unwrap(), Ok(60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keepalive_is_answered_only_after_a_recent_confirmation_of_its_term() {
+    let not_leader = Err(Error::NotLeader);
+    for (id, role, expected) in [
+        (LONG, LEADER, Ok(60)),
+        (LONG, FOLLOWER, not_leader.clone()),
+        (LONG, LEADER_AGAIN, not_leader.clone()),
+        (UNKNOWN, LEADER, Ok(0)),
+        (UNKNOWN, FOLLOWER, not_leader.clone()),
+    ] {
+        let rig = rig();
+        rig.take_over();
+        // Half of the election timeout has passed.
+        rig.boot_micros.store(500_000, Ordering::Relaxed);
+        assert_eq!(rig.shared.leases.keep_alive_at_once(id, &rig.proposer), None);
+        let asked = rig.keep_alive(id).await;
+        if id == UNKNOWN {
+            // The first request is for the grants that other members have acknowledged.
+            rig.confirm(2);
+            settle().await;
+        }
+        rig.shared.published.role.send_replace(role);
+        rig.confirm(2);
+        assert_eq!(asked.await.unwrap(), expected, "lease {id}, {role:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_before_a_pause_needs_a_confirmation_of_its_term_after_it() {
+    let rig = rig();
+    rig.take_over();
+    let renew = || rig.shared.leases.renew(LONG, &rig.proposer);
+    let [first, second, third] = [renew().await, renew().await, renew().await].map(Result::unwrap);
+    rig.boot_micros.store(500_000, Ordering::Relaxed);
+    assert_eq!(first.confirm_at_once(&rig.proposer), None);
+    rig.shared.published.role.send_replace(LEADER_AGAIN);
+    rig.shared.published.set_confirmed(Some(Duration::from_millis(500)));
+    assert_eq!(second.confirm_at_once(&rig.proposer), None);
+    assert_eq!(third.confirm(&rig.proposer).await, Err(Error::NotLeader));
+}
+
+/// The previous leader may have renewed each lease shortly after the election.
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_applies_all_entries_and_then_gives_each_lease_an_election_timeout_more() {
+    let rig = rig();
+    let election_timeout = Duration::from_secs(1);
+    let duty = task::spawn(LeaseDuty { election_timeout, ..rig.duty() }.run());
+    settle().await;
+    rig.confirm(4);
+    settle().await;
+    assert_eq!(rig.shared.leases.remaining(LONG), None, "two entries are not applied");
+    rig.grant(3, UNKNOWN, 60);
+    rig.set_remaining(4, UNKNOWN, 5);
+    settle().await;
+    let remaining = [LONG, UNKNOWN].map(|id| rig.shared.leases.remaining(id));
+    assert_eq!(remaining, [61, 5].map(|secs| Some(Duration::from_secs(secs))));
+    duty.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_leases_than_one_step_takes_all_get_a_deadline() {
+    let rig = rig();
+    let ids = 100..101 + SCHEDULED_PER_STEP as i64;
+    for (index, id) in (3..).zip(ids.clone()) {
+        grant(&mut rig.shared.state.write(), index, id, 60);
+    }
+    rig.shared.leases.take_over(LEADER.term, &rig.shared.state, NO_TIME).await;
+    let without_deadline = ids.filter(|id| rig.shared.leases.remaining(*id).is_none());
+    assert_eq!(without_deadline.count(), 0);
 }

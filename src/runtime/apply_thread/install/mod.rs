@@ -34,9 +34,6 @@ impl ApplyThread {
         let revision = new.store().revision();
         let old = std::mem::replace(&mut *state, new);
         self.shared.pins.lose_below(state.store().compact_revision());
-        // This member is not the leader, and its old deadlines may belong to leases that no longer
-        // exist.
-        self.shared.leases.demote();
         self.checkpointer.replaced(&state);
         self.resident.clear();
         self.shared.published.set_size(state.store().size_in_use_bytes());
