@@ -21,7 +21,8 @@
 //!
 //! First there is a phase with faults, in which some seeds also change the members. Then all faults
 //! end, and the cluster has to reach a final state: a write succeeds through each member, all
-//! members have the same state, and every watcher has received all events.
+//! members have the same state, and every watcher has received all events. The clients and faults are random,
+//! or aimed at leases ([`Focus`]).
 //!
 //! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
 //! --release --lib simulation`. For a longer campaign use a wider range, or
@@ -41,9 +42,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use self::judge::Counts;
-use self::world::World;
+use self::world::{Focus, World};
 use crate::mvcc::watch::PROGRESS_AT_ONCE;
 use crate::runtime::lease_duty::EXPIRES_UNASKED;
+use crate::runtime::leases::{self, Bug};
 use crate::runtime::mailbox::OVERTAKES;
 use crate::runtime::raft_thread::reads::REUSES_CONTEXTS;
 use crate::runtime::shared::REUSES_BOOT;
@@ -52,10 +54,12 @@ use crate::snapshot::records::HEAD_APART;
 use crate::state::TRUSTS_STALE_LEADERS;
 use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
-/// The default for `KVORUM_SIM_SEEDS`.
-const SEEDS: Range<u64> = 0..8;
+/// The defaults for `KVORUM_SIM_SEEDS`: with each [`Focus`], and for the operator.
+const SEEDS: Range<u64> = 0..120;
+const LEASE_SEEDS: Range<u64> = 0..20;
+const OPERATOR_SEEDS: Range<u64> = 0..8;
 /// The seeds that `just test-long` adds.
-const MORE_SEEDS: Range<u64> = SEEDS.end..120;
+const MORE_OPERATOR_SEEDS: Range<u64> = OPERATOR_SEEDS.end..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
 const SMALL_FLOOR_BYTES: u64 = 1 << 10;
@@ -74,6 +78,7 @@ enum Planted {
     ProgressAheadOfEvents,
     AppliedIndexApart,
     LeasesOfStaleLeaders,
+    Lease(Bug),
     VersionsWithoutBatch,
     VersionsAfterLeftovers,
     TwoOwnersOfAFile,
@@ -120,13 +125,18 @@ struct Summary {
 }
 
 /// Runs a seed.
-fn live(seed: u64, planted: Planted) -> Result<Summary, String> {
-    let is_small = seed % 2 == 1;
-    live_with(if is_small { SMALL_FLOOR_BYTES } else { REWRITE_FLOOR_BYTES }, seed, planted)
+fn live(seed: u64, focus: Focus, planted: Planted) -> Result<Summary, String> {
+    let floor_bytes = if seed % 2 == 1 { SMALL_FLOOR_BYTES } else { REWRITE_FLOOR_BYTES };
+    live_with(floor_bytes, seed, focus, planted)
 }
 
 /// Runs a seed; checkpoints can be rewritten when they are larger than `floor_bytes`.
-fn live_with(floor_bytes: u64, seed: u64, planted: Planted) -> Result<Summary, String> {
+fn live_with(
+    floor_bytes: u64,
+    seed: u64,
+    focus: Focus,
+    planted: Planted,
+) -> Result<Summary, String> {
     FLOOR_BYTES.set(floor_bytes);
     let plant = |mistake| planted == mistake;
     REUSES_BOOT.set(plant(Planted::CommandsOfEarlierRuns));
@@ -136,10 +146,11 @@ fn live_with(floor_bytes: u64, seed: u64, planted: Planted) -> Result<Summary, S
     HEAD_APART.set(plant(Planted::AppliedIndexApart));
     TRUSTS_STALE_LEADERS.set(plant(Planted::LeasesOfStaleLeaders));
     EXPIRES_UNASKED.set(plant(Planted::LeasesOfStaleLeaders));
+    leases::PLANTED.set(if let Planted::Lease(bug) = planted { Some(bug) } else { None });
     COUNTS_LEFTOVERS.set(plant(Planted::VersionsWithoutBatch));
     APPENDS_TO_LEFTOVERS.set(plant(Planted::VersionsAfterLeftovers));
     FORGETS_READERS.set(plant(Planted::TwoOwnersOfAFile));
-    let lived = catch_unwind(AssertUnwindSafe(|| World::new(seed, planted).live()));
+    let lived = catch_unwind(AssertUnwindSafe(|| World::new(seed, focus, planted).live()));
     match lived {
         Ok(Ok(summary)) => Ok(summary),
         Ok(Err(violation)) => Err(violation),
@@ -153,16 +164,20 @@ fn live_with(floor_bytes: u64, seed: u64, planted: Planted) -> Result<Summary, S
 
 /// The seeds to run and the time limit: `KVORUM_SIM_SEEDS` and `KVORUM_SIM_SECONDS`. Panics on
 /// invalid values, because a default would turn a campaign of hours into one of seconds.
-fn campaign() -> (Range<u64>, Option<Duration>) {
+fn campaign(default: Range<u64>) -> (Range<u64>, Option<Duration>) {
     let read = |name: &str| match std::env::var(name) {
         Ok(text) => Some(text),
         Err(std::env::VarError::NotPresent) => None,
         Err(error) => panic!("{name}: {error}"),
     };
-    campaign_of(read("KVORUM_SIM_SEEDS"), read("KVORUM_SIM_SECONDS"))
+    campaign_of(default, read("KVORUM_SIM_SEEDS"), read("KVORUM_SIM_SECONDS"))
 }
 
-fn campaign_of(seeds: Option<String>, seconds: Option<String>) -> (Range<u64>, Option<Duration>) {
+fn campaign_of(
+    default: Range<u64>,
+    seeds: Option<String>,
+    seconds: Option<String>,
+) -> (Range<u64>, Option<Duration>) {
     let seconds = seconds.map(|text| {
         let seconds = text.trim().parse().ok();
         seconds.unwrap_or_else(|| panic!("KVORUM_SIM_SECONDS is {text:?}, not a number like 3600"))
@@ -174,16 +189,16 @@ fn campaign_of(seeds: Option<String>, seconds: Option<String>) -> (Range<u64>, O
         let range = range.filter(|range| !range.is_empty());
         range.unwrap_or_else(|| panic!("KVORUM_SIM_SEEDS is {text:?}, not a range like 0..100000"))
     });
-    let endless = if seconds.is_some() { 0..u64::MAX } else { SEEDS };
+    let endless = if seconds.is_some() { 0..u64::MAX } else { default };
     (seeds.unwrap_or(endless), seconds.map(Duration::from_secs))
 }
 
 #[test]
 fn a_campaign_that_cannot_be_read_is_none() {
     let text = |text: &str| Some(text.to_owned());
-    assert_eq!(campaign_of(None, None), (SEEDS, None));
-    assert_eq!(campaign_of(text("7..9"), None), (7..9, None));
-    assert_eq!(campaign_of(None, text("60")), (0..u64::MAX, Some(Duration::from_secs(60))));
+    assert_eq!(campaign_of(SEEDS, None, None), (SEEDS, None));
+    assert_eq!(campaign_of(SEEDS, text("7..9"), None), (7..9, None));
+    assert_eq!(campaign_of(SEEDS, None, text("60")), (0..u64::MAX, Some(Duration::from_secs(60))));
     for (seeds, seconds) in [
         (text("7"), None),
         (text("0-100"), None),
@@ -192,7 +207,8 @@ fn a_campaign_that_cannot_be_read_is_none() {
         (text(""), None),
         (None, text("an hour")),
     ] {
-        let told = catch_unwind(|| campaign_of(seeds.clone(), seconds.clone())).expect_err("read");
+        let told =
+            catch_unwind(|| campaign_of(SEEDS, seeds.clone(), seconds.clone())).expect_err("read");
         let told = told.downcast_ref::<String>().expect("a text");
         assert!(told.contains("KVORUM_SIM_SE") && told.contains(" like "), "{told}");
     }
@@ -205,18 +221,28 @@ fn a_campaign_that_cannot_be_read_is_none() {
 // tikv/raft-rs#83: votes of an earlier election round count in the next; fixed in 0.3.1.
 #[test]
 fn no_seed_violates_what_must_be_true() {
-    let (seeds, limit) = campaign();
-    check_seeds(seeds, limit);
+    let (seeds, limit) = campaign(SEEDS);
+    let (lived, all) = check_seeds(seeds, Focus::Everything, limit);
+    // A single seed may lack some kinds of operations.
+    assert!(
+        lived < 50 || all.checked.all_above(lived / 2),
+        "too few operations were checked: {all:?}"
+    );
+    assert!(lived < 100 || all.reopened > 0, "no full disk was simulated: {all:?}");
 }
 
 #[test]
-#[ignore = "takes long: just test-long"]
-fn none_of_more_seeds_violates_what_must_be_true() {
-    check_seeds(MORE_SEEDS, None);
+fn no_seed_ends_a_lease_before_its_ttl() {
+    let (seeds, limit) = campaign(LEASE_SEEDS);
+    let (lived, all) = check_seeds(seeds, Focus::Leases, limit);
+    assert!(
+        lived < 10 || all.checked.leases_above(10 * lived),
+        "too few leases were checked: {all:?}"
+    );
 }
 
-/// Runs these seeds until the time limit. With enough seeds, it also checks that each kind of operation occurred.
-fn check_seeds(seeds: Range<u64>, limit: Option<Duration>) {
+/// Runs these seeds until the time limit. Returns how many have run, and the sum of their results.
+fn check_seeds(seeds: Range<u64>, focus: Focus, limit: Option<Duration>) -> (u64, Summary) {
     let began = Instant::now();
     let mut all = Summary::default();
     let mut lived = 0;
@@ -225,7 +251,7 @@ fn check_seeds(seeds: Range<u64>, limit: Option<Duration>) {
         if limit.is_some_and(|limit| began.elapsed() >= limit) {
             break;
         }
-        match live(seed, Planted::Nothing) {
+        match live(seed, focus, Planted::Nothing) {
             Ok(summary) => {
                 all.events += summary.events;
                 all.entries += summary.entries;
@@ -246,10 +272,7 @@ fn check_seeds(seeds: Range<u64>, limit: Option<Duration>) {
     }
     eprintln!("{lived} seeds in {:?}: {all:?}", began.elapsed());
     assert!(failures.is_empty(), "replay with KVORUM_SIM_SEEDS=<seed>..<seed + 1>: {failures:?}");
-    // A single seed may lack some kinds of operations.
-    let least = if lived < 50 { 0 } else { lived / 2 };
-    assert!(lived < 50 || all.checked.all_above(least), "too few operations were checked: {all:?}");
-    assert!(lived < 100 || all.reopened > 0, "no full disk was simulated: {all:?}");
+    (lived, all)
 }
 
 #[test]
@@ -257,7 +280,7 @@ fn check_seeds(seeds: Range<u64>, limit: Option<Duration>) {
 fn seeds_that_failed_once_do_not_fail_again() {
     for seed in FAILED_ONCE {
         for floor_bytes in [SMALL_FLOOR_BYTES, REWRITE_FLOOR_BYTES] {
-            let lived = live_with(floor_bytes, seed, Planted::Nothing);
+            let lived = live_with(floor_bytes, seed, Focus::Everything, Planted::Nothing);
             assert_eq!(lived.err(), None, "seed {seed}, {floor_bytes}");
         }
     }
@@ -266,7 +289,7 @@ fn seeds_that_failed_once_do_not_fail_again() {
 #[test]
 fn small_checkpoints_are_written_anew() {
     let is_told_by = |seed| {
-        let live = |floor_bytes| live_with(floor_bytes, seed, Planted::Nothing);
+        let live = |floor_bytes| live_with(floor_bytes, seed, Focus::Everything, Planted::Nothing);
         live(SMALL_FLOOR_BYTES) != live(REWRITE_FLOOR_BYTES)
     };
     assert!((0..100).any(is_told_by), "the floor makes no difference");
@@ -285,8 +308,10 @@ fn more_seeds_replay_exactly() {
 
 fn replay(seeds: Range<u64>) {
     for seed in seeds {
-        let first = live(seed, Planted::Nothing);
-        assert_eq!(first, live(seed, Planted::Nothing), "seed {seed}");
+        for focus in [Focus::Everything, Focus::Leases] {
+            let first = live(seed, focus, Planted::Nothing);
+            assert_eq!(first, live(seed, focus, Planted::Nothing), "seed {seed}, {focus:?}");
+        }
     }
 }
 
@@ -294,10 +319,14 @@ fn replay(seeds: Range<u64>) {
 /// `likely`, which only saves time.
 fn finds(planted: Planted, likely: u64) {
     const SEEDS_MAX: u64 = 2000;
+    let focus = if let Planted::Lease(_) = planted { Focus::Leases } else { Focus::Everything };
     for seed in (likely..SEEDS_MAX).chain(0..likely) {
-        let Err(violation) = live(seed, planted) else { continue };
+        let Err(violation) = live(seed, focus, planted) else { continue };
         eprintln!("{planted:?}: seed {seed}: {violation}");
-        assert!(live(seed, Planted::Nothing).is_ok(), "seed {seed} also fails without the bug");
+        assert!(
+            live(seed, focus, Planted::Nothing).is_ok(),
+            "seed {seed} also fails without the bug"
+        );
         return;
     }
     panic!("{planted:?} is not found within {SEEDS_MAX} seeds");
@@ -337,6 +366,21 @@ fn finds_leases_that_are_ended_by_stale_leaders() {
 }
 
 #[test]
+fn finds_renewals_from_the_deadlines_of_an_earlier_term() {
+    finds(Planted::Lease(Bug::StaleDeadlines), 24);
+}
+
+#[test]
+fn finds_renewals_without_a_confirmation_of_leadership() {
+    finds(Planted::Lease(Bug::NoConfirmation), 10);
+}
+
+#[test]
+fn finds_renewals_that_are_confirmed_in_a_later_term() {
+    finds(Planted::Lease(Bug::ConfirmationOfLaterTerm), 5);
+}
+
+#[test]
 fn finds_version_records_that_count_although_their_batch_was_lost() {
     finds(Planted::VersionsWithoutBatch, 144);
 }
@@ -353,14 +397,14 @@ fn finds_a_file_that_is_emptied_while_it_is_read() {
 
 #[test]
 fn the_cluster_works_again_after_any_steps_of_an_operator() {
-    let (seeds, limit) = campaign();
+    let (seeds, limit) = campaign(OPERATOR_SEEDS);
     operate(seeds, limit);
 }
 
 #[test]
 #[ignore = "takes long: just test-long"]
 fn the_cluster_works_again_after_the_operators_of_more_seeds() {
-    operate(MORE_SEEDS, None);
+    operate(MORE_OPERATOR_SEEDS, None);
 }
 
 /// Runs the operator with these seeds until the time limit.
@@ -387,7 +431,7 @@ fn an_operator_finds_wrong_rules_for_data_directories() {
     ] {
         let finds =
             |seed: &u64| operator::live(*seed, planted).is_err_and(|text| text.contains(rule));
-        let Some(seed) = (likely..MORE_SEEDS.end).chain(0..likely).find(finds) else {
+        let Some(seed) = (likely..MORE_OPERATOR_SEEDS.end).chain(0..likely).find(finds) else {
             panic!("{planted:?} is not found");
         };
         eprintln!("{planted:?}: seed {seed}");
@@ -400,7 +444,7 @@ fn finds_nodes_that_create_a_cluster_without_all_answers() {
         operator::live_with_auto(*seed, Planted::CreatesBesideSilentNodes)
             .is_err_and(|text| text.contains("no second cluster begins"))
     };
-    let seed = (0..MORE_SEEDS.end).find(finds).expect("a seed finds the bug");
+    let seed = (0..MORE_OPERATOR_SEEDS.end).find(finds).expect("a seed finds the bug");
     eprintln!("seed {seed}");
 }
 

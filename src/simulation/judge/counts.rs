@@ -50,6 +50,11 @@ impl Counts {
         self.unheard += other.unheard;
     }
 
+    /// Whether renewals and expiries were checked often enough.
+    pub(in crate::simulation) fn leases_above(&self, least: u64) -> bool {
+        self.keepalives > least && self.expired > least
+    }
+
     /// Whether every kind of check happened often enough. Kinds that only some seeds have need
     /// fewer.
     pub(in crate::simulation) fn all_above(&self, least: u64) -> bool {

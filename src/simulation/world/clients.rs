@@ -10,6 +10,7 @@ use prost::Message as _;
 use super::super::Failure;
 use super::super::judge::{Asked, Cursor, Ended, Op};
 use super::event::{Event, Turn};
+use super::leases::{Lease, Timing};
 use super::machine::Watching;
 use super::{MS, World};
 use crate::error::Error;
@@ -49,7 +50,7 @@ impl World {
         match self.random.below(80) {
             0..=29 => {
                 let lease = match self.leases.last() {
-                    Some((id, _)) if self.random.chance(200) => *id,
+                    Some(lease) if self.random.chance(200) => lease.id,
                     _ => 0,
                 };
                 self.propose(member, Asked::Write, Request::Put(put(key, tag, lease)));
@@ -59,13 +60,13 @@ impl World {
             46..=49 => self.read(member, key, false),
             50..=54 => {
                 let (id, ttl) = (tag as i64, self.random.between(1, 4) as i64);
-                self.leases.push((id, ttl));
+                self.leases.push(Lease { id, ttl });
                 let asked = Asked::Grant { id, ttl };
                 self.propose(member, asked, Request::LeaseGrant(LeaseGrantRequest { ttl, id }));
             }
             55..=63 => self.keep_alive(member),
             64 => {
-                if let Some(&(id, _)) = self.leases.last() {
+                if let Some(&Lease { id, .. }) = self.leases.last() {
                     let request = Request::LeaseRevoke(LeaseRevokeRequest { id });
                     self.propose(member, Asked::Untagged, request);
                 }
@@ -164,7 +165,7 @@ impl World {
     }
 
     /// Starts an operation at a running member. Its result arrives in `done`.
-    fn begin(
+    pub(super) fn begin(
         &mut self,
         member: usize,
         asked: Asked,
@@ -197,17 +198,12 @@ impl World {
         let role = life.role();
         let leader = if self.random.chance(800) { self.member_of(role.leader) } else { None };
         let member = leader.unwrap_or(member);
-        let Some(life) = &self.machines[member].life else { return };
-        if self.leases.is_empty() {
+        if self.machines[member].life.is_none() || self.leases.is_empty() {
             return;
         }
-        let (proposer, leases) = (Arc::clone(&life.proposer), Arc::clone(&life.shared.leases));
         let recent = self.random.index(self.leases.len().min(3));
-        let (id, ttl) = self.leases[self.leases.len() - 1 - recent];
-        self.begin(member, Asked::KeepAlive { id, ttl }, async move {
-            let kept = leases.keep_alive(id, &proposer).await;
-            kept.map_or(Ended::GaveUp, |ttl| Ended::KeptAlive(ttl > 0))
-        });
+        let lease = self.leases[self.leases.len() - 1 - recent];
+        self.send_keepalive(member, lease, Timing::AtOnce);
     }
 
     /// Lets the leader do the same as before a normal stop, see `Engine::resign`.

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::super::member::Transfer;
+use super::leases::LeaseEvent;
 use crate::pb::kvorumpb::{Refusal, SnapshotBegin};
 use crate::runtime::messages::Proposal;
 
@@ -48,6 +49,7 @@ pub(super) enum Event {
     Turn { member: usize, boot: u64, turn: Turn },
     Packet(Packet),
     Client,
+    Lease(LeaseEvent),
     Fault,
     Change,
     Farewell { member: usize, boot: u64 },

@@ -94,13 +94,18 @@ impl World {
     }
 
     fn cut_where(&mut self, is_cut: impl Fn(usize, usize) -> bool) {
+        let length = self.random.between(50, 2500) * MS;
+        self.cut_for(length, is_cut);
+    }
+
+    /// Blocks the messages between these machines for `length` microseconds.
+    pub(super) fn cut_for(&mut self, length: u64, is_cut: impl Fn(usize, usize) -> bool) {
         for (a, row) in self.cut.iter_mut().enumerate() {
             for (b, cut) in row.iter_mut().enumerate() {
                 *cut = is_cut(a, b);
             }
         }
-        let after = self.random.between(50, 2500) * MS;
-        self.schedule(after, Event::Heal);
+        self.schedule(length, Event::Heal);
     }
 
     pub(super) fn heal(&mut self) {
@@ -108,17 +113,23 @@ impl World {
         self.cut.iter_mut().flatten().for_each(|cut| *cut = false);
     }
 
-    /// Pauses a member: either only the process, while its clock continues, or the whole machine
-    /// with its clock.
     fn sleep(&mut self, member: usize) {
+        if let Some(wake) = self.fall_asleep(member) {
+            let length = self.random.between(20, 4000) * MS;
+            self.schedule(length, wake);
+        }
+    }
+
+    /// Pauses a member: either only the process, while its clock continues, or the whole machine
+    /// with its clock. Returns the event that resumes it; `None` if the member does not run.
+    pub(super) fn fall_asleep(&mut self, member: usize) -> Option<Event> {
         let machine = &mut self.machines[member];
         if machine.asleep.is_some() || machine.life.is_none() {
-            return;
+            return None;
         }
         machine.asleep = Some(self.now);
         let suspended = self.random.chance(300);
-        let after = self.random.between(20, 4000) * MS;
-        self.schedule(after, Event::Wake { member, suspended });
+        Some(Event::Wake { member, suspended })
     }
 
     pub(super) fn wake(&mut self, member: usize, suspended: bool) {

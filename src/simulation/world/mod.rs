@@ -7,6 +7,7 @@
 mod clients;
 mod event;
 mod faults;
+mod leases;
 mod machine;
 mod membership;
 mod nature;
@@ -19,7 +20,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::event::Event;
+use self::leases::Lease;
 use self::machine::{Machine, first_state};
+pub(super) use self::nature::Focus;
 use self::nature::Nature;
 use super::judge::{Ended, Judge, Op};
 use super::member::Life;
@@ -51,7 +54,10 @@ pub(super) struct World {
     /// The results of operations, by tag, that the judge has not seen yet.
     done: Arc<Mutex<Vec<(u64, Ended)>>>,
     next_tag: u64,
-    leases: Vec<(i64, i64)>,
+    /// The leases that the random clients have asked for.
+    leases: Vec<Lease>,
+    /// The leases that clients renew regularly, with [`Focus::Leases`].
+    renewed: Vec<Lease>,
     events: u64,
     crashes: u64,
     last_writes: Vec<u64>,
@@ -61,9 +67,9 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(seed: u64, planted: Planted) -> World {
+    pub(super) fn new(seed: u64, focus: Focus, planted: Planted) -> World {
         let mut random = Random::new(seed);
-        let nature = Nature::draw(&mut random);
+        let nature = Nature::draw(focus, &mut random);
         let members = nature.members;
         let machines = (0..members).map(|name| first_state(members, name));
         let machines = machines.map(|state| Machine::new(state, &mut random));
@@ -83,6 +89,7 @@ impl World {
             done: Arc::default(),
             next_tag: 1,
             leases: Vec::new(),
+            renewed: Vec::new(),
             events: 0,
             crashes: 0,
             last_writes: Vec::new(),
@@ -130,6 +137,9 @@ impl World {
         self.schedule(first_fault, Event::Fault);
         if let Some(change_us) = self.nature.change_us {
             self.schedule(change_us, Event::Change);
+        }
+        if self.nature.focus == Focus::Leases {
+            self.begin_leases();
         }
         let chaos_us = self.nature.chaos_us;
         self.schedule(chaos_us, Event::Calm);
@@ -199,6 +209,7 @@ impl World {
             Event::Start(member) => return self.start(member),
             Event::Packet(packet) => self.deliver(packet),
             Event::Client => self.client(),
+            Event::Lease(event) => self.lease_event(event),
             Event::Fault => self.fault(),
             Event::Change => self.change(),
             Event::Farewell { member, boot } => self.leave(member, boot),

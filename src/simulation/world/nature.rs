@@ -6,9 +6,19 @@ use super::super::member::Timing;
 use super::super::random::Random;
 use super::{MS, SECOND};
 
+/// What the clients and the faults of a simulation are chosen for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::simulation) enum Focus {
+    /// All operations and faults, at random.
+    Everything,
+    /// Leases that end too early: see [`super::leases`].
+    Leases,
+}
+
 /// The properties of a seed. Chances are per mille.
 #[derive(Debug)]
 pub(super) struct Nature {
+    pub(super) focus: Focus,
     pub(super) members: usize,
     pub(super) timing: Timing,
     pub(super) chaos_us: u64,
@@ -36,7 +46,26 @@ pub(super) struct Nature {
 }
 
 impl Nature {
-    pub(super) fn draw(random: &mut Random) -> Nature {
+    pub(super) fn draw(focus: Focus, random: &mut Random) -> Nature {
+        let nature = Nature::draw_any(random);
+        match focus {
+            Focus::Everything => nature,
+            Focus::Leases => Nature {
+                focus,
+                // A majority must remain without the leader.
+                members: nature.members.max(3),
+                chaos_us: random.between(8, 14) * SECOND,
+                // Each further election would extend the leases, and hide one that is too short.
+                fault_us: 10 * SECOND,
+                op_us: 500 * MS,
+                outlives_leases: true,
+                change_us: None,
+                ..nature
+            },
+        }
+    }
+
+    fn draw_any(random: &mut Random) -> Nature {
         // Some clusters never truncate their log, others do so all the time.
         let (snapshot_entries, entries_kept) = if random.chance(400) {
             (1 << 40, 1 << 40)
@@ -53,6 +82,7 @@ impl Nature {
             _ => 5,
         };
         Nature {
+            focus: Focus::Everything,
             members,
             timing: Timing {
                 tick: Duration::from_millis(tick_ms),
