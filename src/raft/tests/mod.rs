@@ -538,19 +538,32 @@ fn two_that_campaign_at_the_same_time_elect_one() {
 #[test]
 fn a_vote_leaves_only_when_it_is_on_disk() {
     let mut three = Cluster::new();
-    three.slow = vec![1, 2, 3];
-    for _ in 0..40 {
-        three.tick();
-    }
-    assert!(three.nodes.values().all(|node| !node.role.is_leader), "nobody's vote is on disk");
-    three.slow.clear();
-    for (id, numbers) in std::mem::take(&mut three.unfinished) {
-        three.node(id).persisted(*numbers.last().unwrap());
-    }
-    for _ in 0..40 {
-        three.tick();
-    }
-    assert!(three.nodes.values().any(|node| node.role.is_leader));
+    // The disk of the candidate is fast. Otherwise its requests would not leave, and nobody would vote.
+    three.slow = vec![2, 3];
+    three.node(1).campaign().unwrap();
+    three.settle();
+    assert_eq!([2, 3].map(|id| three.node(id).raw.raft.vote), [1, 1]);
+    assert!(!three.node(1).role.is_leader, "no other member has its vote on disk");
+
+    let vote = *three.unfinished[&2].last().unwrap();
+    three.node(2).persisted(vote);
+    three.settle();
+    assert!(three.node(1).role.is_leader);
+}
+
+/// If a candidate forgot its vote for itself, it could win a term and then vote for another member in it.
+#[test]
+fn a_candidate_asks_for_votes_only_when_its_own_is_on_disk() {
+    let mut three = Cluster::new();
+    three.slow = vec![1];
+    three.node(1).campaign().unwrap();
+    three.settle();
+    assert_eq!([1, 2, 3].map(|id| three.node(id).raw.raft.vote), [1, 0, 0]);
+
+    let vote = *three.unfinished[&1].last().unwrap();
+    three.node(1).persisted(vote);
+    three.settle();
+    assert!(three.node(1).role.is_leader);
 }
 
 /// A lone voter leads at once, and a learner would accept its messages. After a crash, it could
