@@ -23,6 +23,7 @@ mod kubernetes;
 mod lease;
 mod long_calls;
 mod metrics;
+mod partition;
 mod quota;
 mod rig;
 mod scripts;

@@ -4,6 +4,8 @@
 //! `proto/`. So one function can compare the answers of every method. It sees fields that the
 //! generated types would skip, and can send messages that they cannot express.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf as _, BufMut as _, Bytes};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, SerializeOptions};
 use serde_json::Value;
@@ -175,6 +177,13 @@ impl Wire {
     pub(crate) fn new() -> Wire {
         let pool = DescriptorPool::decode(kvorum::pb::DESCRIPTORS);
         Wire { pool: pool.expect("the descriptors are well formed") }
+    }
+
+    /// The names of all methods, such as `etcdserverpb.KV/Range`.
+    pub(crate) fn methods(&self) -> BTreeSet<String> {
+        let methods =
+            self.pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+        methods.map(|one| format!("{}/{}", one.parent_service().full_name(), one.name())).collect()
     }
 
     /// `method` (`etcdserverpb.KV/Range`), if it exists.

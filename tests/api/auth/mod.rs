@@ -9,7 +9,7 @@ mod levels;
 mod moved;
 mod peers;
 mod permissions;
-mod rig;
+pub(crate) mod rig;
 mod stand_in;
 mod streams;
 mod users;

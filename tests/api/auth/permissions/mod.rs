@@ -18,7 +18,6 @@ use kvorum::pb::authpb::permission::Type;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Server};
 use prost::Message as _;
-use prost_reflect::DescriptorPool;
 use serde_json::json;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
@@ -27,17 +26,10 @@ use self::table::{
     Case, IDENTITIES, Identity, LEASE, Outcome, PASSWORD, ROOTS_LEASE, Row, SESSION, campaign,
     cases,
 };
-use crate::auth::rig::Caller;
+use crate::auth::rig::{Caller, WIRE};
 use crate::common::judge;
 use crate::common::server::TestServer;
 use crate::common::wait::soon;
-
-/// All methods in the descriptors.
-fn methods() -> BTreeSet<String> {
-    let pool = DescriptorPool::decode(kvorum::pb::DESCRIPTORS).unwrap();
-    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    methods.map(|one| format!("{}/{}", one.parent_service().full_name(), one.name())).collect()
-}
 
 /// What the first response or the error of a call means.
 fn outcome(method: &str, answer: Result<Option<Bytes>, Status>) -> Result<Outcome, String> {
@@ -194,7 +186,7 @@ fn key_file(directory: &Path) -> (&'static [u8], String) {
 #[test]
 fn every_rpc_has_an_entry() {
     let listed: BTreeSet<String> = cases(&[]).into_iter().map(|case| case.method).collect();
-    assert_eq!(methods().difference(&listed).collect::<Vec<_>>(), Vec::<&String>::new());
+    assert_eq!(WIRE.methods().difference(&listed).collect::<Vec<_>>(), Vec::<&String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]

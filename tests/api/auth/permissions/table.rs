@@ -14,8 +14,7 @@ use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use prost::Message;
 
 use self::Outcome::{Allowed, BadToken, Denied, NoUser, NotServed, OldToken, Silent};
-use super::methods;
-use crate::auth::rig::{delete, put, range, txn};
+use crate::auth::rig::{WIRE, delete, put, range, txn};
 
 /// What a client gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +127,7 @@ pub(super) fn cases(peer_urls: &[String]) -> Vec<Case> {
         case_of("grpc.health.v1.Health/Watch", ANYONE, HealthCheckRequest::default()),
     ]);
     // Only other members may call these, on the peer listener. `crate::auth::peers` has its table.
-    let internal = methods().into_iter().filter(|method| method.starts_with("kvorumpb.Peer/"));
+    let internal = WIRE.methods().into_iter().filter(|method| method.starts_with("kvorumpb.Peer/"));
     cases.extend(internal.map(|method| case_of(&method, [NotServed; 8], ())));
     cases
 }
