@@ -218,7 +218,7 @@ async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
     loop {
         let renewed = if lease.connection.repeats_renewals() {
             // On the stream that all sessions share, further attempts would only wait behind this one.
-            attempt(lease).await
+            attempt(lease.keep_alive()).await
         } else {
             overlapping_attempts(lease).await
         };
@@ -239,16 +239,17 @@ async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
 async fn overlapping_attempts(lease: &Lease) -> Result<Duration, Error> {
     let mut attempts = FuturesUnordered::new();
     loop {
-        attempts.push(attempt(lease));
+        attempts.push(attempt(lease.keep_alive()));
         if let Ok(Some(renewed)) = timeout(ttl(lease) / ATTEMPTS, attempts.next()).await {
             return renewed;
         }
     }
 }
 
-async fn attempt(lease: &Lease) -> Result<Duration, Error> {
+/// Returns when the renewal was sent. The server may have renewed the lease long before its answer arrives.
+async fn attempt<T>(renewal: impl Future<Output = Result<T, Error>>) -> Result<Duration, Error> {
     let sent = now();
-    lease.keep_alive().await.map(|_| sent)
+    renewal.await.map(|_| sent)
 }
 
 fn now() -> Duration {
@@ -266,6 +267,18 @@ fn lifetime(lease: &Lease) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_renewal_counts_from_before_the_server_has_seen_it() {
+        let mut arrived = Duration::ZERO;
+        let renewal = async {
+            arrived = now();
+            sleep(Duration::from_millis(20)).await;
+            Ok(())
+        };
+        let counted_from = attempt(renewal).await.unwrap();
+        assert!(counted_from <= arrived);
+    }
 
     #[test]
     fn a_late_answer_does_not_bring_a_lost_session_back() {

@@ -119,6 +119,14 @@ fn a_keepalive_starts_the_ttl_afresh() {
 }
 
 #[test]
+fn the_longest_ttl_lasts_as_long() {
+    const LONGEST_SECS: u64 = 9_000_000_000;
+    let mut expiry = leading(&lessor(&[(7, LONGEST_SECS as i64)]), NEVER);
+    assert_eq!(expiry.expired(secs(LONGEST_SECS - 1), 9), Vec::<i64>::new());
+    assert_eq!(expiry.expired(secs(LONGEST_SECS), 9), [7]);
+}
+
+#[test]
 fn a_lease_gets_its_first_deadline_once() {
     let lessor = lessor(&[(7, 10)]);
     let mut expiry = Expiry::new(INTERVAL);

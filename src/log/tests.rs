@@ -721,6 +721,29 @@ fn a_segment_may_lose_the_proof_at_its_end() {
 }
 
 #[test]
+fn damage_in_a_record_that_is_larger_than_one_read_is_refused() {
+    const LARGE_BYTES: u64 = 3 << 20;
+    let dir = scratch();
+    let (mut log, _) =
+        Log::open(Options { segment_bytes: 2 * LARGE_BYTES, ..options(dir.path()) }).unwrap();
+    // The first records lead to a segment that has room for the last two. Only the last record shows that the one
+    // before it was synced.
+    for (index, size) in (1..).zip([LARGE_BYTES as usize, 10, LARGE_BYTES as usize, 10]) {
+        log.append(&entries(index, 1, 1, size), None).unwrap();
+        log.sync().unwrap();
+        log.spares.settle();
+    }
+    let crashed = copy_dir(dir.path());
+    let segment = last_segment(crashed.path());
+    flip(&segment, LARGE_BYTES / 2, 1);
+    assert_damaged(
+        look(crashed.path()).map(|log| Recovered { entries: Vec::new(), ..log }),
+        &segment,
+        LARGE_BYTES / 2,
+    );
+}
+
+#[test]
 fn a_log_that_ends_before_the_checkpoint_is_damaged_and_left_alone() {
     let dir = scratch();
     let (ends, file) = three_batches(dir.path());

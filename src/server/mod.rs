@@ -41,6 +41,8 @@ pub mod own_urls;
 #[doc(hidden)]
 pub mod peer_port;
 mod peer_service;
+#[cfg(test)]
+mod read_tests;
 #[doc(hidden)]
 pub mod repair;
 mod runtime_end;

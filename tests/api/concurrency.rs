@@ -176,6 +176,27 @@ async fn a_waiter_whose_lease_ended_is_told_when_its_turn_comes() {
 }
 
 #[tokio::test]
+async fn a_waiter_that_leaves_does_not_pass_the_lock_to_the_next_one() {
+    let rig = start().await;
+    let holder = done(lock(&rig, "jobs", 0)).await.unwrap();
+    let lease = rig.grant(100).await;
+    let _leaves = lock(&rig, "jobs", lease);
+    queue(&rig, "jobs", 2).await;
+    let mut next = lock(&rig, "jobs", 0);
+    // Each waiter watches the key before its own.
+    until("the watches of both waiters", || async {
+        rig.server.engine().refresh_metrics();
+        (rig.server.engine().metrics().debugging_mvcc_watcher_total.get() == 2).then_some(())
+    })
+    .await;
+    revoke(&rig, lease).await;
+    let early = tokio::time::timeout(std::time::Duration::from_millis(300), &mut next).await;
+    assert!(early.is_err(), "two hold the lock: {early:?}");
+    unlock(&rig, &holder.key).await;
+    done(next).await.unwrap();
+}
+
+#[tokio::test]
 async fn errors_of_locks_have_no_code() {
     let rig = start().await;
     refused(

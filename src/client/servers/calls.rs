@@ -152,3 +152,25 @@ pub(in crate::client) fn error_of_failed(failed: Failed) -> Error {
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pb::etcdserverpb::{PutRequest, RequestOp};
+
+    /// A transaction that is retried after a lost response would be applied twice.
+    #[test]
+    fn a_transaction_with_a_write_anywhere_is_a_write() {
+        let txn = |success: &Request, failure: &Request| {
+            let branch = |request: &Request| vec![RequestOp { request: Some(request.clone()) }];
+            TxnRequest { compare: Vec::new(), success: branch(success), failure: branch(failure) }
+        };
+        let read = Request::RequestRange(RangeRequest::default());
+        let put = Request::RequestPut(PutRequest::default());
+        assert_eq!(Effect::of_txn(&txn(&read, &read)), Effect::Read);
+        for write in [Request::RequestTxn(txn(&read, &put)), put] {
+            assert_eq!(Effect::of_txn(&txn(&write, &read)), Effect::Write);
+            assert_eq!(Effect::of_txn(&txn(&read, &write)), Effect::Write);
+        }
+    }
+}

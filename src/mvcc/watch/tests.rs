@@ -901,6 +901,30 @@ fn a_gap_over_a_compaction_ends_only_those_it_concerns() {
 }
 
 #[test]
+fn a_page_of_history_has_all_changes_of_a_revision_however_many_they_are() {
+    let keys: Vec<String> = (0..2 * READ_CHANGES).map(|key| key.to_string()).collect();
+    let puts: Vec<_> = keys.iter().map(|key| (key.as_str(), Some(&b""[..]))).collect();
+    let mut past = Past::new();
+    past.write(&puts);
+    past.write(&[("later", Some(b""))]);
+    let page = past.changes(2, READ_CHANGES, usize::MAX).unwrap();
+    assert_eq!((page.changes.len(), page.through), (keys.len(), 2));
+}
+
+#[test]
+fn a_watcher_that_misses_a_previous_value_loses_none_of_the_events_before_it() {
+    let mut bench = Bench::new();
+    bench.put("a", &vec![0; super::large::LARGE_PREV_BYTES]);
+    bench.create(WatchCreateRequest { prev_kv: true, ..watch("a", 0) });
+    // After the first of these, a live watcher gets no more previous values.
+    let changes = [(); 2].map(|()| bench.past.write(&[("a", Some(b""))])).concat();
+    bench.watchers.deliver(&changes, bench.past.revision);
+    assert_eq!(bench.mailbox.take_all(), []);
+    while bench.watchers.catch_up(&bench.past) {}
+    assert_eq!(bench.mailbox.take_all().iter().flat_map(revisions).collect::<Vec<_>>(), [3, 4]);
+}
+
+#[test]
 fn progress_waits_behind_events_and_for_those_who_lag() {
     let mut bench = Bench::new();
     assert_eq!(bench.progress(), [], "silent without watchers");

@@ -116,6 +116,21 @@ fn the_log_is_truncated_to_a_snapshot_that_is_durable() {
     assert_eq!((bench.thread.durable_index, bench.truncations()), (1, 1));
 }
 
+/// Otherwise a start after a crash would take the short log for a damaged one.
+#[test]
+fn a_checkpoint_with_entries_that_the_log_lacks_is_marked() {
+    let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
+    for (applied, logged) in [(1, 1), (2, 1), (3, 3)] {
+        bench.thread.shared.published.set_logged(logged);
+        bench.apply(applied, put("k", 0));
+        bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
+        bench.work();
+        let storage = bench.thread.storage.as_deref().expect("it is open");
+        let head = crate::snapshot::records::recover(storage).expect("it is intact").head;
+        assert_eq!((head.applied_index, head.installed), (applied, applied > logged));
+    }
+}
+
 #[test]
 fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot_of_that_kind() {
     let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));

@@ -1,15 +1,19 @@
 use super::*;
 use crate::log::Mark;
+use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{
-    AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, PutRequest,
+    AlarmRequest, AlarmType, AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest,
+    LeaseCheckpoint, LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
-use crate::pb::kvorumpb::{AuthChange, Command, auth_change, command::Request};
+use crate::pb::kvorumpb::member_change::Change;
+use crate::pb::kvorumpb::{
+    AuthChange, Command, MemberChange, MemberRecord, auth_change, command::Request,
+};
 use crate::snapshot::held::HELD_BYTES_MAX;
 use crate::state::auth::store::tests::{TOKEN_KEY, history};
 use crate::state::{Effects, StateMachine};
-use crate::storage::MemoryStorage;
 use crate::storage::received_snapshot::ReceivedSnapshots;
+use crate::storage::{BATCH_MAX_CHANGES, MemoryStorage};
 
 fn apply(state: &StateLock, request: Request) {
     let mut state = state.write();
@@ -128,6 +132,55 @@ fn a_snapshot_is_read_back_as_the_state_it_was_begun_with() {
     assert!(turn > 3 && disturbed == undisturbed);
     drop(source);
     assert_eq!(pins.readers(), 0);
+}
+
+#[test]
+fn remaining_ttls_alarms_and_removed_members_survive_a_snapshot_to_a_follower() {
+    let state = state_with_everything();
+    // These records take several batches.
+    for id in 100..100 + 2 * BATCH_MAX_CHANGES as i64 {
+        apply(&state, Request::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+    }
+    let checkpoints = vec![LeaseCheckpoint { id: 7, remaining_ttl: 5 }];
+    apply(&state, Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }));
+    let learner = MemberRecord {
+        id: 9,
+        peer_urls: vec!["http://b:1".to_owned()],
+        is_learner: true,
+        ..Default::default()
+    };
+    for change in [Change::Add(learner), Change::Remove(9)] {
+        apply(
+            &state,
+            Request::MemberChange(MemberChange { change: Some(change), max_learners: None }),
+        );
+    }
+    let alarm = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 9,
+        alarm: AlarmType::Nospace.into(),
+    };
+    apply(&state, Request::Alarm(alarm));
+
+    let received = filled(&all(&mut Source::new(1, &state, &Arc::default())), 5).expect("a state");
+    assert_eq!(received.lessor().get(7).expect("a lease").remaining_ttl_secs(), 5);
+    assert!(received.members().is_removed(9));
+    assert_eq!(received.head().alarms.len(), 1);
+    assert_equal(&received, &state.blocking_read());
+}
+
+#[test]
+fn a_lease_with_more_keys_than_one_step_takes_ends_with_all_of_them_after_a_snapshot() {
+    let state = Arc::new(StateLock::new(StateMachine::of_new_member()));
+    apply(&state, Request::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }));
+    for key in 0..=RECORDS_PER_STEP {
+        apply(&state, put(&key.to_string(), "", 7));
+    }
+    let received = filled(&all(&mut Source::new(1, &state, &Arc::default())), 5).expect("a state");
+    assert_eq!(received.store().keys_total(), state.blocking_read().store().keys_total());
+    let received = StateLock::new(received);
+    apply(&received, Request::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    assert_eq!(received.blocking_read().store().keys_total(), 0);
 }
 
 /// What changes while the snapshot is produced is not in it.

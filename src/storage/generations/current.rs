@@ -70,6 +70,9 @@ mod tests {
     fn current_is_read_as_written_and_nothing_else_is() {
         assert_eq!(decode(encode(37).as_bytes()), Ok(37));
         assert_eq!(decode(b"ckpt-37\n"), Ok(37), "as before 0.1.0");
+        let earlier = "ckpt-37\nformat 1\n";
+        let earlier = format!("{earlier}crc32c {:08x}\n", crc32c::crc32c(earlier.as_bytes()));
+        assert_eq!(decode(earlier.as_bytes()), Ok(37), "a member with peers could not repair it");
         let intact = encode(37).into_bytes();
         for at in 0..intact.len() {
             for bit in 0..8 {

@@ -72,6 +72,28 @@ async fn a_lock_survives_the_leader_but_not_its_own_member() {
 }
 
 #[tokio::test]
+async fn a_waiter_that_leaves_does_not_pass_the_lock_to_the_next_one() {
+    let (_server, client) = single().await;
+    let (mutex, mut sessions) = (client.mutex("jobs"), Vec::new());
+    for _ in 0..3 {
+        sessions.push(client.session(600).await.unwrap());
+    }
+    let guard = mutex.lock(&sessions[0]).await.unwrap();
+    let mut leaves = Box::pin(mutex.lock(&sessions[1]));
+    let mut next = pin!(mutex.lock(&sessions[2]));
+    let some_time = Duration::from_millis(300);
+    tokio::select! {
+        _ = &mut leaves => panic!("two holders"),
+        () = queued(&client, "jobs", 2) => {}
+    }
+    assert!(timeout(some_time, &mut next).await.is_err(), "two holders");
+    drop(leaves);
+    assert!(timeout(some_time, &mut next).await.is_err(), "two holders");
+    drop(guard);
+    assert!(holds(&client, &soon("the lock", next).await.unwrap()).await);
+}
+
+#[tokio::test]
 async fn dropping_a_guard_a_waiter_or_a_session_leaves_nothing() {
     let (_server, client) = single().await;
     let (one, other) = (client.session(600).await.unwrap(), client.session(600).await.unwrap());

@@ -9,10 +9,15 @@ use crate::log::Entry;
 use crate::os::task;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
-    CompactionRequest, PutRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
-use crate::pb::kvorumpb::{Command, CommandHeader, command::Request};
+use crate::pb::kvorumpb::member_change::Change;
+use crate::pb::kvorumpb::{
+    Command, CommandHeader, Identity, MemberChange, MemberRecord, command::Request,
+};
 use crate::pb::mvccpb::Event;
+use crate::raft::Role;
 use crate::runtime::apply_thread::CompactionPace;
 use crate::runtime::checkpoint_thread::Checkpointer;
 use crate::runtime::mailbox::{Mailbox, mailbox};
@@ -24,6 +29,7 @@ use crate::runtime::watch_history::StateHistory;
 use crate::runtime::watch_hub::{HubHandle, Responses, WatchConfig, WatchHub};
 use crate::snapshot::hashes::hasher;
 use crate::state::StateMachine;
+use crate::state::auth::store::tests::history;
 
 fn put(index: u64) -> Entry {
     let put = PutRequest { key: "k".into(), value: index.to_string().into(), ..Default::default() };
@@ -48,6 +54,17 @@ fn state_at(index: u64, compact_revision: Option<i64>) -> StateMachine {
     for entry in entries {
         let command = Command::decode(entry.data).expect("a command");
         let mark = crate::log::Mark { index: entry.index, term: 1 };
+        state.apply(mark, command, &mut Default::default()).expect("applied");
+    }
+    state
+}
+
+/// The state after these requests, the first of which has the index 1.
+fn state_after(requests: &[Request]) -> StateMachine {
+    let mut state = StateMachine::of_new_member();
+    for (index, request) in (1..).zip(requests) {
+        let command = Command { request: Some(request.clone()), ..Command::default() };
+        let mark = crate::log::Mark { index, term: 1 };
         state.apply(mark, command, &mut Default::default()).expect("applied");
     }
     state
@@ -218,4 +235,56 @@ async fn readers_go_on_or_are_told_and_proposers_are_told() {
     drop((old, new));
     removed.wait_for(|removed| *removed == 60).await.expect("it runs");
     bench.end();
+}
+
+/// Requests are checked against these copies, without the state.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permissions_and_removed_members_of_a_snapshot_count_at_once() {
+    let learner = MemberRecord {
+        id: 9,
+        peer_urls: vec!["http://b:1".to_owned()],
+        is_learner: true,
+        ..Default::default()
+    };
+    let change =
+        |change| Request::MemberChange(MemberChange { change: Some(change), max_learners: None });
+    let mut requests = history();
+    requests.extend([change(Change::Add(learner)), change(Change::Remove(9))]);
+    let bench = Bench::new();
+    bench.install(state_after(&requests));
+    assert!(bench.shared.published.is_auth_enabled());
+    assert!(bench.shared.published.is_removed(9));
+
+    let may_renew = || {
+        let outline = bench.shared.state.outline();
+        let alice = Identity { user: "alice".into(), auth_revision: outline.auth.revision() };
+        bench.shared.lease_keys.may_write(&outline, &alice, 7)
+    };
+    requests.push(Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+    bench.install(state_after(&requests));
+    assert!(may_renew(), "the lease has no key");
+    requests.push(Request::Put(PutRequest {
+        key: "secret".into(),
+        lease: 7,
+        ..Default::default()
+    }));
+    bench.install(state_after(&requests));
+    assert!(!may_renew(), "the lease has a key that she may not write");
+    bench.end();
+}
+
+/// Another member can acknowledge the revocation while this one still deletes the keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_cannot_be_renewed_once_its_revocation_has_begun() {
+    let bench = Bench::new();
+    let shared = &bench.shared;
+    bench.install(state_after(&[Request::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 600 })]));
+    shared.published.role.send_replace(Role { leader: 1, is_leader: true, term: 1 });
+    shared.leases.take_over(1, &shared.state, Duration::ZERO).await;
+    assert!(shared.leases.remaining(7).is_some());
+    // The gap before the second entry stops the thread in the middle of this batch.
+    let revoke = entry(2, Request::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    bench.tasks.send(ApplyTask::Entries(vec![revoke, put(4)])).expect("it runs");
+    bench.thread.join().expect_err("an invariant is violated");
+    assert_eq!(shared.leases.remaining(7), None);
 }
