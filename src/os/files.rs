@@ -39,6 +39,27 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
+/// Like [`sync_parent`], for a directory that the user has chosen. It is no error if this process may not read
+/// that directory, or if its file system cannot sync one.
+pub(crate) fn sync_parent_if_possible(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    match sync_parent(path) {
+        Err(error) => match error.kind() {
+            InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported => Ok(()),
+            _ => Err(error),
+        },
+        Ok(()) => Ok(()),
+    }
+}
+
+/// Syncs all directories above `path`, any of which may be new. Errors are ignored, because most of these
+/// directories are old, and may be unreadable or on other file systems.
+pub(crate) fn sync_ancestors(path: &Path) {
+    for name in path.ancestors().filter(|name| name.parent().is_some()) {
+        let _ = sync_parent(name);
+    }
+}
+
 /// Creates a directory that only its owner may open, and its missing parents.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)

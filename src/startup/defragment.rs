@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::claim::Claim;
 use super::error::OpenError;
 use super::rescue;
+use crate::os::files;
 use crate::snapshot::records;
 use crate::snapshot::state_lock::StateLock;
 use crate::state::StateMachine;
@@ -35,6 +36,9 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
 
 fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
     let (mut generations, old) = DiskGenerations::open(member_dir)?;
+    // The member may have been killed after it renamed `CURRENT`, and `begin` removes the earlier checkpoint.
+    let synced = files::sync_directory(member_dir);
+    synced.map_err(|error| StorageError::io(member_dir, "sync CURRENT", error))?;
     let restored = records::recover_in_parallel(&old)?;
     // Only a start knows whether the member has the memory to move its versions into sled.
     let layout = match old.usage() {

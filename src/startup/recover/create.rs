@@ -63,6 +63,13 @@ impl OnDisk<'_> {
         if separate_log {
             make(&self.log_dir, "wal-dir")?;
         }
+        if self.fsync {
+            // Auto TLS, or a start that was killed, may have created more directories without a sync.
+            files::sync_ancestors(self.data_dir);
+            if separate_log {
+                files::sync_ancestors(&self.log_dir);
+            }
+        }
         let identity = identity(&state);
         let (mut log, mut recovered) = match begun {
             Some(begun) => begun,

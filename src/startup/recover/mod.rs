@@ -62,6 +62,7 @@ use super::overwritten;
 use super::{rescue, stage};
 use crate::etcd_files::marker;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
+use crate::os::files;
 use crate::pb::kvorumpb::MembersResponse;
 use crate::raft::{Configuration, REPLICATED_BYTES_MAX, Start};
 use crate::runtime::file_watch;
@@ -358,6 +359,14 @@ fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> 
 impl OnDisk<'_> {
     /// Opens a returning member.
     fn recover(&self, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
+        if self.fsync {
+            // A process may have been killed after it renamed `CURRENT` or the staging directory. This start
+            // removes the earlier checkpoint and acknowledges writes, so both names must be durable first.
+            let current = DiskGenerations::current(&self.member_dir);
+            for name in [&current, &self.member_dir] {
+                files::sync_parent_if_possible(name).map_err(|error| self.unusable(error))?;
+            }
+        }
         let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
         let restored = records::recover_in_parallel(&storage)?;
         let installed = restored.head.installed;

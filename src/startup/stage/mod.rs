@@ -166,6 +166,8 @@ pub fn complete(data_dir: &Path) -> io::Result<bool> {
 }
 
 fn name(data_dir: &Path) -> io::Result<()> {
+    // A restore adds its list of files last, and a killed one may not have synced `CURRENT`.
+    files::sync_directory(&data_dir.join(STAGING))?;
     fs::rename(data_dir.join(STAGING), data_dir.join(MEMBER))?;
     files::sync_directory(data_dir)
 }
@@ -198,6 +200,8 @@ impl StagingDirectory {
             fs::remove_dir_all(&dir)
                 .map_err(failed("remove the remains of an earlier attempt in"))?;
         }
+        // An attempt that was killed may have created these directories without a sync.
+        files::sync_ancestors(data_dir);
         fs::DirBuilder::new().mode(0o700).create(&dir).map_err(failed("create"))?;
         Ok(StagingDirectory {
             data_dir: data_dir.to_owned(),
@@ -224,8 +228,6 @@ impl StagingDirectory {
             path: self.dir.clone(),
             error,
         })?;
-        // A parent directory that cannot be read cannot be synced.
-        let _ = files::sync_parent(&self.data_dir);
         Ok(())
     }
 }
