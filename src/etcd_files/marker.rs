@@ -65,7 +65,7 @@ fn try_to_put(path: &Path, fsync: bool) -> io::Result<()> {
         return Ok(());
     }
     let Some(dir) = path.parent() else { return Ok(()) };
-    files::create_directory(dir)?;
+    files::create_directory_durably(dir, fsync, 1)?;
     let temporary = dir.join(TEMPORARY);
     let mut file = files::create(&temporary)?;
     file.write_all(MAGIC)?;
@@ -75,7 +75,8 @@ fn try_to_put(path: &Path, fsync: bool) -> io::Result<()> {
     if fsync {
         file.sync_all()?;
     }
-    fs::rename(&temporary, path)
+    fs::rename(&temporary, path)?;
+    if fsync { files::sync_directory(dir) } else { Ok(()) }
 }
 
 #[cfg(test)]

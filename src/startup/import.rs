@@ -259,7 +259,7 @@ pub(crate) fn import(
     files::sync_directory(data_dir).map_err(failed("sync", data_dir))?;
     staging.finish()?;
     if let Some(wal_dir) = wal_dir {
-        move_logs(wal_dir)?;
+        move_logs(wal_dir, fsync)?;
     }
     tracing::info!(
         etcds_files = %aside.display(),
@@ -371,12 +371,16 @@ fn entries(
 }
 
 /// Moves etcd's log out of a `--wal-dir`, which is now the directory of kvorum's log.
-fn move_logs(wal_dir: &Path) -> Result<(), ImportError> {
+fn move_logs(wal_dir: &Path, fsync: bool) -> Result<(), ImportError> {
     let aside = wal_dir.join(WAL_ASIDE);
     fs::create_dir_all(&aside).map_err(failed("create", &aside))?;
     for (_, path) in wal::files(wal_dir)? {
         let Some(name) = path.file_name() else { continue };
         fs::rename(&path, aside.join(name)).map_err(failed("rename", &path))?;
     }
-    Ok(())
+    if !fsync {
+        return Ok(());
+    }
+    // Opening the log syncs the removal of the old names, so the new ones must be durable by then.
+    files::sync_directory(&aside).map_err(failed("sync", &aside))
 }
