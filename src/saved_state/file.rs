@@ -15,6 +15,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{BYTES_MAX, Contents, SavedState, StateError};
+use crate::os::files;
 
 const MAGIC: &[u8] = b"kvorum state ";
 const HEAD: &[u8] = b"kvorum state 1\n";
@@ -83,7 +84,7 @@ fn decode(bytes: &Bytes) -> Option<Contents> {
     is_intact.then(|| Contents::decode(bytes.slice_ref(message)).ok())?
 }
 
-/// Writes a file under another name, and renames it.
+/// Writes a file under another name, and renames it durably.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
@@ -101,5 +102,7 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     part.push(format!(".{:x}.part", getrandom::u64().map_err(io::Error::other)?));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    written.and_then(|()| fs::rename(&part, path)).inspect_err(|_| drop(fs::remove_file(&part)))
+    let renamed = written.and_then(|()| fs::rename(&part, &path));
+    renamed.inspect_err(|_| drop(fs::remove_file(&part)))?;
+    files::sync_parent_if_possible(&path)
 }

@@ -126,7 +126,7 @@ fn is_stamp(text: &str) -> bool {
 fn compress(path: &Path) -> io::Result<()> {
     let mut target = path.as_os_str().to_owned();
     target.push(COMPRESSED);
-    let write = || {
+    let write = || -> io::Result<()> {
         let mut plain = File::open(path)?;
         let old = plain.metadata()?;
         // An interrupted compression may have left the target.
@@ -140,7 +140,11 @@ fn compress(path: &Path) -> io::Result<()> {
         let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
         let mut encoder = GzEncoder::new(file, Compression::default());
         io::copy(&mut plain, &mut encoder)?;
-        encoder.finish()?.sync_all()
+        encoder.finish()?.sync_all()?;
+        // The new name should be on disk before the plain file is removed. Not every file system can sync a
+        // directory, and that must not prevent compression.
+        let _ = File::open(path.with_file_name(".")).and_then(|directory| directory.sync_all());
+        Ok(())
     };
     match write() {
         Ok(()) => fs::remove_file(path),
