@@ -55,13 +55,15 @@ const TO_FILE: Layouts = [Layout::Sled, Layout::File];
 const TO_SLED: Layouts = [Layout::File, Layout::Sled];
 
 /// `interrupted.c`, which the first test that needs it compiles.
-static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
+pub(super) static LIBRARY: LazyLock<PathBuf> = LazyLock::new(|| {
     let code = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/durability/crash/interrupted.c");
     // /dev/shm may not allow programs.
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let building = TempDir::new_in(directory).unwrap();
     let (built, library) = (building.path().join("built"), directory.join("interrupted.so"));
-    succeeds(Command::new("cc").args(["-shared", "-fPIC", code, "-ldl", "-o"]).arg(&built));
+    succeeds(
+        Command::new("cc").args(["-shared", "-fPIC", "-pthread", code, "-ldl", "-o"]).arg(&built),
+    );
     // Another test program may be using the earlier file.
     fs::rename(built, &library).unwrap();
     library

@@ -15,12 +15,13 @@
 //! KVORUM_CRASH_SEED=…                  the same random decisions again
 //! ```
 //!
-//! * [`killed`]: SIGKILL under load, during the start, and during checkpoints.
+//! * [`killed`]: SIGKILL under load, during the start, and during checkpoints. It shows nothing about syncs.
 //! * [`interrupted`]: a kill, a full disk or a power cut at each file operation of a start, a command, or
 //!   the installation of a snapshot.
 //! * [`orderly`]: SIGTERM under load, and how long a start takes.
 //! * [`space`]: SIGKILL during compactions, checkpoints and defragmentations.
 //! * [`snapshot`]: SIGKILL during saves, restores and imports.
+//! * [`syncs`]: the order of writes, renames and syncs, which a kill does not show.
 //! * [`power_cut`]: only the current content of the block device remains.
 //! * [`damage`]: torn, changed, swapped and missing files.
 //! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
@@ -42,6 +43,7 @@ mod orderly;
 mod power_cut;
 mod snapshot;
 mod space;
+mod syncs;
 mod watcher;
 
 use std::str::FromStr;

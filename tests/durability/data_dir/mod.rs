@@ -26,5 +26,5 @@ mod lost_files;
 mod mutated;
 mod parts;
 mod repair;
-mod rig;
+pub(crate) mod rig;
 mod sorted;
