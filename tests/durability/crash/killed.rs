@@ -1,4 +1,7 @@
 //! `kill -9` at random times, repeatedly on the same directory.
+//!
+//! The page cache survives a kill. So these tests show that a write reaches the operating system before its answer,
+//! and that a start recovers it, but not that it is synced. [`super::syncs`] and [`super::power_cut`] show that.
 
 use std::fs;
 use std::path::Path;
@@ -43,14 +46,14 @@ fn remove_indexes(data_dir: &Path) {
     }
 }
 
-in_each_layout!(nothing_acknowledged_is_lost);
-async fn nothing_acknowledged_is_lost(layout: Layout) {
+in_each_layout!(a_killed_process_loses_nothing_acknowledged);
+async fn a_killed_process_loses_nothing_acknowledged(layout: Layout) {
     kill_repeatedly(Plan::Stay(layout), ROUNDS).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes long: just test-long"]
-async fn nothing_acknowledged_is_lost_while_the_versions_move() {
+async fn a_killed_process_loses_nothing_while_the_versions_move() {
     kill_repeatedly(Plan::Move, Plan::ROUNDS_TO_MOVE).await;
 }
 
