@@ -185,8 +185,10 @@ impl History {
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
         // What a client was waiting for when it was stopped may happen yet.
         let (now, revision) = loop {
+            let seen = self.seen();
             let now = kv.range(all_keys(0)).await.expect("a range").into_inner();
             let revision = now.header.as_ref().expect("a header").revision;
+            assert!(revision >= seen, "at {revision}, but the watcher has seen {seen}");
             self.wait_until_seen(revision).await;
             if self.seen() <= revision {
                 break (now, revision);

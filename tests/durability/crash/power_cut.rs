@@ -3,13 +3,17 @@
 //! The data is on an ext4 image. The test freezes the server under load, copies the image and
 //! mounts the copy, which replays the journal of the file system as after a real power failure. The
 //! copy must contain everything that the server acknowledged. It does not contain the page cache.
+//! In a cluster, each member has a disk of its own.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum::random::Rng;
 use kvorum::storage::Layout;
+use rustix::process::Signal;
 
 use crate::common::disk::Disk;
+use crate::common::member::initial_cluster;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;
 use crate::crash::history::History;
@@ -21,6 +25,10 @@ use crate::crash::{seeded, setting, watcher};
 /// Power cuts in an ordinary run, for each layout.
 const ROUNDS: u64 = 2;
 const DISK_BYTES: u64 = 512 << 20;
+/// Power cuts of a whole cluster in an ordinary run.
+const CLUSTER_ROUNDS: u64 = 3;
+/// The writes that a cluster acknowledges before each power cut, at least.
+const CLUSTER_WRITES_MIN: usize = 50;
 
 in_each_layout!(a_power_cut_loses_nothing_acknowledged, as root);
 async fn a_power_cut_loses_nothing_acknowledged(layout: Layout) {
@@ -31,6 +39,54 @@ async fn a_power_cut_loses_nothing_acknowledged(layout: Layout) {
 #[ignore = "needs root: just test-root"]
 async fn a_power_cut_loses_nothing_while_the_versions_move() {
     cut_repeatedly(Plan::Move, Plan::ROUNDS_TO_MOVE).await;
+}
+
+/// No member survives to supply a write that the others have acknowledged too early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root: just test-root"]
+async fn a_power_cut_of_all_members_loses_nothing_acknowledged() {
+    let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", CLUSTER_ROUNDS);
+    let mut rng = seeded("power of a cluster");
+    let directory = tempfile::tempdir().unwrap();
+    let mut disks = [(); 3].map(|()| Disk::ext4(DISK_BYTES));
+    let mut members =
+        ["a", "b", "c"].map(|name| TestServer::named(&kvorum(), directory.path(), name, &[]));
+    let cluster = format!("--initial-cluster={}", initial_cluster(&members));
+    for (member, disk) in members.iter_mut().zip(&disks) {
+        member.move_to(&disk.path().join("data"));
+        member.flags.push(cluster.clone());
+    }
+    let history = Arc::new(History::new());
+    let follower = tokio::spawn(watcher::follow(members[0].channel(), Arc::clone(&history)));
+    serve_and_verify(&mut members, &history, &mut rng).await;
+    for round in 0..rounds {
+        let enough = history.acknowledged() + CLUSTER_WRITES_MIN;
+        let channel = members[round as usize % members.len()].channel();
+        let load = Load::start(&channel, &history, Mix::Everything, &mut rng);
+        until("acknowledged writes", async || (history.acknowledged() >= enough).then_some(()))
+            .await;
+        tokio::time::sleep(Duration::from_millis(rng.next() % 1500)).await;
+        // All members get the signal before the test waits for any of them.
+        members.iter().for_each(|member| member.signal(Signal::STOP));
+        members.iter().for_each(|member| member.freeze());
+        for (member, disk) in members.iter_mut().zip(&mut disks) {
+            *disk = cut(member, disk);
+        }
+        load.stop().await;
+        println!("round {round}: {} acknowledged, at {}", history.acknowledged(), history.seen());
+        serve_and_verify(&mut members, &history, &mut rng).await;
+        assert!(!follower.is_finished(), "the watcher has failed");
+    }
+    follower.abort();
+}
+
+/// Starts all members, and compares each of them with the history.
+async fn serve_and_verify(members: &mut [TestServer], history: &History, rng: &mut Rng) {
+    members.iter_mut().for_each(TestServer::spawn);
+    members.iter_mut().for_each(TestServer::wait_until_healthy);
+    for member in members {
+        history.verify(member.channel(), rng).await;
+    }
 }
 
 async fn cut_repeatedly(plan: Plan, rounds: u64) {
