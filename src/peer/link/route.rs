@@ -2,8 +2,12 @@
 //!
 //! A link prefers the URLs in the member list. It keeps any other connection that works, to an earlier URL or a
 //! reverse one, until one of these URLs works. It makes no new connection to an earlier URL.
+//!
+//! Calls have a channel of their own. It connects again by itself, and can then reach the next owner of the address.
+//! That one refuses each call but keeps the connection, so the link checks this channel regularly.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -13,7 +17,7 @@ use super::{Broken, State};
 use crate::pb::kvorumpb::{Identity, RollingHashesRequest};
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::reverse::Reverse;
-use crate::peer::{ACCEPT_TIMEOUT, Client, Contact, Found, REFUSED_PAUSE, client};
+use crate::peer::{ACCEPT_TIMEOUT, Client, Contact, Found, PROBE_INTERVAL, REFUSED_PAUSE, client};
 
 /// How a link reaches its peer.
 #[derive(Clone, PartialEq, Eq)]
@@ -79,12 +83,17 @@ impl State {
         Ok(Connection { route: route.clone(), channel, caller })
     }
 
-    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is.
+    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. Until the
+    /// first of these, it keeps the channel for calls with the peer.
     pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
         let (mut changes, mut logged) = (self.urls.subscribe(), Vec::new());
         loop {
-            // The sender lives as long as `self`.
-            let _ = changes.wait_for(|urls| !current.route.is_among(urls)).await;
+            tokio::select! {
+                biased;
+                // The sender lives as long as `self`.
+                _ = changes.wait_for(|urls| !current.route.is_among(urls)) => {}
+                never = self.keep_calls_with_peer(current) => match never {},
+            }
             // The channel for calls could connect again, and reach the next owner of that address.
             self.standing.lock().calls = Some(current.clone());
             let urls = changes.borrow().clone();
@@ -107,22 +116,43 @@ impl State {
         }
     }
 
+    /// Replaces the channel for calls whenever it does not lead to the peer. `messages` does lead there.
+    async fn keep_calls_with_peer(&self, messages: &Connection) -> Infallible {
+        let mut calls = self.standing.lock().calls.clone();
+        loop {
+            if let Some(calls) = &calls
+                && self.check(calls).await.is_ok()
+            {
+                sleep(PROBE_INTERVAL).await;
+                continue;
+            }
+            calls = self.try_url(messages.route.name()).await.ok();
+            self.standing.lock().calls = Some(calls.as_ref().unwrap_or(messages).clone());
+            sleep(REFUSED_PAUSE).await;
+        }
+    }
+
     async fn try_url(&self, url: &str) -> Result<Connection, Broken> {
         let connection = self.connect(&Route::Url(url.to_owned()))?;
-        let (mut client, limit) =
-            (connection.client(None), self.shared.timeouts.nested(ACCEPT_TIMEOUT));
-        // This call has no effect, and passes the same checks as a stream of messages.
-        let call = client.rolling_hashes(RollingHashesRequest::default());
-        timeout(limit, call).await.map_err(|_| Broken::Silence(limit))??;
+        self.check(&connection).await?;
         Ok(connection)
     }
 
-    /// Lets calls take the route of the messages. At a URL, they have their own connection.
+    /// Checks that the peer accepts calls on this connection.
+    async fn check(&self, connection: &Connection) -> Result<(), Broken> {
+        let mut client = connection.client(None);
+        let limit = self.shared.timeouts.nested(ACCEPT_TIMEOUT);
+        // This call has no effect, and passes the same checks as a stream of messages.
+        let call = client.rolling_hashes(RollingHashesRequest::default());
+        timeout(limit, call).await.map_err(|_| Broken::Silence(limit))??;
+        Ok(())
+    }
+
+    /// Lets calls take the route of the messages. At a URL, they get a new channel: the earlier one may be
+    /// connected to whoever had the address while the peer was away.
     pub(super) fn call_beside(&self, messages: &Connection) {
-        let calls =
-            self.standing.lock().calls.clone().filter(|calls| calls.route == messages.route);
         let calls = match messages.route {
-            Route::Url(_) => calls.or_else(|| self.connect(&messages.route).ok()),
+            Route::Url(_) => self.connect(&messages.route).ok(),
             Route::Reverse => Some(messages.clone()),
         };
         self.standing.lock().calls = calls;

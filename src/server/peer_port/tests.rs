@@ -422,6 +422,35 @@ async fn a_peer_that_comes_back_is_reached_again() {
     assert_eq!(sender.metrics.peer(B, A).disconnected.get(), 1);
 }
 
+/// Each channel resolves the name of the peer by itself, so the one for calls can reach another owner of its address.
+#[tokio::test]
+async fn calls_leave_a_connection_that_does_not_lead_to_the_peer() {
+    let (server, stranger) = (Server::start(), Server::start());
+    // This makes it refuse the sender, as a member with another ID would.
+    let other_directory = crate::peer::directories::DirectoryIds::parse("f=1").unwrap();
+    stranger.fake.directories.receive(&other_directory).await.unwrap();
+    let own_directory = crate::peer::directories::DirectoryIds::parse("f=2").unwrap();
+    let (right, wrong, connect) =
+        (server.url.to_string(), stranger.url.to_string(), connector(None));
+    // The first channel is for calls, the second for messages, and the third for calls beside these messages.
+    let channels = std::sync::atomic::AtomicUsize::new(0);
+    let connector: Connector =
+        Arc::new(move |_| match channels.fetch_add(1, std::sync::atomic::Ordering::Relaxed) {
+            0 | 2 => connect(&wrong),
+            _ => connect(&right),
+        });
+    let sender = Sender::with(CLUSTER, connector, &["http://a.test:2380"]);
+    sender.peers.directories().receive(&own_directory).await.unwrap();
+    sender.active(true).await;
+    let renewed = async {
+        let request = LeaseKeepAliveRequest { id: 5 };
+        while sender.peers.client(A).unwrap().lease_keep_alive(request).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, renewed).await.expect("a call reaches the peer");
+}
+
 #[tokio::test]
 async fn all_urls_are_tried_and_calls_follow() {
     let nobody = format!("127.0.0.1:{}", free_port());
