@@ -298,6 +298,8 @@ metrics! {
     kvorum_value_cache_bytes: IntGauge = gauge("kvorum_value_cache_bytes");
     /// Number of times the start of the raft log was truncated because a snapshot contains it.
     kvorum_raft_log_truncations_total: IntCounter = counter("kvorum_raft_log_truncations_total");
+    /// Number of times that a new member has taken the name of a removed one, as after a lost data directory.
+    kvorum_server_members_replaced_total: IntCounter = counter("kvorum_server_members_replaced_total");
 
     /// Free space on the disk of each data directory, in bytes. Missing for disks that do not
     /// report it.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::replacements::Replacements;
 use super::shared::Shared;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::peer::Peers;
@@ -50,11 +51,20 @@ impl MembershipWatch {
         let mut changes = self.shared.published.members.subscribe();
         let mut before = self.shared.state.outline().members.records();
         let mut newer = None;
+        let mut replacements = Replacements::default();
         loop {
             changes.mark_unchanged();
             self.connect(&mut newer);
             let now = self.shared.state.outline().members.records();
             self.log_changes(&before, &now);
+            for name in replacements.note(&before, &now) {
+                self.shared.metrics.kvorum_server_members_replaced_total.inc();
+                tracing::warn!(
+                    name,
+                    "a new member has replaced the one with this name. If you did not expect that, check that the \
+                     node keeps its --data-dir across restarts"
+                );
+            }
             before = now;
             if self.is_removed() {
                 tokio::time::sleep(FAREWELL.max(self.election_timeout)).await;

@@ -48,6 +48,7 @@ pub(crate) mod outbox;
 pub(crate) mod proposer;
 pub(crate) mod published;
 pub(crate) mod raft_thread;
+mod replacements;
 pub(crate) mod resident;
 pub(crate) mod shared;
 pub(crate) mod space;

@@ -1,0 +1,70 @@
+//! Notices that a member was replaced by a new one with the same name.
+//!
+//! With `auto` or `--join`, a node that has lost its data directory replaces its member without an operator. So a
+//! volume that is lost at each restart has no other symptom, until a majority restarts at once.
+
+use std::collections::VecDeque;
+
+use crate::pb::kvorumpb::MemberRecord;
+
+/// The names of so many removed members are kept.
+const NAMES_MAX: usize = 64;
+
+/// The names of removed members that no other member has taken yet, the oldest first.
+#[derive(Default)]
+pub(super) struct Replacements(VecDeque<String>);
+
+impl Replacements {
+    /// Notes a change of the members. Returns the names of those that have just replaced another one.
+    pub(super) fn note(&mut self, before: &[MemberRecord], now: &[MemberRecord]) -> Vec<String> {
+        for old in before {
+            if !old.name.is_empty() && now.iter().all(|member| member.id != old.id) {
+                self.0.push_back(old.name.clone());
+            }
+        }
+        let mut replaced = Vec::new();
+        for member in now {
+            // A new member has no name until it has started.
+            let had_name = before.iter().any(|old| old.id == member.id && !old.name.is_empty());
+            if !had_name && let Some(position) = self.0.iter().position(|name| *name == member.name)
+            {
+                replaced.extend(self.0.remove(position));
+            }
+        }
+        while self.0.len() > NAMES_MAX {
+            self.0.pop_front();
+        }
+        replaced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_replaced_when_a_new_one_publishes_its_name() {
+        let steps: [(&[(u64, &str)], &[&str]); 7] = [
+            (&[(1, "a"), (2, "b"), (3, "a")], &[]),
+            (&[(1, "a"), (3, "a")], &[]),
+            (&[(1, "a"), (3, "a"), (4, "")], &[]),
+            (&[(1, "a"), (3, "a"), (4, "b")], &["b"]),
+            // Several changes can be seen at once.
+            (&[(1, "a"), (3, "a"), (5, "b")], &["b"]),
+            // The member with the same name is not new.
+            (&[(1, "a"), (5, "b")], &[]),
+            (&[(1, "a"), (5, "b"), (6, "c")], &[]),
+        ];
+        let (mut replacements, mut before) = (Replacements::default(), Vec::new());
+        for (members, expected) in steps {
+            let record = |&(id, name): &(u64, &str)| MemberRecord {
+                id,
+                name: name.into(),
+                ..Default::default()
+            };
+            let now: Vec<MemberRecord> = members.iter().map(record).collect();
+            assert_eq!(replacements.note(&before, &now), expected, "{members:?}");
+            before = now;
+        }
+    }
+}
