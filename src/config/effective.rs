@@ -52,6 +52,11 @@ impl Config {
         Duration::from_millis(self.election_timeout)
     }
 
+    /// Whether the node has `--join` or `--initial-cluster-state=auto`, and so needs no `member add`.
+    pub(crate) fn adds_itself(&self) -> bool {
+        !self.join.is_empty() || self.initial_cluster_state == super::ClusterState::Auto
+    }
+
     /// Number of applied entries between two raft snapshots.
     pub fn snapshot_entries(&self) -> u64 {
         or_default(self.snapshot_count, DEFAULT_SNAPSHOT_COUNT)

@@ -111,7 +111,8 @@ impl Config {
     /// # Ok::<(), kvorum::config::ConfigErrors>(())
     /// ```
     ///
-    /// The first start waits for all members. One that has lost its directory replaces its earlier member.
+    /// The first start waits for all members. One that has lost its directory replaces its earlier member. A
+    /// restored directory also waits for the members that its data does not name.
     #[must_use]
     pub fn create_or_join(self) -> Config {
         Config { initial_cluster_state: ClusterState::Auto, ..self }

@@ -31,6 +31,7 @@ use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::pb::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, MembersResponse, VersionsSet};
+use crate::peer::identity::responder_of;
 use crate::snapshot::outline::Outline;
 use crate::state::downgrade::{Agreed, check, is_complete, next_cluster_version, to_repeat};
 use crate::state::{Access, Response};
@@ -153,6 +154,7 @@ impl Engine {
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
             level: Level::OWN.0,
+            responder: None,
         }
     }
 
@@ -267,7 +269,8 @@ impl Engine {
                     let call = client.members(MembersRequest::default());
                     Some(timeout(patience, call).await.ok()?.ok()?.into_inner())
                 };
-                let answer = answer.await;
+                // Another member may have the address of one that is down.
+                let answer = answer.await.filter(|of| responder_of(of, member.id) == member.id);
                 (member, answer)
             });
         }

@@ -274,6 +274,9 @@ pub struct JoinRequest {
     /// Unless empty, the caller confirms these bytes at its peer URLs. The receiver asks before it changes the members.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
+    /// Unless 0, the caller joins only this cluster.
+    #[prost(fixed64, tag = "8")]
+    pub cluster_id: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinResponse {
@@ -518,6 +521,32 @@ pub struct MembersResponse {
     /// its level is 2 if it has a server_version, otherwise 1.
     #[prost(uint32, tag = "8")]
     pub level: u32,
+    /// An earlier kvorum does not say who it is.
+    #[prost(message, optional, tag = "10")]
+    pub responder: ::core::option::Option<Responder>,
+}
+/// The node that answers. It need not be the one that the caller means, because addresses can change their owners.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Responder {
+    /// 0 if it has no data.
+    #[prost(fixed64, tag = "1")]
+    pub member_id: u64,
+    /// Its --name and --initial-advertise-peer-urls.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A majority has confirmed its leader. Only a linearizable request finds that out.
+    #[prost(bool, tag = "4")]
+    pub has_leader: bool,
+    /// It starts with --force-new-cluster, and has yet to decide whether that flag applies.
+    #[prost(bool, tag = "5")]
+    pub may_force: bool,
+    /// The last entry of its log, while it starts.
+    #[prost(uint64, tag = "6")]
+    pub last_term: u64,
+    #[prost(uint64, tag = "7")]
+    pub last_index: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -72,6 +72,11 @@ pub(super) fn level_of(answer: &MembersResponse) -> Level {
     }
 }
 
+/// The member that has sent this answer to a call for the member `called`. An earlier kvorum does not say so.
+pub(crate) fn responder_of(answer: &MembersResponse, called: u64) -> u64 {
+    answer.responder.as_ref().map_or(called, |responder| responder.member_id)
+}
+
 /// The bytes of a [`Secret`].
 pub(super) type KeyBytes = [u8; HASH_BYTES];
 

@@ -51,6 +51,14 @@ impl Start {
     pub fn before_entries(&self) -> Mark {
         self.unread.last().map_or(self.start, |span| span.last)
     }
+
+    /// The last entry of the log, or its start if it has none.
+    pub(crate) fn last_entry(&self) -> Mark {
+        match self.entries.last() {
+            Some(entry) => Mark { index: entry.index, term: entry.term },
+            None => self.before_entries(),
+        }
+    }
 }
 
 /// Why a node could not be created or had to stop.

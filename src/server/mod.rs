@@ -14,7 +14,7 @@
 //! The server uses no process-global state and never exits or panics the process. A fatal error
 //! stops only that server, and [`Server::wait_for_failure`] returns the reason.
 //!
-//! Shutdown order:
+//! `start` has the phases of a start. Shutdown order:
 //! 1. The member transfers leadership.
 //! 2. The client listeners stop accepting connections, streams end, and calls in progress get a
 //!    short time to finish. Peers can still reach the member meanwhile.
@@ -45,48 +45,38 @@ mod peer_service;
 mod read_tests;
 #[doc(hidden)]
 pub mod repair;
+mod routers;
 mod runtime_end;
 mod sockets;
+mod start;
 mod status;
 mod stop;
 #[cfg(test)]
 mod version_tests;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use self::blocking::blocking;
 #[cfg(feature = "discovery")]
 #[doc(hidden)]
 pub use self::discovery::srv::client_urls;
-use self::first_start::{PeerListeners, Traces};
 pub(crate) use self::hooks::Hooks;
-use self::member::Member;
-use self::own_urls::Advertised;
-use self::peer_service::PeerService;
 pub(crate) use self::sockets::tls_settings as client_tls_settings;
-use self::sockets::{Bound, advertised, grpc_serve_options, peer_serve_options, serve_options};
 use self::stop::Stop;
-use crate::api;
-use crate::api::http::{self, AccessControl, HealthSource};
 use crate::client::Client;
-use crate::config::{Config, ConfigErrors, Gate};
+use crate::config::{Config, ConfigErrors};
 use crate::engine::{Engine, Inconsistent};
 use crate::error::Error;
-use crate::invariant;
 use crate::os::runtime::Runtime;
 use crate::os::{paused_clock, task};
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::messages::CheckpointTask;
 use crate::startup::error::OpenError;
 use crate::transport::in_process::in_process_channel;
-use crate::transport::listener::{self, Listener, ServeOptions};
 
 #[doc(inline)]
 pub use self::discovery::peers::NobodyAnswered;
@@ -267,168 +257,13 @@ impl Server {
             let peer_runtime = (is_embedded && has_peer_port)
                 .then(|| Runtime::new("kvorum-peers", PEER_WORKERS_MAX));
             let peer_runtime = peer_runtime.transpose().map_err(StartError::Thread)?;
-            match Box::pin(Server::open(config, sockets, start, peer_runtime.as_ref())).await {
+            match Box::pin(start::server(config, sockets, start, peer_runtime.as_ref())).await {
                 Ok(server) => Ok(Server { peer_runtime, ..server }),
                 Err(error) => {
                     end(peer_runtime).await;
                     Err(error)
                 }
             }
-        })
-    }
-
-    async fn open(
-        config: Config,
-        sockets: OpenSockets,
-        start: Start,
-        peer_runtime: Option<&Runtime>,
-    ) -> Result<Server, StartError> {
-        let waits = matches!(start, Start::WhenReady | Start::InOwnProcess);
-        let config = if matches!(start, Start::InOwnProcess) {
-            config
-        } else {
-            config.with_absolute_paths()
-        };
-        let for_peers = peer_runtime.map(Runtime::downgrade).unwrap_or_default();
-        let hooks = if let Start::InTest(hooks) = start { Some(hooks) } else { None };
-        let (began, _slow) = (Instant::now(), paused_clock::slow_down());
-        for notice in config.validate()? {
-            notice.log();
-        }
-        events::starting(&config);
-        let traces = Traces::begin(&config);
-        let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
-            Bound::bind(&config, sockets.clients)?;
-        let mut peers = PeerListeners::new(&config).on(sockets.peers, for_peers.clone());
-        let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
-        let layer = hooks.as_ref().map(|hooks| Arc::clone(&hooks.layer));
-        let member = invariant::catch_future(Member::start(&config, &mut peers, hooks));
-        let mut member = member.await.map_err(Fatal::from)??;
-        traces.keep();
-        let engine = member.engine.clone();
-        if config.feature_gates.enabled(Gate::InitialCorruptCheck)
-            && let Err(error) = peers.during_check(&engine, member.check()).await
-        {
-            member.stop.finish().await;
-            return Err(error);
-        }
-        let peers = match peers.take(&engine) {
-            Ok(peers) => peers,
-            Err(error) => {
-                member.stop.finish().await;
-                return Err(error);
-            }
-        };
-        let advertised = Advertised {
-            client_urls: advertised(&config, &client_urls),
-            peer_urls: sockets::advertised_peer_urls(&config, &peers),
-            is_embedded: peer_runtime.is_some(),
-        };
-        // A member whose other tasks have ended with the program's runtime must not go on as the leader.
-        member.stop.tasks.extend(peer_runtime.map(Runtime::end_on_drop).map(|end| {
-            task::spawn(async move {
-                let _end = end;
-                std::future::pending().await
-            })
-        }));
-        let peers_stop = watch::Sender::new(false);
-        let peer_urls = peers.iter().map(|listener| listener.local_url().clone()).collect();
-        let peer_listeners = for_peers.enter(|| serve_peers(&config, &member, peers, &peers_stop));
-        let mut listeners = Vec::new();
-        let (readiness, is_ready) = watch::channel(waits);
-        let mut serve = |served: Vec<Listener>,
-                         routes: listener::Routes,
-                         options,
-                         is_for_clients| {
-            let options = ServeOptions { gate: gate.clone(), ..options };
-            for listener in served {
-                // A test cluster has its own runtime, and aborts these tasks to kill a member.
-                let stopped = match gate {
-                    None => {
-                        task::boxed(runtime_end::stopped(&listener, member.stop.signal.subscribe()))
-                    }
-                    Some(_) => task::boxed(member.stop.stopped()),
-                };
-                let serving = listener::run(listener, routes.clone(), options.clone(), stopped);
-                let (mut is_ready, is_held) = (is_ready.clone(), is_for_clients && gate.is_none());
-                listeners.push(task::spawn(async move {
-                    if !is_held || is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
-                        serving.await;
-                    }
-                }));
-            }
-        };
-        // Serve the metrics before there is a leader: they help to find out why there is none.
-        metrics.iter().for_each(events::serving_metrics);
-        serve(metrics, monitoring_router(&engine).into(), serve_options(&config), false);
-        events::listening(&config, &engine, &advertised.client_urls);
-        let closing = events::Closing::new(&config, advertised.client_urls.clone());
-        let mut waiting = None;
-        let ready = if waits {
-            member.ready(&config, advertised).await
-        } else {
-            let (member, stopped) = (member.readiness(), member.stop.stopped());
-            let (config, is_early) = (config.clone(), gate.is_none());
-            waiting = Some(task::spawn(async move {
-                // Without `true`, the end of this task tells that the server has failed or stopped.
-                tokio::select! {
-                    reached = member.reached(&config, advertised) => {
-                        readiness.send_replace(reached.is_ok());
-                        (is_early && reached.is_ok()).then(|| events::ready(began));
-                    }
-                    () = stopped => {}
-                }
-            }));
-            Ok(())
-        };
-        let routers = match ready {
-            Ok(()) => {
-                let (engine, config) = (engine.clone(), config.clone());
-                let routers = blocking(move || Routers::new(&engine, &config, layer)).await;
-                routers.unwrap_or_else(|fatal| Err(fatal.into()))
-            }
-            Err(error) => Err(error),
-        };
-        let routers = match routers {
-            Ok(routers) => routers,
-            Err(error) => {
-                member.stop.finish().await;
-                return Err(error);
-            }
-        };
-        peer_service::warn_if_unverified(&config, &engine);
-        let Routers { all, grpc, http } = routers;
-        let router = if http_only.is_empty() { all.clone() } else { grpc.router };
-        let traffic = if http_only.is_empty() { "grpc+http" } else { "grpc" };
-        clients.iter().for_each(|listener| events::serving_clients(listener, traffic));
-        http_only.iter().for_each(|listener| events::serving_clients(listener, "http"));
-        serve(clients, listener::Routes { router, ..grpc }, grpc_serve_options(&config), true);
-        serve(http_only, http.into(), serve_options(&config), true);
-        let all = if waits || gate.is_some() {
-            events::ready(began);
-            all
-        } else {
-            when_ready(all, is_ready.clone())
-        };
-        let Member { fatal, mut stop, .. } = member;
-        stop.tasks.extend(waiting);
-        Ok(Server {
-            status: StatusChanges::new(&engine, is_ready),
-            engine,
-            client_urls,
-            metrics_urls,
-            http_urls,
-            peer_urls,
-            router: all,
-            fatal,
-            stop,
-            listeners,
-            peers_stop,
-            peer_listeners,
-            closing,
-            runtime: Handle::current(),
-            peer_runtime: None,
-            is_leaving: AtomicBool::new(false),
         })
     }
 
@@ -546,127 +381,4 @@ async fn end(peer_runtime: Option<Runtime>) {
         // After an error it was dropped, which ends it too.
         let _ = task::spawn_blocking(move || runtime.end()).await;
     }
-}
-
-/// Starts the tasks of the peer port.
-fn serve_peers(
-    config: &Config,
-    member: &Member,
-    peers: Vec<Listener>,
-    peers_stop: &watch::Sender<bool>,
-) -> Vec<JoinHandle<()>> {
-    let mut peer_listeners = Vec::new();
-    let router =
-        peer_router(&member.engine, Arc::clone(&member.peer_service), peers_stop.subscribe());
-    for listener in peers {
-        events::serving_peers(&listener);
-        let mut stop = peers_stop.subscribe();
-        let stopped = async move {
-            // An error means that the sender was dropped, which also means stop.
-            let _ = stop.wait_for(|stop| *stop).await;
-        };
-        let (router, options) = (router.clone(), peer_serve_options(config));
-        peer_listeners.push(listener::serve(listener, router, options, stopped));
-    }
-    let (member_engine, mut stop) = (member.engine.clone(), peers_stop.subscribe());
-    peer_listeners.push(task::spawn(async move {
-        tokio::select! {
-            never = peer_port::contacts::follow(&member_engine, &router) => match never {},
-            _ = stop.wait_for(|stop| *stop) => {}
-        }
-    }));
-    peer_listeners
-}
-
-/// Lets requests wait until the member is ready.
-fn when_ready(router: axum::Router, is_ready: watch::Receiver<bool>) -> axum::Router {
-    router.layer(axum::middleware::map_request(move |request: axum::extract::Request| {
-        let mut is_ready = is_ready.clone();
-        async move {
-            let ready = is_ready.wait_for(|is_ready| *is_ready).await;
-            ready.map(|_| request).map_err(|_| axum::http::StatusCode::SERVICE_UNAVAILABLE)
-        }
-    }))
-}
-
-/// The routes of the peer listeners.
-fn peer_router(
-    engine: &Engine,
-    peer_service: Arc<PeerService>,
-    stopping: watch::Receiver<bool>,
-) -> axum::Router {
-    let versions = {
-        let engine = engine.clone();
-        move || HealthSource::versions(&engine)
-    };
-    let metrics = Arc::clone(engine.metrics());
-    peer_port::peer_router(peer_service, metrics, versions, stopping)
-}
-
-/// The routes of the `--listen-metrics-urls` listeners.
-fn monitoring_router(engine: &Engine) -> axum::Router {
-    let (source, metrics) = (Arc::new(engine.clone()), Arc::clone(engine.metrics()));
-    http::metrics_router(source, metrics, engine.request_timeout())
-}
-
-/// The routes of the client listeners.
-struct Routers {
-    /// gRPC and HTTP on one port.
-    all: axum::Router,
-    grpc: listener::Routes,
-    http: axum::Router,
-}
-
-impl Routers {
-    fn new(
-        engine: &Engine,
-        config: &Config,
-        layer: Option<hooks::Wrap>,
-    ) -> Result<Routers, StartError> {
-        let metrics = engine.metrics();
-        let source = Arc::new(engine.clone());
-        let timeout = engine.request_timeout();
-        let access = AccessControl {
-            cors: config.cors.iter().cloned().collect(),
-            refuses_other_origins: config
-                .cors
-                .iter()
-                .any(|origin| origin == crate::config::SAME_ORIGIN),
-            host_whitelist: config.host_whitelist.iter().cloned().collect(),
-        };
-        let mut routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
-        if let Some((layer, services)) = layer.zip(routes.grpc.clone()) {
-            routes = listener::Routes::of_grpc(layer(services));
-        }
-        let grpc = routes.router;
-        let http = http::client_router(source, Arc::clone(metrics), timeout);
-        #[cfg(feature = "gateway")]
-        let http = match config.enable_grpc_gateway {
-            true => http.merge(json_gateway(engine, config, grpc.clone())?),
-            false => http,
-        };
-        Ok(Routers {
-            all: http::one_port(grpc.clone(), http.clone(), access.clone()),
-            grpc: listener::Routes { router: http::grpc_only(grpc), ..routes },
-            http: http::guarded(http, access),
-        })
-    }
-}
-
-/// The routes of the JSON gateway, which calls `grpc`.
-#[cfg(feature = "gateway")]
-fn json_gateway(
-    engine: &Engine,
-    config: &Config,
-    grpc: axum::Router,
-) -> Result<axum::Router, StartError> {
-    use crate::api::gateway::{router, until_stopped, without_certificates};
-
-    let max_message_bytes = api::max_message_bytes(engine.limits());
-    let gateway = router(until_stopped(grpc, engine.stopping()), max_message_bytes)?;
-    if !config.client_cert_auth {
-        return Ok(gateway);
-    }
-    let engine = engine.clone();
-    Ok(without_certificates(gateway, move || engine.auth_status().enabled))
 }

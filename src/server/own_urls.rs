@@ -78,14 +78,14 @@ pub(super) struct Advertised {
     pub(super) is_embedded: bool,
 }
 
-/// Stores the peer URLs of a member that has `--join`, or is embedded and the only voter. Others would not reach it
+/// Stores the peer URLs of a member that has `--join` or `auto`, or is embedded and the only voter. Others would not reach it
 /// at earlier ones. Any other member keeps its stored URLs, as in etcd.
 pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &Advertised) {
     let Advertised { peer_urls: advertised, is_embedded, .. } = advertised;
     let (own, others): (Vec<_>, Vec<_>) =
         engine.member_records().into_iter().partition(|one| one.id == engine.member_id());
     let is_only_voter = others.iter().all(|other| other.is_learner);
-    let may_correct = !config.join.is_empty() || *is_embedded && is_only_voter;
+    let may_correct = config.adds_itself() || *is_embedded && is_only_voter;
     let Some(member) = own.first().filter(|_| may_correct) else { return };
     // These may only be left over, after an operator has set a better address with `member update`.
     let is_default =

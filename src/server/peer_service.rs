@@ -19,8 +19,8 @@ use crate::os::task;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::join_response::Outcome;
 use crate::pb::kvorumpb::{
-    self, JoinRequest, JoinResponse, MembersResponse, Refusal, RollingHash, RollingHashesRequest,
-    RollingHashesResponse, SnapshotChunk, SnapshotProgress,
+    self, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder, RollingHash,
+    RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 use crate::peer::directories::Directories;
 use crate::peer::identity::{Identity, Secret};
@@ -53,9 +53,14 @@ const NO_SEQUENCE: u64 = u64::MAX;
 const NEEDS_CERTIFICATES: &str = "the cluster demands certificates of its clients, but not of its peers; give \
     its members https peer URLs and --peer-trusted-ca-file, or use `etcdctl member add`";
 
+const OTHER_CLUSTER: &str =
+    "a member of another cluster has taken the address that this node calls";
+
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
+    /// Who this member says that it is.
+    pub(super) responder: Responder,
     pub(super) raft: Mailbox<RaftInput>,
     pub(super) incoming: Incoming,
     /// Snapshots for members that request one.
@@ -122,7 +127,9 @@ impl Receiver for PeerService {
     ) -> Result<JoinResponse, Error> {
         let method = Some(http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Join"));
         let caller = Credentials { remote, method, ..Credentials::default() };
+        let is_meant = [0, self.identity().cluster_id].contains(&node.cluster_id);
         let outcome = match node.existing {
+            0 if !is_meant => Some(Outcome::Unreachable(OTHER_CLUSTER.to_owned())),
             0 if self.lacks_certificates => Some(Outcome::Refused(NEEDS_CERTIFICATES.to_owned())),
             0 => Some(self.engine.join_step(node, caller).await?),
             id => self.is_removed(id).then_some(Outcome::Removed(id)),
@@ -299,12 +306,11 @@ impl Receiver for PeerService {
     }
 
     async fn members(&self, linearizable: bool) -> Result<MembersResponse, Error> {
-        if linearizable {
-            // If a cluster of one has added a voter, it has no majority until that voter has
-            // joined. Answer with this member's own list then.
-            self.is_up_to_date().await;
-        }
-        Ok(self.engine.members_response())
+        // If a cluster of one has added a voter, it has no majority until that voter has
+        // joined. Answer with this member's own list then.
+        let has_leader = linearizable && self.is_up_to_date().await;
+        let responder = Some(Responder { has_leader, ..self.responder.clone() });
+        Ok(MembersResponse { responder, ..self.engine.members_response() })
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, Error> {

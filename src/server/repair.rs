@@ -63,19 +63,19 @@ pub struct NotHealed {
     errors: Vec<String>,
 }
 
-/// Opens or creates a member as [`recover::open`] does. If its checkpoint is damaged, repairs the
+/// Opens a member as [`recover::open_existing`] does. If its checkpoint is damaged, repairs the
 /// checkpoint first. Dropping the future cancels the repair, but a disk operation that has started
 /// still completes.
 ///
 /// # Errors
-/// The errors of [`recover::open`], and [`NotHealed`].
+/// The errors of [`recover::open_existing`], and [`NotHealed`].
 pub(super) async fn open(
     place: Place,
     bootstrap: Bootstrap,
     connector: &Connector,
     timeouts: Timeouts,
     listeners: &mut PeerListeners<'_>,
-) -> Result<Recovery, StartError> {
+) -> Result<Option<Recovery>, StartError> {
     let opened = open_once(&place, &bootstrap).await?;
     let error = match opened {
         Ok(recovery) => return Ok(recovery),
@@ -112,9 +112,9 @@ pub(super) async fn open(
 async fn open_once(
     place: &Place,
     bootstrap: &Bootstrap,
-) -> Result<Result<Recovery, OpenError>, Fatal> {
+) -> Result<Result<Option<Recovery>, OpenError>, Fatal> {
     let (place, bootstrap) = (place.clone(), bootstrap.clone());
-    blocking(move || recover::open(&place, &bootstrap)).await
+    blocking(move || recover::open_existing(&place, &bootstrap)).await
 }
 
 /// Asks the peers until a snapshot from one of them has replaced the damaged checkpoint.
@@ -253,7 +253,7 @@ mod tests {
         place: Place,
         bootstrap: Bootstrap,
         connector: &Connector,
-    ) -> Result<Recovery, StartError> {
+    ) -> Result<Option<Recovery>, StartError> {
         let config = Config::in_memory();
         super::open(
             place,

@@ -203,7 +203,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::super::first_start::PeerListeners;
-    use super::super::member::Member;
+    use super::super::start;
     use super::*;
     use crate::config::Config;
     use crate::pb::etcdserverpb::RangeRequest;
@@ -227,7 +227,8 @@ mod tests {
         let (fatal, answer, finished) = runtime.block_on(async {
             let config = Config::in_memory();
             let mut peers = PeerListeners::new(&config);
-            let member = Member::start(&config, &mut peers, None).await.unwrap();
+            let member =
+                start::member(&config, &mut peers, None, Default::default()).await.unwrap();
             member.ready(&config, Default::default()).await.unwrap();
             // This index was never committed.
             let too_far = RaftInput::Applied(u64::MAX);

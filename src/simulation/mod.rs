@@ -56,9 +56,10 @@ use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
 /// The defaults for `KVORUM_SIM_SEEDS`: with each [`Focus`], and for the operator.
 const SEEDS: Range<u64> = 0..120;
-const LEASE_SEEDS: Range<u64> = 0..20;
+const LEASE_SEEDS: Range<u64> = 0..12;
 const OPERATOR_SEEDS: Range<u64> = 0..8;
 /// The seeds that `just test-long` adds.
+const MORE_LEASE_SEEDS: Range<u64> = LEASE_SEEDS.end..60;
 const MORE_OPERATOR_SEEDS: Range<u64> = OPERATOR_SEEDS.end..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
@@ -92,6 +93,9 @@ enum Planted {
     UsedAtFirstContact,
     PublishesWithoutData,
     CreatesBesideSilentNodes,
+    TakesAnswersByAddress,
+    ServesRestoredBesideSilentNodes,
+    ForcesBesideLeader,
     QuickTurnsOvertake,
 }
 
@@ -239,6 +243,12 @@ fn no_seed_ends_a_lease_before_its_ttl() {
         lived < 10 || all.checked.leases_above(10 * lived),
         "too few leases were checked: {all:?}"
     );
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn none_of_more_seeds_ends_a_lease_before_its_ttl() {
+    check_seeds(MORE_LEASE_SEEDS, Focus::Leases, None);
 }
 
 /// Runs these seeds until the time limit. Returns how many have run, and the sum of their results.
@@ -423,10 +433,10 @@ fn an_operator_finds_wrong_rules_for_data_directories() {
     // Each search begins at a likely seed, which only saves time.
     for (planted, likely, rule) in [
         (Planted::AcceptsOtherDirectories, 0, "no message passes between two clusters"),
-        (Planted::ServesSecondCluster, 31, "only one of two clusters"),
+        (Planted::ServesSecondCluster, 50, "only one of two clusters"),
         (Planted::ServesBesideForced, 0, "only one of two clusters"),
-        (Planted::NoReverseConnections, 1, "all members serve"),
-        (Planted::UsedAtFirstContact, 0, "a member joins if"),
+        (Planted::NoReverseConnections, 7, "all members serve"),
+        (Planted::UsedAtFirstContact, 1, "a member joins if"),
         (Planted::PublishesWithoutData, 2, "a member joins if"),
     ] {
         let finds =
@@ -440,12 +450,36 @@ fn an_operator_finds_wrong_rules_for_data_directories() {
 
 #[test]
 fn finds_nodes_that_create_a_cluster_without_all_answers() {
+    finds_a_second_cluster(Planted::CreatesBesideSilentNodes, 0);
+}
+
+#[test]
+fn finds_an_empty_node_that_answers_for_the_one_with_the_data() {
+    finds_a_second_cluster(Planted::TakesAnswersByAddress, 1);
+}
+
+#[test]
+fn finds_a_restored_member_that_serves_while_the_others_are_silent() {
+    finds_a_second_cluster(Planted::ServesRestoredBesideSilentNodes, 0);
+}
+
+#[test]
+fn finds_a_forced_start_that_splits_a_working_cluster() {
+    finds_a_second_cluster(Planted::ForcesBesideLeader, 3);
+}
+
+/// Like [`finds`], for the starts of nodes with `auto`.
+fn finds_a_second_cluster(planted: Planted, likely: u64) {
     let finds = |seed: &u64| {
-        operator::live_with_auto(*seed, Planted::CreatesBesideSilentNodes)
+        operator::live_with_auto(*seed, planted)
             .is_err_and(|text| text.contains("no second cluster begins"))
     };
-    let seed = (0..MORE_OPERATOR_SEEDS.end).find(finds).expect("a seed finds the bug");
-    eprintln!("seed {seed}");
+    let seed = (likely..MORE_OPERATOR_SEEDS.end)
+        .chain(0..likely)
+        .find(finds)
+        .expect("a seed finds the bug");
+    assert_eq!(operator::live_with_auto(seed, Planted::Nothing), Ok(()), "without the bug");
+    eprintln!("{planted:?}: seed {seed}");
 }
 
 #[test]

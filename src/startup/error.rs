@@ -203,6 +203,13 @@ pub enum Lost {
 }
 
 impl OpenError {
+    /// `--initial-cluster` lacks this `--name`.
+    pub(crate) fn not_listed(name: &str) -> OpenError {
+        OpenError::CorrectFlags(format!(
+            "--initial-cluster does not contain --name={name}; add {name}=<peer url> to it"
+        ))
+    }
+
     /// Whether the checkpoint is damaged or unknown, so that `repair` can replace it.
     pub fn is_damaged_checkpoint(&self) -> bool {
         match self {

@@ -1,6 +1,6 @@
 //! Opens or creates the data of this member, before it starts to serve.
 //!
-//! The content of the data directory determines what happens:
+//! `decision` chooses what a start does. The content of the data directory determines how it is opened:
 //!
 //! | data directory     | action                                 | module                |
 //! |--------------------|----------------------------------------|-----------------------|
@@ -16,9 +16,9 @@
 //!
 //! `assemble` then creates the parts of the running member.
 
-pub(crate) mod auto;
 pub mod claim;
 pub(crate) mod current;
+pub(crate) mod decision;
 pub mod defragment;
 mod directories;
 mod disposable;

@@ -21,6 +21,7 @@ pub(super) mod clean_path;
 mod gzip;
 mod health;
 mod probe;
+mod starting;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -49,6 +50,7 @@ use crate::transport::listener::is_grpc;
 #[cfg(feature = "gateway")]
 pub(super) use access::is_websocket;
 pub use access::{AccessControl, guarded};
+pub(crate) use starting::starting_router;
 
 /// Limit of concurrent `/metrics` requests. Further requests wait.
 pub const MAX_SCRAPES: usize = 8;

@@ -135,6 +135,13 @@ impl Check<'_> {
                 "--initial-cluster-state=auto needs the list of all nodes, and discovery may find only some",
                 "list them in --initial-cluster, or set --initial-cluster-state=new",
             );
+        } else if config.initial_cluster.len() <= 1 {
+            // An unset variable in a template gives each node a cluster of its own.
+            self.warn(
+                "initial-cluster",
+                "--initial-cluster-state=auto has no other node in --initial-cluster, so a node without data \
+                 creates an empty cluster of its own; list all nodes there",
+            );
         }
     }
 
@@ -146,8 +153,7 @@ impl Check<'_> {
         } else if is_auto {
             self.auto();
         }
-        let may_join = is_auto || !config.join.is_empty();
-        if may_join && !config.join_user.is_empty() && !config.join_user.contains(':') {
+        if config.adds_itself() && !config.join_user.is_empty() && !config.join_user.contains(':') {
             self.problem("join-user", "--join-user has no password", "write it as name:password");
         }
         let sources = [

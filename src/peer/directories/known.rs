@@ -169,6 +169,11 @@ impl Known {
         !self.stored.ids.conflicts(theirs).is_empty() && !self.stored.ids.overlaps(theirs)
     }
 
+    /// Whether `member`, which tells these IDs, was in one cluster with this one, and has been forced since.
+    pub(crate) fn was_forced(&self, member: u64, theirs: &DirectoryIds) -> bool {
+        self.stored.ids.conflicts(theirs).contains(&member) && self.stored.ids.overlaps(theirs)
+    }
+
     /// Whether `new` changes what other members rely on, so that it must be on disk before it is used.
     pub(super) fn must_be_durable(&self, new: &Stored) -> bool {
         self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()

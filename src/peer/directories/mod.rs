@@ -81,6 +81,14 @@ impl DirectoryIds {
     pub(crate) fn read(metadata: &MetadataMap) -> Option<DirectoryIds> {
         DirectoryIds::parse(metadata.get(KEY)?.to_str().ok()?)
     }
+
+    /// Adds the IDs to the metadata of a call or a response.
+    pub(crate) fn write(&self, metadata: &mut MetadataMap) {
+        // The text has only digits and punctuation, so it is a valid value.
+        if let Ok(ids) = self.to_string().parse() {
+            metadata.insert(KEY, ids);
+        }
+    }
 }
 
 impl Directories {
@@ -108,6 +116,18 @@ impl Directories {
         Directories(Arc::new(Inner { file, known, ..Inner::default() }))
     }
 
+    /// What [`Directories::open`] would know, without storing a new ID. Blocks on the disk.
+    pub(crate) fn peek(member_dir: Option<&Path>, member_id: u64, age: Age, random: u64) -> Known {
+        let found = member_dir.and_then(|dir| IdFile::of(dir, false).read());
+        let stored = match (found, age) {
+            (None, Age::Unwritten(usage)) | (_, Age::New(usage)) => {
+                Stored::new(member_id, random, usage)
+            }
+            (found, _) => found.unwrap_or_default(),
+        };
+        Known::new(member_id, random, stored)
+    }
+
     /// What this member knows at the moment.
     pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
         self.0.known.lock()
@@ -119,10 +139,8 @@ impl Directories {
 
     /// Adds the IDs to the metadata of a call or a response.
     pub(crate) fn tell(&self, metadata: &mut MetadataMap) {
-        // The text has only digits and punctuation, so it is a valid value.
-        if let Ok(ids) = self.known().told().to_string().parse() {
-            metadata.insert(KEY, ids);
-        }
+        let told = self.known().told();
+        told.write(metadata);
     }
 
     /// Checks that another member knows the same directories.

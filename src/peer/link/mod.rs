@@ -38,7 +38,7 @@ use tonic::{Status, Streaming};
 
 use self::route::{Connection, Route};
 use super::directories::{DirectoryIds, Refused};
-use super::identity::level_of;
+use super::identity::{level_of, responder_of};
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
@@ -299,10 +299,14 @@ impl State {
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
-                directories.connect(self.id, theirs.as_ref(), &answer.members).await?;
-                self.standing.lock().level = Some(level);
-                if level < *self.shared.level.borrow() {
-                    return Err(refusal::too_old(self.id).into());
+                let responder = responder_of(&answer, self.id);
+                directories.connect(responder, theirs.as_ref(), &answer.members).await?;
+                // Another member at this address refuses the stream below, and says why.
+                if responder == self.id {
+                    self.standing.lock().level = Some(level);
+                    if level < *self.shared.level.borrow() {
+                        return Err(refusal::too_old(self.id).into());
+                    }
                 }
             }
             let is_unused = directories.known().is_unused();

@@ -6,18 +6,27 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::config::{ClusterState, Config, Url};
+use crate::config::Config;
+use crate::pb::kvorumpb::join_response::Outcome;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::{JoinRequest, JoinResponse, MembersRequest};
 use crate::peer::directories::DirectoryIds;
 use crate::peer::{ACCEPT_TIMEOUT, Connector};
 use crate::server::sockets::peer_timeouts;
-use crate::startup::auto::Answer;
+use crate::startup::decision::Answer;
 
 /// A join fails if the cluster has not taken part in it for so long.
 pub(in crate::server) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The pause before a call is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
+/// The longest result of [`backoff`].
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The pause before the next attempt of a node that has tried for `waited`. A wait can last for hours, and each
+/// call to a name that does not resolve causes several DNS queries.
+pub(in crate::server) fn backoff(waited: Duration) -> Duration {
+    (waited / 5).clamp(PAUSE, PAUSE_MAX)
+}
 
 /// Calls the peer ports of other nodes.
 #[derive(Clone, Copy)]
@@ -27,34 +36,35 @@ pub(in crate::server) struct Calls<'a> {
 }
 
 impl Calls<'_> {
-    /// The URLs at which `--join` or `auto` expects the cluster. All nodes can have the same list, so this omits the own ones.
-    pub(in crate::server) fn others(self) -> Vec<Url> {
-        let config = self.config;
-        let mut urls = config.join.clone();
-        if urls.is_empty() && config.initial_cluster_state == ClusterState::Auto {
-            let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
-            urls.extend(others.flat_map(|(_, urls)| urls.iter().cloned()));
-        }
-        urls.retain(|url| !config.initial_advertise_peer_urls.contains(url));
-        urls
-    }
-
     pub(super) async fn join(
         self,
-        url: &Url,
+        url: &str,
         request: JoinRequest,
         limit: Duration,
     ) -> Result<JoinResponse, Status> {
-        let mut peer = self.client(url.as_str())?;
+        let mut peer = self.client(url)?;
         Ok(self.within(limit, peer.join(request)).await?.into_inner())
     }
 
-    pub(super) async fn members(self, url: &str) -> Result<Answer, Status> {
+    /// Whether the member at `url` says that the member `id` was removed.
+    pub(in crate::server) async fn was_removed(self, url: &str, id: u64) -> bool {
+        let request = JoinRequest { existing: id, ..JoinRequest::default() };
+        let answer = self.join(url, request, ACCEPT_TIMEOUT).await;
+        answer.is_ok_and(|answer| answer.outcome == Some(Outcome::Removed(id)))
+    }
+
+    /// With `linearizable`, the answer tells whether the member has a leader.
+    pub(in crate::server) async fn members(
+        self,
+        url: &str,
+        linearizable: bool,
+    ) -> Result<Answer, Status> {
         let mut peer = self.client(url)?;
-        let response = self.within(ACCEPT_TIMEOUT, peer.members(MembersRequest::default())).await?;
+        let request = MembersRequest { linearizable, has_leader: false };
+        let response = self.within(ACCEPT_TIMEOUT, peer.members(request)).await?;
         // An earlier version tells no directories.
         let directories = DirectoryIds::read(response.metadata()).unwrap_or_default();
-        Ok(Answer { cluster: response.into_inner(), directories })
+        Ok(Answer { url: url.to_owned(), cluster: response.into_inner(), directories })
     }
 
     fn client(self, url: &str) -> Result<PeerClient<Channel>, Status> {

@@ -3,10 +3,10 @@
 //!
 //! ```text
 //! serve the peer port ─▶ be added as a learner ─▶ create the data ─▶ catch up ─▶ be promoted ─▶ publish the name
-//!    (`empty_node`)          (`request`)                                         (`promotion`)
+//!    (`starting_node`)       (`request`)                                         (`promotion`)
 //! ```
 //!
-//! `auto` decides whether a node joins at all. `returning` has the checks of a node that has data.
+//! [`crate::startup::decision`] decides whether a node joins at all.
 //!
 //! A joining node is a learner until it has caught up. If the cluster has no room for another learner, the next node
 //! waits for at least 10 seconds. It then removes the earlier learner if that is gone, and otherwise joins beside it.
@@ -18,16 +18,14 @@
 //! If the learner of an interrupted join was removed and the node has a `--wal-dir`, the operator must empty both
 //! directories.
 
-mod auto;
 mod calls;
-mod empty_node;
 mod promotion;
 mod request;
-mod returning;
+mod set_aside;
+mod starting_node;
 
-pub(super) use self::auto::{DataOrigin, create_or_join};
-pub(super) use self::calls::{Calls, SILENCE_MAX};
-pub(super) use self::empty_node::EmptyNode;
+pub(super) use self::calls::{Calls, SILENCE_MAX, backoff};
 pub(super) use self::promotion::become_voter;
-pub(super) use self::request::{Added, be_added};
-pub(super) use self::returning::{check_cluster, set_aside, was_removed};
+pub(super) use self::request::{Added, NotAdded, Target, be_added};
+pub(super) use self::set_aside::set_aside;
+pub(super) use self::starting_node::StartingNode;

@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::calls::{Calls, PAUSE};
-use super::empty_node::EmptyNode;
-use crate::config::{Config, DEFAULT_NAME, Url};
+use super::calls::{Calls, backoff};
+use super::starting_node::StartingNode;
+use crate::config::{Config, DEFAULT_NAME};
 use crate::error::Error;
 use crate::invariant::Must as _;
 use crate::pb::etcdserverpb::AuthenticateRequest;
@@ -38,6 +38,14 @@ const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which
     check --listen-peer-urls and the peer certificates";
 const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
     --peer-urls=URL`";
+
+/// The cluster that a node joins.
+pub(in crate::server) struct Target {
+    /// The peer URLs of some members.
+    pub(in crate::server) urls: Vec<String>,
+    /// 0 for the one that answers there.
+    pub(in crate::server) cluster_id: u64,
+}
 
 /// The learner that the cluster has added for a node.
 pub(in crate::server) struct Added {
@@ -102,16 +110,16 @@ impl From<Status> for Failure {
     }
 }
 
-/// Asks the members at `urls` in turn to add `node`, whose own URLs are `peer_urls`. Gives up when all attempts have
+/// Asks the members of `target` in turn to add `node`, whose own URLs are `peer_urls`. Gives up when all attempts have
 /// failed for `silence_max`.
 pub(in crate::server) async fn be_added(
     calls: Calls<'_>,
-    urls: &[Url],
-    node: &EmptyNode,
+    target: &Target,
+    node: &StartingNode,
     peer_urls: &[String],
     silence_max: Duration,
 ) -> Result<Added, NotAdded> {
-    let mut urls = urls.iter().cycle();
+    let mut urls = target.urls.iter().cycle();
     let Some(mut url) = urls.next() else {
         return Err(NotAdded::Refused(
             "the only URL to join is this member's own; add that of another member, or leave out the setting to \
@@ -119,8 +127,9 @@ pub(in crate::server) async fn be_added(
                 .to_owned(),
         ));
     };
-    let mut joiner =
-        Joiner { calls, request: request(calls.config, node, peer_urls), is_checked: false };
+    let request =
+        JoinRequest { cluster_id: target.cluster_id, ..request(calls.config, node, peer_urls) };
+    let mut joiner = Joiner { calls, request, is_checked: false };
     let (mut errors, mut advices) = (BTreeSet::new(), BTreeSet::new());
     let mut answered = Instant::now();
     let (mut awaited, mut awaited_since) = (None, answered);
@@ -156,11 +165,11 @@ pub(in crate::server) async fn be_added(
             let advice = Vec::from_iter(advices).join(". ");
             return Err(NotAdded::Stalled(format!("{errors}. {advice}")));
         }
-        sleep(PAUSE).await;
+        sleep(backoff(answered.elapsed())).await;
     }
 }
 
-fn request(config: &Config, node: &EmptyNode, peer_urls: &[String]) -> JoinRequest {
+fn request(config: &Config, node: &StartingNode, peer_urls: &[String]) -> JoinRequest {
     let login = config.join_user.split_once(':').map(|(name, password)| AuthenticateRequest {
         name: name.to_owned(),
         password: password.to_owned(),
@@ -191,7 +200,7 @@ struct Joiner<'a> {
 
 impl Joiner<'_> {
     /// Asks the member at `url` for the next membership change.
-    async fn step(&mut self, url: &Url) -> Result<Step, Failure> {
+    async fn step(&mut self, url: &str) -> Result<Step, Failure> {
         if !self.is_checked {
             self.check_can_take_part(url).await?;
             self.is_checked = true;
@@ -216,8 +225,8 @@ impl Joiner<'_> {
     }
 
     /// Checks that this node could take part in the cluster of the member at `url`.
-    async fn check_can_take_part(&self, url: &Url) -> Result<(), Failure> {
-        let cluster = self.calls.members(url.as_str()).await?.cluster;
+    async fn check_can_take_part(&self, url: &str) -> Result<(), Failure> {
+        let cluster = self.calls.members(url, false).await?.cluster;
         if cluster.members.is_empty() {
             let error = "that node has no data yet".to_owned();
             return Err(Failure::Temporary { error, advice: CHECK_MEMBERS });
@@ -240,12 +249,12 @@ impl Joiner<'_> {
     }
 
     /// Whether any voter answers at a URL in the member list. The member at `answering` has just answered.
-    async fn reaches_a_voter(&self, answering: &Url, cluster: &MembersResponse) -> bool {
+    async fn reaches_a_voter(&self, answering: &str, cluster: &MembersResponse) -> bool {
         let urls = Vec::from_iter(voters(cluster).flat_map(|voter| &voter.peer_urls));
-        if urls.iter().any(|url| *url == answering.as_str()) {
+        if urls.iter().any(|url| *url == answering) {
             return true;
         }
-        let answers = join_all(urls.into_iter().map(|url| self.calls.members(url))).await;
+        let answers = join_all(urls.into_iter().map(|url| self.calls.members(url, false))).await;
         let mut clusters = answers.into_iter().flatten().map(|answer| answer.cluster);
         clusters.any(|theirs| theirs.cluster_id == cluster.cluster_id && !theirs.members.is_empty())
     }

@@ -1,49 +1,47 @@
-//! Builds a member: opens its data, starts its threads and tasks, and connects the queues between
-//! them.
+//! Builds a member from its data: connects the queues between its parts, and starts its threads and tasks.
 //!
-//! Threads start from the last pipeline stage to the first, so that each finds the receiver of its
-//! output. A member has no sockets; the server owns them.
+//! A member has no sockets; the server owns them.
 
-mod data;
 mod peer_events;
+mod prepared;
 mod ready;
-mod settings;
+pub(super) mod settings;
 #[cfg(test)]
 mod waiting_tests;
+mod workers;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, watch};
 
 use self::peer_events::peer_events;
+pub(super) use self::prepared::Prepared;
 use self::settings::{
-    limits, place, random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
+    random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
-use super::blocking::blocking;
-use super::first_start::PeerListeners;
+use self::workers::{Pipeline, spawn_checks};
+use super::StartError;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
-use super::sockets::{peer_connector, peer_timeouts};
-use super::stop::{Stop, Threads, end_on_fatal, spawn, spawn_task};
-use super::{Hooks, StartError};
+use super::sockets::peer_timeouts;
+use super::stop::{Stop, end_on_fatal, spawn_task};
 use crate::auth::passwords::Passwords;
-use crate::auth::tokens::Tokens;
-use crate::config::{Config, Gate, MetricsLevel, parse_duration};
+use crate::config::{Config, Url};
 use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
+use crate::faults::Gate;
 use crate::log::LogWithFaults;
-use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::runtime::WeakRuntime;
 use crate::os::task;
+use crate::pb::kvorumpb::Responder;
+use crate::peer::directories::Directories;
 use crate::peer::proofs::Proofs;
 use crate::peer::snapshot::Incoming;
 use crate::peer::{Connector, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
-use crate::runtime::auto_compact;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::file_watch::FileWatch;
 use crate::runtime::forwarder::PeerForwarder;
@@ -53,15 +51,20 @@ use crate::runtime::membership_watch::MembershipWatch;
 use crate::runtime::messages::RaftInput;
 use crate::runtime::outbox::PeerOutbox;
 use crate::runtime::published::Published;
-use crate::runtime::raft_thread::RaftThread;
 use crate::runtime::shared::Shared;
-use crate::runtime::space;
-use crate::runtime::{lag_watch, space_watch};
-use crate::server::join;
-use crate::startup::recover::{Place, Recovery};
+use crate::runtime::{auto_compact, space, space_watch};
+use crate::snapshot::transfer::OutgoingSnapshots;
+use crate::startup::recover::Recovery;
 use crate::trace::{Export, Tracer};
 use crate::values::ReadCache;
 use crate::version::{ETCD_STORAGE_VERSION, ETCD_VERSION};
+
+/// The open files of a member.
+pub(super) struct Data {
+    pub(super) recovery: Recovery,
+    pub(super) directories: Directories,
+    pub(super) proofs: Proofs,
+}
 
 /// A member without its sockets.
 pub(super) struct Member {
@@ -76,121 +79,53 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Recovers or creates the member, and starts its threads and tasks. From then on the member
-    /// calls its peers. Peers can reach it once `peer_service` is served. Only tests have `hooks`.
-    pub(super) async fn start(
+    /// Starts the threads and tasks. From then on the member calls its peers. Peers can reach it once `peer_service`
+    /// is served. `signal` becomes true when the member stops.
+    pub(super) fn start(
         config: &Config,
-        listeners: &mut PeerListeners<'_>,
-        hooks: Option<Hooks>,
+        prepared: Prepared,
+        data: Data,
+        signal: watch::Sender<bool>,
     ) -> Result<Member, StartError> {
-        let place = place(config);
-        let found = data::look(&place).await?;
-        let (faults, wire) = hooks.map(|Hooks { faults, wire, .. }| (faults, wire)).unzip();
+        let Prepared { place, connector, limits, metrics, tokens, faults, peer_runtime, .. } =
+            prepared;
+        let Recovery { state, start, mut log, storage, generations, .. } = data.recovery;
         let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
-        let etcd_gate =
-            faults.as_ref().filter(|_| has_etcd_errors).map(|faults| faults.gate.clone());
-        let peer_runtime = listeners.runtime.clone();
-        let connector: Connector = {
-            let (connect, runtime) =
-                (peer_connector(config, found.is_new, wire)?, peer_runtime.clone());
-            Arc::new(move |url| runtime.enter(|| connect(url)))
-        };
-        let build = match config.metrics {
-            MetricsLevel::Extensive => Metrics::extensive,
-            MetricsLevel::Basic => Metrics::new,
-        };
-        let metrics = blocking(build).await??;
-        let limits = limits(config);
-        // A wrong option must not leave a member in the cluster, or data on the disk.
-        let token_ttl = Duration::from_secs(config.auth_token_ttl);
-        let tokens = Tokens::load(&config.auth_token, token_ttl, parse_duration)?;
-        let recovery =
-            data::open(config, place.clone(), found, &limits, &connector, listeners).await?;
-        let Recovery { state, start, log, storage, generations, is_new, .. } = recovery;
-        let known = data::directories(config, &place, &state, is_new, &start).await?;
-        if !is_new {
-            let calls = join::Calls { config, connector: &connector };
-            join::check_cluster(calls, state.member_id(), state.members(), &known).await?;
-        }
-        let member_dir = place.member_dir();
-        let proofs = blocking(move || Proofs::open(member_dir.as_deref(), is_new)).await?;
-        let recovered_commit = start.hard_state.commit;
+        let mut etcd_gate = None;
         let segments = log.open_segments();
-        let log = match faults {
-            None => log,
-            Some(faults) => Box::new(LogWithFaults::new(log, faults)),
-        };
+        if let Some(faults) = faults {
+            etcd_gate = has_etcd_errors.then(|| faults.gate.clone());
+            log = Box::new(LogWithFaults::new(log, faults));
+        }
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
         let shared = Shared::new(state, random()?, BootClock::System, metrics);
         let shared = Shared { member_dir: place.member_dir(), ..shared };
-        let (to_raft, mailbox) = mailbox();
 
-        let peers = {
-            // Without pre-vote, an early campaign would disturb a cluster that has a leader.
-            let is_hasty = config.initial_election_tick_advance && config.pre_vote;
-            let events = peer_events(to_raft.clone(), &shared, is_hasty, has_etcd_errors);
-            let metrics = Arc::clone(&shared.metrics);
-            Peers::new(
-                shared.identity,
-                known,
-                proofs,
-                peer_timeouts(config),
-                connector,
-                events,
-                metrics,
-            )
+        let links = Links {
+            directories: data.directories,
+            proofs: data.proofs,
+            connector,
+            has_etcd_errors,
         };
-        let membership = MembershipWatch {
-            shared: shared.clone(),
-            peers: peers.clone(),
-            election_timeout: limits.election_timeout,
-        };
-        peer_runtime.enter(|| membership.connect(&mut None));
-        let snapshots = Arc::new(shared.outgoing_snapshots());
-        let network = Network {
-            outbox: Box::new(peer_runtime.enter(|| {
-                PeerOutbox::new(
-                    peers.clone(),
-                    Arc::clone(&snapshots),
-                    to_raft.clone(),
-                    config.snapshot_send_bytes_per_sec,
-                )
-            })),
-            forwarder: Arc::new(PeerForwarder {
-                peers: peers.clone(),
-                waiters: Arc::clone(&shared.waiters),
-            }),
-            has_peers: {
-                let peers = peers.clone();
-                Box::new(move || !peers.is_empty())
-            },
-            to_raft: to_raft.clone(),
-            mailbox,
-        };
-        let durable = Durable { start, log, storage, generations };
+        let (network, membership, snapshots) =
+            peer_runtime.enter(|| links.connect(config, &shared));
+        let to_raft = network.to_raft.clone();
+        let recovered_commit = start.hard_state.commit;
         let settings = settings(config, &limits, &place, has_etcd_errors)?;
-        let read_cache_bytes = read_cache_bytes(config);
-        let value_cache_bytes = settings.resident_bytes + read_cache_bytes;
-        tracing::info!(value_cache_bytes, "created the value cache");
-        let read_cache = Arc::new(ReadCache::new(read_cache_bytes));
+        let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
+        let durable = Durable { start, log, storage, generations };
         let assembled = assemble(shared.clone(), durable, network, settings)?;
 
-        let signal = watch::Sender::new(false);
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();
-        let directories: Vec<_> = match &place {
-            Place::Disk { data_dir, wal_dir, .. } => {
-                [data_dir].into_iter().chain(wal_dir).cloned().collect()
-            }
-            Place::Memory => Vec::new(),
-        };
+        let directories = place.directories();
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
             throttle: Throttle::default(),
-            peers,
+            peers: membership.peers.clone(),
             hub: hub.clone(),
             hashes: assembled.hashes,
             checkpoint: assembled.to_checkpoint.clone(),
@@ -211,86 +146,41 @@ impl Member {
             stopping: signal.subscribe(),
             is_absent: AtomicBool::new(false),
             has_reached_half_of_quota: AtomicBool::new(false),
-            limits: limits.clone(),
+            limits,
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
-        let peer_service = Arc::new(PeerService {
-            engine: engine.clone(),
-            raft: to_raft.clone(),
-            incoming: incoming(&place, &to_raft)?,
-            snapshots,
-            bytes_per_sec: config.snapshot_send_bytes_per_sec,
-            pulls: Arc::new(Semaphore::new(PULLS_MAX)),
-            fatal: shared.fatal.clone(),
-            member_dir: place.member_dir(),
-            etcd_gate,
-            lacks_certificates: lacks_certificates(config),
-        });
+        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots, etcd_gate)?);
 
-        let (checkpoint, log) = (assembled.checkpoint, assembled.log);
-        let (apply, raft) = (assembled.apply, RaftThread::new(assembled.raft, Instant::now()));
-        let file_watch = place.member_dir().map(|dir| {
-            FileWatch::new(&dir, segments, shared.clone(), to_raft.clone(), config.unsafe_no_fsync)
-        });
-        // The channel is disconnected when these three threads have ended.
-        let (runs, running) = mpsc::channel();
-        let spawn_front = |name, run: Box<dyn FnOnce() + Send>| {
-            let runs = runs.clone();
-            spawn(name, &shared.fatal, move || {
-                let _runs = runs;
-                run();
-            })
+        let pipeline = Pipeline {
+            raft: assembled.raft,
+            log: assembled.log,
+            apply: assembled.apply,
+            checkpoint: assembled.checkpoint,
+            file_watch: place.member_dir().map(|dir| {
+                FileWatch::new(
+                    &dir,
+                    segments,
+                    shared.clone(),
+                    to_raft.clone(),
+                    config.unsafe_no_fsync,
+                )
+            }),
+            to_raft: to_raft.clone(),
+            to_checkpoint: assembled.to_checkpoint,
         };
-        let is_dropped = Arc::<AtomicBool>::default();
-        let threads = Threads {
-            raft: to_raft.clone(),
-            checkpoint: assembled.to_checkpoint,
-            waiters: Arc::clone(&shared.waiters),
-            checkpointer: spawn("checkpoint", &shared.fatal, move || checkpoint.run())?,
-            front: [
-                spawn_front("log", Box::new(move || log.run()))?,
-                spawn_front("apply", Box::new(move || apply.run()))?,
-                spawn_front("raft", Box::new(move || raft.run()))?,
-            ],
-            is_dropped: Arc::clone(&is_dropped),
-            file_watch: file_watch
-                .map(|watch| {
-                    spawn("files", &shared.fatal, move || watch.run(&running, &is_dropped))
-                })
-                .transpose()?,
-        };
-
-        // Leases follow a paused clock, which only a runtime with one thread can have.
-        let lease_runtime = match Handle::current().runtime_flavor() {
-            RuntimeFlavor::CurrentThread => WeakRuntime::default(),
-            _ => peer_runtime.clone(),
-        };
+        let threads = pipeline.spawn(&shared)?;
+        let leases = || spawn_task("leases", &shared.fatal, assembled.leases.run());
         let mut tasks = vec![
             spawn_task("watch", &shared.fatal, assembled.hub.run()),
-            lease_runtime.enter(|| spawn_task("leases", &shared.fatal, assembled.leases.run())),
+            lease_runtime(&peer_runtime).enter(leases),
             task::spawn(assembled.hasher),
             peer_runtime.enter(|| task::spawn(membership.follow())),
-            task::spawn(engine.clone().compare_states()),
-            task::spawn(engine.clone().follow_versions()),
-            task::spawn(engine.clone().free_unread_values()),
         ];
-        if !config.downgrade_check_time.is_zero() {
-            let check = engine.clone().end_downgrades(config.downgrade_check_time);
-            tasks.push(task::spawn(check));
-        }
-        if !config.corrupt_check_time.is_zero() {
-            let check = engine.clone().check_periodically(config.corrupt_check_time);
-            tasks.push(task::spawn(check));
-        }
-        if config.feature_gates.enabled(Gate::CompactHashCheck) {
-            let check = engine.clone().check_compactions(config.compact_hash_check_time);
-            tasks.push(task::spawn(check));
-        }
+        tasks.extend(spawn_checks(config, &engine));
         if let Some(retention) = retention(config) {
             let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
             tasks.push(task::spawn(compaction));
         }
-        tasks.push(task::spawn(lag_watch::run(shared.clone(), engine.limits().election_timeout)));
         if !directories.is_empty() {
             tasks.push(task::spawn(space_watch::run(directories, shared.clone())));
         }
@@ -299,6 +189,100 @@ impl Member {
             .enter(|| task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone())));
         let Shared { published, fatal, .. } = shared;
         Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
+    }
+}
+
+/// What the links to the peers are made of.
+struct Links {
+    directories: Directories,
+    proofs: Proofs,
+    connector: Connector,
+    has_etcd_errors: bool,
+}
+
+impl Links {
+    /// Begins to connect to the peers, in the current runtime.
+    fn connect(
+        self,
+        config: &Config,
+        shared: &Shared,
+    ) -> (Network, MembershipWatch, Arc<OutgoingSnapshots>) {
+        let (to_raft, mailbox) = mailbox();
+        // Without pre-vote, an early campaign would disturb a cluster that has a leader.
+        let is_hasty = config.initial_election_tick_advance && config.pre_vote;
+        let peers = Peers::new(
+            shared.identity,
+            self.directories,
+            self.proofs,
+            peer_timeouts(config),
+            self.connector,
+            peer_events(to_raft.clone(), shared, is_hasty, self.has_etcd_errors),
+            Arc::clone(&shared.metrics),
+        );
+        let membership = MembershipWatch {
+            shared: shared.clone(),
+            peers: peers.clone(),
+            election_timeout: config.election(),
+        };
+        membership.connect(&mut None);
+        let snapshots = Arc::new(shared.outgoing_snapshots());
+        let bytes_per_sec = config.snapshot_send_bytes_per_sec;
+        let outbox =
+            PeerOutbox::new(peers.clone(), Arc::clone(&snapshots), to_raft.clone(), bytes_per_sec);
+        let forwarder =
+            PeerForwarder { peers: peers.clone(), waiters: Arc::clone(&shared.waiters) };
+        let network = Network {
+            outbox: Box::new(outbox),
+            forwarder: Arc::new(forwarder),
+            has_peers: Box::new(move || !peers.is_empty()),
+            to_raft,
+            mailbox,
+        };
+        (network, membership, snapshots)
+    }
+}
+
+fn peer_service(
+    config: &Config,
+    engine: &Engine,
+    to_raft: &Mailbox<RaftInput>,
+    snapshots: Arc<OutgoingSnapshots>,
+    etcd_gate: Option<Gate>,
+) -> Result<PeerService, StartError> {
+    let Shared { fatal, member_dir, identity, .. } = engine.shared();
+    let responder = Responder {
+        member_id: identity.member_id,
+        name: config.name.clone(),
+        peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
+        ..Responder::default()
+    };
+    Ok(PeerService {
+        engine: engine.clone(),
+        responder,
+        raft: to_raft.clone(),
+        incoming: incoming(member_dir.as_deref(), to_raft)?,
+        snapshots,
+        bytes_per_sec: config.snapshot_send_bytes_per_sec,
+        pulls: Arc::new(Semaphore::new(PULLS_MAX)),
+        fatal: fatal.clone(),
+        member_dir: member_dir.clone(),
+        etcd_gate,
+        lacks_certificates: lacks_certificates(config),
+    })
+}
+
+/// `resident_bytes` is the size of the other part of the value cache.
+fn read_cache(config: &Config, resident_bytes: usize) -> ReadCache {
+    let bytes = read_cache_bytes(config);
+    tracing::info!(value_cache_bytes = resident_bytes + bytes, "created the value cache");
+    ReadCache::new(bytes)
+}
+
+/// Leases follow a paused clock, which only a runtime with one thread can have.
+fn lease_runtime(peer_runtime: &WeakRuntime) -> WeakRuntime {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::CurrentThread => WeakRuntime::default(),
+        _ => peer_runtime.clone(),
     }
 }
 
@@ -330,8 +314,8 @@ fn tracer(config: &Config) -> Option<(Tracer, Export)> {
 }
 
 /// Receives snapshots from other members and passes them to the raft thread.
-fn incoming(place: &Place, raft: &Mailbox<RaftInput>) -> Result<Incoming, StartError> {
-    let directory = place.member_dir().map(|dir| dir.join("snap"));
+fn incoming(member_dir: Option<&Path>, raft: &Mailbox<RaftInput>) -> Result<Incoming, StartError> {
+    let directory = member_dir.map(|dir| dir.join("snap"));
     let raft = raft.clone();
     let deliver = move |arrived| {
         // If the raft thread has stopped, the sender of the snapshot gets an error.

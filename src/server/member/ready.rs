@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Member;
-use crate::config::{ClusterState, Config};
+use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
@@ -70,7 +70,7 @@ impl Readiness {
         config: &Config,
         advertised: Advertised,
     ) -> Result<(), StartError> {
-        if !config.join.is_empty() || config.initial_cluster_state == ClusterState::Auto {
+        if config.adds_itself() {
             join::become_voter(&self.engine).await;
         }
         let mut role = self.published.role.subscribe();
@@ -138,6 +138,7 @@ mod tests {
 
     use super::*;
     use crate::server::first_start::PeerListeners;
+    use crate::server::start;
 
     #[tokio::test]
     async fn a_member_that_cannot_publish_its_urls_says_so_every_ten_seconds() {
@@ -151,7 +152,7 @@ mod tests {
         // Every request is too large, so publishing fails at once.
         let config = Config { max_request_bytes: 1, ..Config::in_memory() };
         let mut peers = PeerListeners::new(&config);
-        let member = Member::start(&config, &mut peers, None).await.unwrap();
+        let member = start::member(&config, &mut peers, None, Default::default()).await.unwrap();
         member.published.role.subscribe().wait_for(|role| role.leader != 0).await.unwrap();
         tokio::time::pause();
         let ready = member.ready(&config, Advertised::default());

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::config::{AutoCompaction, Config, Gate};
+use crate::config::{AutoCompaction, ClusterState, Config, Gate};
 use crate::engine::Limits;
 use crate::metrics::Metrics;
 use crate::os::memory;
@@ -12,11 +12,12 @@ use crate::runtime::auto_compact::Retention;
 use crate::runtime::checkpoint_thread::FULL_RETRY;
 use crate::runtime::watch_hub::WatchConfig;
 use crate::server::StartError;
-use crate::startup::recover::Place;
+use crate::startup::recover::{Bootstrap, Place};
 use crate::storage::SledLimit;
 use crate::trace;
+use crate::version::ETCD_STORAGE_VERSION;
 
-pub(super) fn place(config: &Config) -> Place {
+pub(in crate::server) fn place(config: &Config) -> Place {
     if config.in_memory {
         return Place::Memory;
     }
@@ -24,6 +25,27 @@ pub(super) fn place(config: &Config) -> Place {
         data_dir: config.data_dir.clone(),
         wal_dir: config.wal_dir.clone(),
         fsync: !config.unsafe_no_fsync,
+    }
+}
+
+pub(in crate::server) fn bootstrap(config: &Config) -> Bootstrap {
+    let initial_cluster = config.initial_cluster.iter().map(|(name, urls)| {
+        (name.clone(), urls.iter().map(|url| url.as_str().to_owned()).collect())
+    });
+    Bootstrap {
+        initial_cluster: initial_cluster.collect(),
+        unnamed: false,
+        cluster_token: config.initial_cluster_token.clone(),
+        own_peer_urls: Vec::new(),
+        name: config.name.clone(),
+        cluster_version: ETCD_STORAGE_VERSION.to_owned(),
+        joins: config.initial_cluster_state == ClusterState::Existing,
+        running: None,
+        max_learners: config.max_learners,
+        force_new_cluster: config.force_new_cluster,
+        initial_snapshot: config.initial_snapshot.clone(),
+        bump_revision: config.initial_snapshot_bump_revision,
+        sled_limit: sled_limit(config),
     }
 }
 
@@ -83,7 +105,7 @@ pub(super) fn settings(
 }
 
 /// Values in sled stay in memory, so they get no more than the newest values get of `--value-cache-bytes`.
-pub(super) fn sled_limit(config: &Config) -> SledLimit {
+fn sled_limit(config: &Config) -> SledLimit {
     match config.value_cache_bytes {
         _ if config.in_memory => SledLimit::of_bytes(0),
         0 => SledLimit::default(),
@@ -108,7 +130,7 @@ fn cache_bytes(
 }
 
 /// A random number from the operating system.
-pub(super) fn random() -> Result<u64, StartError> {
+pub(in crate::server) fn random() -> Result<u64, StartError> {
     getrandom::u64().map_err(StartError::Random)
 }
 

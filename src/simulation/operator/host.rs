@@ -10,6 +10,7 @@ use super::super::random::Random;
 use super::super::{Failure, Planted};
 use crate::pb::kvorumpb::MemberRecord;
 use crate::peer::directories::{Known, Stored, Usage};
+use crate::startup::decision::{self, OwnMember};
 use crate::startup::error::OpenError;
 use crate::startup::force;
 use crate::startup::recover::{self, Bootstrap};
@@ -44,6 +45,7 @@ pub(super) enum Advice {
 pub(super) struct Directory {
     pub(super) disk: Disk,
     pub(super) stored: Stored,
+    pub(super) is_restored: bool,
     /// Whether it has a file that prevents a start.
     pub(super) has_stop_file: bool,
     /// For the checks: the number of the cluster whose data it has. Each cluster that is created, restored or
@@ -64,6 +66,7 @@ impl Directory {
         Ok(Directory {
             stored: Stored::new(state.member_id(), random.next(), usage),
             disk: Disk::with(state, random),
+            is_restored,
             has_stop_file: false,
             cluster: None,
             has_taken_part: false,
@@ -113,10 +116,30 @@ impl Host {
         self.directory.as_ref()?.cluster
     }
 
-    /// Starts the member with the directory that it has. `--force-new-cluster` is used once.
-    pub(super) fn start(&mut self, now: u64, random: &mut Random) -> Result<(), Failure> {
+    /// What a start finds in the directory.
+    pub(super) fn read_directory(&self) -> Result<decision::Directory, Failure> {
+        let Some(directory) = &self.directory else { return Ok(decision::Directory::Empty) };
+        let (state, _, log) =
+            directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
+        Ok(decision::Directory::Member(OwnMember {
+            identity: recover::identity(&state),
+            members: state.members().records(),
+            applied_index: state.applied().index,
+            directories: Known::new(state.member_id(), 0, directory.stored.clone()),
+            begins_with_restore: directory.is_restored,
+            last_entry: log.last(),
+        }))
+    }
+
+    /// Starts the member with the directory that it has.
+    pub(super) fn start(
+        &mut self,
+        is_forced: bool,
+        now: u64,
+        random: &mut Random,
+    ) -> Result<(), Failure> {
         let directory = self.directory.as_mut().expect("a directory");
-        if std::mem::take(&mut self.flags.force_new_cluster) {
+        if is_forced {
             let (state, mut log, mut recovered) =
                 directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
             force::leave_alone(&state, &mut log, &mut recovered)

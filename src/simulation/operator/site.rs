@@ -13,17 +13,23 @@ use super::super::{Failure, Planted};
 use super::host::{Advice, Defect, Directory, Host, Run, TIMING, other_urls, urls};
 use super::splits::{Splits, has_leader};
 use crate::pb::kvorumpb::command::Request;
-use crate::pb::kvorumpb::{MemberPublish, MemberRecord, MembersResponse, SnapshotBegin};
+use crate::pb::kvorumpb::{MemberPublish, MemberRecord, MembersResponse, Responder, SnapshotBegin};
 use crate::peer::directories::Refused;
 use crate::raft::{Kind, Outgoing, Promise};
 use crate::runtime::membership_watch::to_connect;
 use crate::runtime::messages::RaftInput;
+use crate::startup::decision::{
+    Answer, Answers, Decision, Flags, Mode, Refusal, decide, nodes_to_ask,
+};
 use crate::startup::error::OpenError;
+use crate::startup::recover::Bootstrap;
 
 pub(super) const HOSTS: usize = 5;
 
 pub(super) struct Site {
     pub(super) hosts: [Host; HOSTS],
+    /// For the name of each host, the host that has the address to which DNS resolves it.
+    pub(super) dns: [Option<usize>; HOSTS],
     pub(super) random: Random,
     planted: Planted,
     pub(super) splits: Splits,
@@ -45,7 +51,8 @@ pub(super) fn require(holds: bool, rule: &str) -> Result<(), Failure> {
 impl Site {
     pub(super) fn new(seed: u64, planted: Planted) -> Site {
         let (hosts, splits, leaders) = Default::default();
-        Site { hosts, random: Random::new(seed), planted, splits, now: 0, leaders }
+        let dns = std::array::from_fn(Some);
+        Site { hosts, dns, random: Random::new(seed), planted, splits, now: 0, leaders }
     }
 
     pub(super) fn run(&mut self, host: usize) -> &mut Run {
@@ -98,9 +105,10 @@ impl Site {
 
     /// The host whose member accepts connections at these URLs.
     fn listener(&self, peer_urls: &[String]) -> Option<usize> {
-        let host = host_of(peer_urls);
+        let named = host_of(peer_urls);
+        let host = self.dns[named]?;
         let Host { run, defect, has_moved, .. } = &self.hosts[host];
-        let listened = if *has_moved { other_urls(host) } else { urls(host) };
+        let listened = if *has_moved { other_urls(named) } else { urls(named) };
         (run.is_some() && *defect != Some(Defect::WrongAddress) && listened == peer_urls)
             .then_some(host)
     }
@@ -122,25 +130,69 @@ impl Site {
         Some(MembersResponse { cluster_id, members, applied_index, ..Default::default() })
     }
 
+    /// What the running member on `host` answers to a starting node that has called `url`.
+    pub(super) fn answer_at(&self, url: &str, host: usize) -> Option<Answer> {
+        let run = self.hosts[host].run.as_ref()?;
+        let responder = Some(Responder {
+            member_id: run.id,
+            name: format!("m{host}"),
+            peer_urls: urls(host),
+            has_leader: has_leader(&self.hosts, host),
+            ..Responder::default()
+        });
+        let cluster = MembersResponse { responder, ..self.answer(host)? };
+        Some(Answer { url: url.to_owned(), cluster, directories: run.known.told() })
+    }
+
+    /// Starts a host that has etcd's flags. `--force-new-cluster` is used once.
     pub(super) fn start(&mut self, host: usize) -> Result<(), Failure> {
-        if self.hosts[host].directory.is_none() {
-            let mut flags = self.hosts[host].flags.clone();
-            let peers = flags.initial_cluster.iter().filter_map(|(_, urls)| self.listener(urls));
-            let answers: Vec<_> = peers.filter_map(|peer| self.answer(peer)).collect();
-            flags.running = answers.get(self.random.index(answers.len().max(1))).cloned();
-            let host = &mut self.hosts[host];
-            match Directory::create(&flags, false, &mut self.random) {
-                Ok(directory) => (host.directory, host.advice) = (Some(directory), None),
-                Err(error) => {
-                    let has_run = matches!(error, OpenError::Emptied(..));
-                    host.advice =
-                        Some(if has_run { Advice::Replace } else { Advice::CorrectFlags });
-                    return Ok(());
-                }
+        let bootstrap = self.hosts[host].flags.clone();
+        self.hosts[host].flags.force_new_cluster = false;
+        let flags =
+            Flags::new(if bootstrap.joins { Mode::Existing } else { Mode::New }, &bootstrap);
+        let directory = self.hosts[host].read_directory()?;
+        let mut received = Vec::new();
+        for node in nodes_to_ask(&flags, &directory) {
+            received
+                .extend(self.listener(&node.urls).and_then(|to| self.answer_at(&node.urls[0], to)));
+        }
+        // Any peer can be the first to answer.
+        let first = received.get(self.random.index(received.len().max(1))).cloned();
+        let answers = Answers { received: Vec::from_iter(first), was_removed: false };
+        let running = match decide(&flags, &directory, &answers) {
+            Decision::Return => return self.start_member(host, false),
+            Decision::Force => return self.start_member(host, true),
+            Decision::Create => None,
+            Decision::StartAsAdded(cluster) => Some(cluster),
+            Decision::Refuse(refusal) => {
+                let has_run = matches!(refusal, Refusal::Emptied(_));
+                self.note_refusal(host, has_run);
+                return Ok(());
+            }
+            other => return require(false, &format!("etcd's flags never lead to {other:?}")),
+        };
+        match Directory::create(&Bootstrap { running, ..bootstrap }, false, &mut self.random) {
+            Ok(directory) => {
+                self.hosts[host].directory = Some(directory);
+                self.hosts[host].advice = None;
+                self.start_member(host, false)
+            }
+            Err(error) => {
+                self.note_refusal(host, matches!(error, OpenError::Emptied(..)));
+                Ok(())
             }
         }
+    }
+
+    fn note_refusal(&mut self, host: usize, has_run: bool) {
+        self.hosts[host].advice =
+            Some(if has_run { Advice::Replace } else { Advice::CorrectFlags });
+    }
+
+    /// Starts the member in the directory of a host.
+    pub(super) fn start_member(&mut self, host: usize, is_forced: bool) -> Result<(), Failure> {
         let before = self.hosts[host].cluster();
-        self.hosts[host].start(self.now, &mut self.random)?;
+        self.hosts[host].start(is_forced, self.now, &mut self.random)?;
         self.splits.note_start(before, self.hosts[host].cluster());
         Ok(())
     }
@@ -261,8 +313,9 @@ impl Site {
         }
         if self.planted != Planted::AcceptsOtherDirectories {
             let theirs = self.run(to).known.told();
+            let responder = self.run(to).id;
             let run = self.run(host);
-            match run.known.connect(peer.id, Some(&theirs), &answer.members, run.has_promised) {
+            match run.known.connect(responder, Some(&theirs), &answer.members, run.has_promised) {
                 Ok(stored) => self.hosts[host].store(stored),
                 Err(Refused::Replaced(_)) => return self.stop(host),
                 // This advice is for the side that the operator gives up.

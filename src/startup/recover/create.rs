@@ -37,18 +37,29 @@ use crate::storage::{
 const SYNCED_MIN: usize = 2;
 
 impl OnDisk<'_> {
-    /// Creates a new or joining member, or completes one after an interrupted start.
+    /// The log that an interrupted first start has left in a directory without `CURRENT`, if there is one.
+    /// Refuses the files of a member that has run.
+    pub(super) fn interrupted_start(
+        &self,
+        bootstrap: &Bootstrap,
+    ) -> Result<Option<(Log, Recovered)>, OpenError> {
+        let checkpoint = DiskGenerations::any(&self.member_dir)?;
+        if Log::exists(&self.log_dir)? {
+            return self.begun_log(checkpoint, bootstrap).map(Some);
+        }
+        match checkpoint {
+            Some(checkpoint) => Err(self.current_missing(Lost::CurrentAndMore, &checkpoint)),
+            None => Ok(None),
+        }
+    }
+
+    /// Creates a new or joining member. `begun` is the result of [`OnDisk::interrupted_start`].
     pub(super) fn begin(
         &self,
+        begun: Option<(Log, Recovered)>,
         separate_log: bool,
         bootstrap: &Bootstrap,
     ) -> Result<Recovery, OpenError> {
-        let has_log = Log::exists(&self.log_dir)?;
-        let checkpoint = DiskGenerations::any(&self.member_dir)?;
-        if !has_log && let Some(checkpoint) = &checkpoint {
-            return Err(self.current_missing(Lost::CurrentAndMore, checkpoint));
-        }
-        let begun = if has_log { Some(self.begun_log(checkpoint, bootstrap)?) } else { None };
         let mut state = first_state(bootstrap, self.data_dir)?;
         let snapshot = initial_snapshot(bootstrap)?;
         if !bootstrap.joins && snapshot.is_none() {
@@ -218,12 +229,7 @@ pub(crate) fn first_state(
         return Ok(StateMachine::joining(this.id, cluster_id, members, version));
     }
     let this = initial.iter().find(|(name, _)| *name == bootstrap.name);
-    let (_, peer_urls) = this.ok_or_else(|| {
-        let name = &bootstrap.name;
-        OpenError::CorrectFlags(format!(
-            "--initial-cluster does not contain --name={name}; add {name}=<peer url> to it"
-        ))
-    })?;
+    let (_, peer_urls) = this.ok_or_else(|| OpenError::not_listed(&bootstrap.name))?;
     let id = member_id(peer_urls, &bootstrap.cluster_token);
     let mut named = initial.clone();
     if bootstrap.unnamed {
@@ -236,26 +242,6 @@ pub(crate) fn first_state(
         let peer_urls = bootstrap.own_peer_urls.clone();
         // This cannot fail, because no other member has these URLs.
         let _ = members.change(Change::Update(MemberRecord { peer_urls, ..this }));
-    }
-    if let Some(cluster) = &bootstrap.running {
-        if let Some(this) = cluster.members.iter().find(|member| member.id == id) {
-            refuse_started(this, data_dir)?;
-        } else if cluster.cluster_id == members.cluster_id() {
-            return Err(OpenError::CorrectFlags(format!(
-                "the member has been permanently removed from the cluster, and \
-                 --initial-cluster-state=new would give it its old ID {id:x}: run `etcdctl member add` \
-                 if you have not done so, and start with --initial-cluster-state=existing"
-            )));
-        }
-        if cluster.cluster_id != members.cluster_id() {
-            tracing::warn!(
-                local_cluster_id = format!("{:x}", members.cluster_id()),
-                peer_cluster_id = format!("{:x}", cluster.cluster_id),
-                "a peer belongs to another cluster: --initial-cluster and --initial-cluster-token \
-                 must be the same on all members. To join a running cluster instead, move this \
-                 data directory aside and set --initial-cluster-state=existing"
-            );
-        }
     }
     Ok(StateMachine::bootstrap(id, members, version))
 }

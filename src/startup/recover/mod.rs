@@ -34,7 +34,7 @@
 //! | a log of another member or cluster             | the log or the checkpoint is misplaced    |
 //! | a log that ends before the applied index       | the missing entries were acknowledged     |
 //! | a log that starts after the applied index      | the checkpoint is an old copy             |
-//! | no data, but peers know that this member ran   | it may have acknowledged the lost entries |
+//! | a joining member that the peers have seen run  | it may have acknowledged the lost entries |
 //!
 //! One case is valid: the log may end before the applied index if the checkpoint was installed from
 //! another member's snapshot. A crash then prevented the reset of the log, and `open` completes it. A
@@ -61,6 +61,7 @@ use super::import;
 use super::overwritten;
 use super::{rescue, stage};
 use crate::etcd_files::marker;
+use crate::invariant::Must as _;
 use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
 use crate::os::files;
 use crate::pb::kvorumpb::MembersResponse;
@@ -94,12 +95,12 @@ pub struct Bootstrap {
     pub cluster_version: String,
     /// `--initial-cluster-state=existing`: a new member joins a running cluster.
     pub joins: bool,
-    /// The member list from a peer; `None` if no peer answered. That is usual while a new cluster
-    /// starts, but a joining member needs the list.
+    /// The member list from a peer, which a joining member needs.
     pub running: Option<MembersResponse>,
     /// `--max-learners`.
     pub max_learners: u64,
-    /// `--force-new-cluster`: a returning member continues without the other members.
+    /// `--force-new-cluster`: the caller may remove the other members afterwards. So data is opened that this member
+    /// could not use together with them.
     pub force_new_cluster: bool,
     /// `--initial-snapshot`: a new member starts with the data of this file.
     pub initial_snapshot: Option<PathBuf>,
@@ -126,8 +127,7 @@ impl Bootstrap {
         }
     }
 
-    /// The peer URLs of all other members, in etcd's order. The caller requests
-    /// [`Bootstrap::running`] from them.
+    /// The peer URLs of all other members, in etcd's order.
     pub fn other_peer_urls(&self) -> Vec<String> {
         let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
         let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
@@ -160,6 +160,16 @@ impl Place {
             Place::Disk { data_dir, .. } => Some(data_dir.join("member")),
         }
     }
+
+    /// The directories whose disks the member fills.
+    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+        match self {
+            Place::Memory => Vec::new(),
+            Place::Disk { data_dir, wal_dir, .. } => {
+                [data_dir].into_iter().chain(wal_dir).cloned().collect()
+            }
+        }
+    }
 }
 
 /// A member that was opened or created.
@@ -180,8 +190,7 @@ pub struct Recovery {
     pub is_new: bool,
 }
 
-/// Whether [`open`] creates a member, or refuses because files of an earlier member are missing. In
-/// both cases the caller should request [`Bootstrap::running`] from the peers. Changes nothing.
+/// Whether [`open`] creates a member, or refuses because files of an earlier member are missing. Changes nothing.
 ///
 /// # Errors
 /// An I/O error.
@@ -287,56 +296,120 @@ fn adopt(
 /// [`OpenError`]. Nothing was changed, except that a new member may be incomplete. The next attempt
 /// completes it.
 pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
-    match place {
-        Place::Memory => create::in_memory(bootstrap),
+    let opened = match place {
+        Place::Memory => return create::in_memory(bootstrap),
         Place::Disk { data_dir, wal_dir, fsync } => {
-            let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
-            check_directory(data_dir)?;
-            let claim = Claim::of(data_dir, *fsync).map_err(|error| unusable(data_dir, error))?;
-            let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.clone()))?;
-            adopt(&claim, wal_dir.as_deref(), *fsync, bootstrap.force_new_cluster)?;
-            disk.remove_remains()?;
-            remove_overwritten(&disk)?;
-            refuse_if_stopped(&disk, bootstrap)?;
-            let opened = if DiskGenerations::is_new(&disk.member_dir)? {
-                refuse_if_saved(data_dir, &disk.member_dir)?;
-                disk.begin(wal_dir.is_some(), bootstrap)
-            } else {
-                tracing::info!(
-                    data_dir = %data_dir.display(),
-                    dir_type = "member",
-                    "server has already been initialized; the flags --initial-* are ignored"
-                );
-                disk.recover(bootstrap)
-            };
-            let recovery = match opened {
-                Err(error) if error.is_of_current() && current::repair(&disk)? => {
-                    disk.recover(bootstrap)?
-                }
-                Err(error) if rescue::rewrite(&disk.member_dir, &error, bootstrap.sled_limit)? => {
-                    disk.recover(bootstrap)?
-                }
-                opened => opened?,
-            };
-            overwritten::remove_list(&disk.member_dir).map_err(|error| disk.unusable(error))?;
-            // These exist here only after --force-new-cluster, or if the rest of the data was removed.
-            for stop in StopFile::PREVENT_START {
-                stop.remove(&disk.member_dir).map_err(|error| unusable(data_dir, error))?;
-            }
-            if wal_dir.is_some() {
-                // Stops an etcd that is started by mistake with only this --data-dir.
-                Log::guard(&disk.member_dir.join("wal"));
-            }
-            marker::put(&disk.member_dir, *fsync);
-            Ok(recovery)
+            open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Create)?
         }
+    };
+    Ok(opened.must("an empty directory has got a member"))
+}
+
+/// Like [`open`], but returns `None` instead of creating a member.
+///
+/// # Errors
+/// [`OpenError`].
+pub(crate) fn open_existing(
+    place: &Place,
+    bootstrap: &Bootstrap,
+) -> Result<Option<Recovery>, OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(None) };
+    // The claim would create and sync the directory, only to remove it again.
+    if wal_dir.is_none() && matches!(data_dir.try_exists(), Ok(false)) {
+        return Ok(None);
     }
+    open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Leave)
+}
+
+/// What happens to a directory without a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfEmpty {
+    Create,
+    Leave,
+}
+
+fn open_on_disk(
+    data_dir: &Path,
+    wal_dir: Option<&Path>,
+    fsync: bool,
+    bootstrap: &Bootstrap,
+    if_empty: IfEmpty,
+) -> Result<Option<Recovery>, OpenError> {
+    let disk = OnDisk::of(data_dir, wal_dir, fsync);
+    check_directory(data_dir)?;
+    let claim = Claim::of(data_dir, fsync).map_err(|error| unusable(data_dir, error))?;
+    let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
+    adopt(&claim, wal_dir, fsync, bootstrap.force_new_cluster)?;
+    disk.remove_remains()?;
+    remove_overwritten(&disk)?;
+    refuse_if_stopped(&disk, bootstrap.force_new_cluster)?;
+    let opened = if DiskGenerations::is_new(&disk.member_dir)? {
+        refuse_if_saved(data_dir, &disk.member_dir)?;
+        match disk.interrupted_start(bootstrap) {
+            Ok(_) if if_empty == IfEmpty::Leave => return Ok(None),
+            Ok(begun) => disk.begin(begun, wal_dir.is_some(), bootstrap),
+            Err(error) => Err(error),
+        }
+    } else {
+        tracing::info!(
+            data_dir = %data_dir.display(),
+            dir_type = "member",
+            "server has already been initialized; the flags --initial-* are ignored"
+        );
+        disk.recover(bootstrap)
+    };
+    let recovery = match opened {
+        Err(error) if error.is_of_current() && current::repair(&disk)? => {
+            disk.recover(bootstrap)?
+        }
+        Err(error) if rescue::rewrite(&disk.member_dir, &error, bootstrap.sled_limit)? => {
+            disk.recover(bootstrap)?
+        }
+        opened => opened?,
+    };
+    overwritten::remove_list(&disk.member_dir).map_err(|error| disk.unusable(error))?;
+    if recovery.is_new {
+        // These are left if only the rest of the data was removed.
+        remove_stop_files(&disk)?;
+    }
+    if wal_dir.is_some() {
+        // Stops an etcd that is started by mistake with only this --data-dir.
+        Log::guard(&disk.member_dir.join("wal"));
+    }
+    marker::put(&disk.member_dir, fsync);
+    Ok(Some(recovery))
+}
+
+/// Removes all other members from a member that was opened with [`Bootstrap::force_new_cluster`]. Blocks.
+///
+/// # Errors
+/// [`OpenError::Force`], or an I/O error.
+pub(crate) fn force(place: &Place, recovery: Recovery) -> Result<Recovery, OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(recovery) };
+    let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
+    let Recovery { state, mut log, identity, .. } = recovery;
+    let Start { hard_state, start: first, unread, entries, .. } = recovery.start;
+    let mut recovered =
+        Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
+    force::refuse_if_told(&disk.member_dir, state.member_id())?;
+    force::leave_alone(&state, log.as_mut(), &mut recovered)?;
+    remove_stop_files(&disk)?;
+    Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
+}
+
+/// Checks that a member which was opened with [`Bootstrap::force_new_cluster`] may continue without [`force`].
+///
+/// # Errors
+/// [`OpenError::Stopped`], or an I/O error.
+pub(crate) fn check_unforced(place: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(()) };
+    refuse_if_stopped(&OnDisk::of(data_dir, wal_dir.as_deref(), *fsync), false)
 }
 
 /// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
-fn refuse_if_stopped(disk: &OnDisk<'_>, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+fn refuse_if_stopped(disk: &OnDisk<'_>, is_forced: bool) -> Result<(), OpenError> {
     // The flag may be left from before the directory was lost.
-    let holds = |stop: &StopFile| !bootstrap.force_new_cluster || *stop == StopFile::SecondCluster;
+    let holds = |stop: &StopFile| !is_forced || *stop == StopFile::SecondCluster;
     for stop in StopFile::PREVENT_START.into_iter().filter(holds) {
         let path = stop.path(&disk.member_dir);
         if path.try_exists().map_err(|error| unusable(disk.data_dir, error))?
@@ -344,6 +417,13 @@ fn refuse_if_stopped(disk: &OnDisk<'_>, bootstrap: &Bootstrap) -> Result<(), Ope
         {
             return Err(OpenError::Stopped { path, reason: stop.to_string() });
         }
+    }
+    Ok(())
+}
+
+fn remove_stop_files(disk: &OnDisk<'_>) -> Result<(), OpenError> {
+    for stop in StopFile::PREVENT_START {
+        stop.remove(&disk.member_dir).map_err(|error| disk.unusable(error))?;
     }
     Ok(())
 }
@@ -396,10 +476,6 @@ impl OnDisk<'_> {
             complete_install(&mut log, &mut recovered, state.applied())?;
         }
         read_end(&log, &mut recovered, applied)?;
-        if bootstrap.force_new_cluster {
-            force::refuse_if_told(&self.member_dir, state.member_id())?;
-            force::leave_alone(&state, &mut log, &mut recovered)?;
-        }
         generations.discard();
         // In this order, so that an earlier version refuses the format and does not miss the log.
         generations.raise_format()?;

@@ -276,34 +276,27 @@ fn what_was_begun_for_another_is_not_completed() {
 }
 
 #[test]
-fn a_member_that_the_others_saw_running_does_not_begin_anew() {
+fn a_member_that_the_others_saw_running_does_not_join_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut cluster = running();
     cluster.members.pop();
-    for joins in [false, true] {
-        let wiped = Bootstrap { running: Some(cluster.clone()), joins, ..founder() };
-        let error = refusal(dir.path(), &wiped).to_string();
-        assert!(
-            error.starts_with("member b71f75320dc06a6c has already been bootstrapped"),
-            "{error}"
-        );
-        assert!(is_new(&place(dir.path())).expect("looks"), "nothing was made");
-    }
-    // The other members have started, and this one starts late.
-    let late = cluster.members.iter_mut().find(|member| member.id == IDS[0]).expect("is in it");
-    late.client_urls.clear();
-    let late = Bootstrap { running: Some(cluster), ..founder() };
-    assert_founded(&begin(dir.path(), &late), true);
+    let wiped = Bootstrap { running: Some(cluster), joins: true, ..founder() };
+    let error = refusal(dir.path(), &wiped).to_string();
+    assert!(error.starts_with("member b71f75320dc06a6c has already been bootstrapped"), "{error}");
+    assert!(is_new(&place(dir.path())).expect("looks"), "nothing was made");
 }
 
 #[test]
-fn a_removed_member_gets_no_directory_with_its_old_id() {
+fn only_a_member_that_exists_is_opened_as_an_existing_one() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut cluster = running();
-    cluster.members.retain(|member| member.id != IDS[0]);
-    let error = refusal(dir.path(), &Bootstrap { running: Some(cluster), ..founder() }).to_string();
-    assert!(error.contains("start with --initial-cluster-state=existing"), "{error}");
-    assert!(!dir.path().join("member").exists(), "nothing was made");
+    let data_dir = dir.path().join("data");
+    let exists = |dir: &Path| open_existing(&place(dir), &founder()).expect("opens").is_some();
+    assert!(!exists(dir.path()) && !exists(&data_dir));
+    assert_eq!(fs::read_dir(dir.path()).expect("is there").count(), 0, "nothing was made");
+    drop(begin(&data_dir, &founder()));
+    assert!(exists(&data_dir));
+    lose_current(&data_dir);
+    assert!(!exists(&data_dir), "its first start was interrupted");
 }
 
 #[test]
@@ -363,11 +356,37 @@ fn an_old_checkpoint_that_was_installed_is_called_an_old_one() {
 }
 
 #[test]
+fn a_log_that_ends_before_the_checkpoint_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    drop(begin(dir.path(), &founder()));
+    let (_, mut storage) = DiskGenerations::open(&dir.path().join("member")).expect("opens");
+    let head = storage.get(Table::Head, records::HEAD).expect("intact").expect("there");
+    let head = CheckpointHead { applied_index: 9, ..CheckpointHead::decode(head).expect("a head") };
+    let mut batch = Batch::new();
+    batch.put(Table::Head, records::HEAD, head.encode_to_vec());
+    storage.write(batch).expect("written");
+    storage.sync().expect("synced");
+    drop(storage);
+    let error = refusal(dir.path(), &founder()).to_string();
+    assert!(error.contains("the checkpoint holds entries up to index 9"), "{error}");
+}
+
+#[test]
+fn a_restore_that_has_not_written_current_does_not_become_the_member() {
+    let dir = tempfile::tempdir().expect("a directory");
+    drop(begin(dir.path(), &founder()));
+    lose_current(dir.path());
+    fs::rename(dir.path().join("member"), stage::directory(dir.path())).expect("is there");
+    assert!(matches!(refusal(dir.path(), &founder()), OpenError::RestoreCutShort(_)));
+    assert!(!dir.path().join("member").exists());
+}
+
+#[test]
 fn a_forced_member_has_the_others_removals_in_its_log() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(begin(dir.path(), &founder()));
     let forces = Bootstrap { force_new_cluster: true, ..founder() };
-    let start = begin(dir.path(), &forces).start;
+    let start = force(&place(dir.path()), begin(dir.path(), &forces)).expect("is forced").start;
     assert_eq!((start.entries.len(), start.hard_state.commit), (2, 3));
     // The entries stay in the log, with or without the flag.
     let again = begin(dir.path(), &founder()).start;

@@ -28,7 +28,7 @@ use super::super::gather::Gather;
 use super::super::half_closed::{Answering, HalfClosed};
 use super::calls::Executor;
 use super::rejections::Rejections;
-use super::routes::Routes;
+use super::routes::{LaterRoutes, Routes, replaced};
 use super::sniffed::Sniffed;
 use super::socket::{Addresses, Io, Security};
 use super::{Connection, NextProtocol, ServeOptions};
@@ -81,6 +81,8 @@ const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 /// State that all connections of a listener share.
 pub(super) struct Shared {
     routes: Routes,
+    /// See [`run_until_replaced`](super::run_until_replaced).
+    later: Option<LaterRoutes>,
     pub(super) options: ServeOptions,
     stopped: watch::Receiver<bool>,
     kept_out: Mutex<Rejections>,
@@ -89,10 +91,11 @@ pub(super) struct Shared {
 impl Shared {
     pub(super) fn new(
         routes: Routes,
+        later: Option<LaterRoutes>,
         options: ServeOptions,
         stopped: watch::Receiver<bool>,
     ) -> Shared {
-        Shared { routes, options, stopped, kept_out: Mutex::default() }
+        Shared { routes, later, options, stopped, kept_out: Mutex::default() }
     }
 
     /// Serves a connection until it closes. Errors affect only this client.
@@ -115,7 +118,14 @@ impl Shared {
         match (opened, handshake) {
             (Ok(None), _) => {}
             (Ok(Some((stream, http2, connection))), _) => {
-                self.requests(stream, http2, connection).await;
+                let routes = tokio::select! {
+                    biased;
+                    routes = self.routes(http2) => routes,
+                    () = raised(&mut stopped) => None,
+                };
+                if let Some(routes) = routes {
+                    self.requests(stream, http2, connection, routes).await;
+                }
             }
             (Err(error), Some(handshake)) if is_kept_out(&error) => {
                 self.log_rejection(is_peer, remote, &handshake, &error);
@@ -124,6 +134,16 @@ impl Shared {
                 tracing::debug!(remote = remote.map(field::display), %error, "rejected connection")
             }
         }
+    }
+
+    /// The routes of a new connection; `None` if it has waited for them in vain.
+    async fn routes(&self, http2: bool) -> Option<Routes> {
+        let Some(later) = &self.later else { return Some(self.routes.clone()) };
+        if !http2 && later.borrow().is_none() {
+            return Some(self.routes.clone());
+        }
+        // Nothing reads from the connection meanwhile, so its client may be gone.
+        timeout(self.options.header_read_timeout, replaced(later.clone())).await.ok()?
     }
 
     /// Warns about a failed handshake with etcd's message and fields, which scripts look for.
@@ -225,7 +245,13 @@ impl Shared {
         Ok(any.then_some((stream, http2, connection)))
     }
 
-    async fn requests(&self, stream: Box<dyn Io>, http2: bool, connection: Connection) {
+    async fn requests(
+        &self,
+        stream: Box<dyn Io>,
+        http2: bool,
+        connection: Connection,
+        routes: Routes,
+    ) {
         let executor = Executor::default();
         let builder = builder(&self.options, executor.clone());
         let min_ping_interval = if connection.tls {
@@ -234,7 +260,7 @@ impl Shared {
             self.options.min_ping_interval
         };
         let pings = min_ping_interval.map(|interval| Pings::new(interval, connection.remote));
-        let (routes, connection) = (self.routes.clone(), Arc::new(connection));
+        let connection = Arc::new(connection);
         // Handlers find the connection in the extensions of their request.
         let answer = move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));

@@ -52,8 +52,8 @@ use crate::os::task;
 
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
 pub(crate) use next_protocol::NextProtocol;
-pub(crate) use routes::is_grpc;
 pub use routes::{Grpc, Routes};
+pub(crate) use routes::{LaterRoutes, is_grpc, replaced};
 pub(crate) use socket::Spare;
 pub(super) use socket::unix_path;
 pub use socket::{Io, Listener, SocketOptions, is_listening};
@@ -162,9 +162,21 @@ pub(crate) async fn run(
     options: ServeOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
+    run_until_replaced(listener, routes, None, options, shutdown).await;
+}
+
+/// Like [`run`]. If there are `later` routes, `routes` serve only HTTP/1 connections that arrive before those are
+/// known. HTTP/2 connections get no answer until then.
+pub(crate) async fn run_until_replaced(
+    listener: impl Borrow<Listener> + Send,
+    routes: Routes,
+    later: Option<LaterRoutes>,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()> + Send,
+) {
     let url = listener.borrow().local_url().clone();
     let (stop, stopped) = watch::channel(false);
-    let shared = Arc::new(Shared::new(routes, options, stopped));
+    let shared = Arc::new(Shared::new(routes, later, options, stopped));
     let slots = Arc::new(Semaphore::new(shared.options.max_connections));
     let mut connections = JoinSet::new();
     let (mut limit_warnings, mut accept_warnings) = (Warnings::default(), Warnings::default());

@@ -11,6 +11,7 @@ use futures_util::TryFutureExt as _;
 use http::header::{CONTENT_TYPE, DATE};
 use http::{Request, Version};
 use hyper::body::Incoming;
+use tokio::sync::watch;
 use tonic::codegen::BoxFuture;
 use tower::Service as _;
 
@@ -28,6 +29,14 @@ pub struct Routes {
     /// If set, gets the gRPC calls. Each router that a call passes matches its path again, and wraps the
     /// call and its bodies in new allocations.
     pub grpc: Option<Grpc>,
+}
+
+/// The routes that replace the first ones of a listener, once they are known.
+pub(crate) type LaterRoutes = watch::Receiver<Option<Routes>>;
+
+/// Waits for these routes. `None` if there will be none.
+pub(crate) async fn replaced(mut later: LaterRoutes) -> Option<Routes> {
+    later.wait_for(Option::is_some).await.ok()?.clone()
 }
 
 impl From<Router> for Routes {

@@ -1,0 +1,165 @@
+//! The listeners for clients and metrics, from the moment they are bound until they serve.
+//!
+//! Usually their connections wait in the kernel's backlog until then, as in etcd. But a node with `auto` or `--join`
+//! can wait for other nodes for a long time, and a restart would not help it. So it answers `/livez` at once. All
+//! other requests still wait, and so do HTTP/2 connections: a gRPC client would take a member that answers on one
+//! for ready, and send calls to it.
+
+use std::mem;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::api::http::starting_router;
+use crate::config::Config;
+use crate::faults::Gate;
+use crate::os::task;
+use crate::server::sockets::{grpc_serve_options, serve_options};
+use crate::server::{events, runtime_end};
+use crate::transport::listener::{self, Listener, Routes, ServeOptions};
+
+/// The listeners of one flag.
+struct Group {
+    listeners: Vec<Arc<Listener>>,
+    options: ServeOptions,
+    /// Gives the listeners their routes, if they already accept connections.
+    later: Option<watch::Sender<Option<Routes>>>,
+}
+
+/// See the module documentation.
+pub(super) struct ClientPorts {
+    clients: Group,
+    http_only: Group,
+    metrics: Group,
+    /// Becomes true when the server stops.
+    stops: watch::Receiver<bool>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl ClientPorts {
+    /// Takes the listeners for clients, for HTTP alone and for metrics. Only members of a test cluster have a `gate`.
+    pub(super) fn new(
+        config: &Config,
+        [clients, http_only, metrics]: [Vec<Listener>; 3],
+        gate: Option<Gate>,
+        stops: watch::Receiver<bool>,
+    ) -> ClientPorts {
+        let group = |listeners: Vec<Listener>, options| Group {
+            listeners: listeners.into_iter().map(Arc::new).collect(),
+            options: ServeOptions { gate: gate.clone(), ..options },
+            later: None,
+        };
+        ClientPorts {
+            clients: group(clients, grpc_serve_options(config)),
+            http_only: group(http_only, serve_options(config)),
+            metrics: group(metrics, serve_options(config)),
+            stops,
+            tasks: Vec::new(),
+        }
+    }
+
+    /// Begins to answer `/livez` on each listener that serves HTTP.
+    pub(super) fn answer_livez(&mut self) {
+        let with_health =
+            if self.has_http_only() { &mut self.http_only } else { &mut self.clients };
+        for group in [with_health, &mut self.metrics] {
+            let (sender, later) = watch::channel(None);
+            let routes = Routes::from(starting_router(later.clone()));
+            for listener in &group.listeners {
+                let stopped = group.stopped(listener, &self.stops);
+                let (routes, options) = (routes.clone(), group.options.clone());
+                let later = Some(later.clone());
+                let serving = listener::run_until_replaced(
+                    Arc::clone(listener),
+                    routes,
+                    later,
+                    options,
+                    stopped,
+                );
+                self.tasks.push(task::spawn(serving));
+            }
+            group.later = Some(sender);
+        }
+    }
+
+    /// Whether the listeners for clients serve only gRPC.
+    pub(super) fn has_http_only(&self) -> bool {
+        !self.http_only.listeners.is_empty()
+    }
+
+    pub(super) fn serve_metrics(&mut self, routes: Routes) {
+        self.metrics.listeners.iter().for_each(|listener| events::serving_metrics(listener));
+        self.tasks.extend(self.metrics.serve(routes, &self.stops, watch::channel(true).1));
+    }
+
+    /// Serves the clients as soon as `is_ready` is true.
+    pub(super) fn serve_clients(
+        &mut self,
+        clients: Routes,
+        http_only: Routes,
+        is_ready: &watch::Receiver<bool>,
+    ) {
+        let traffic = if self.has_http_only() { "grpc" } else { "grpc+http" };
+        let groups =
+            [(&mut self.clients, clients, traffic), (&mut self.http_only, http_only, "http")];
+        for (group, routes, traffic) in groups {
+            group.listeners.iter().for_each(|listener| events::serving_clients(listener, traffic));
+            self.tasks.extend(group.serve(routes, &self.stops, is_ready.clone()));
+        }
+    }
+
+    /// The tasks of the listeners. They end after the server has begun to stop.
+    pub(super) fn into_tasks(self) -> Vec<JoinHandle<()>> {
+        self.tasks
+    }
+}
+
+impl Group {
+    /// Hands the listeners over to tasks, which serve `routes` as soon as `is_ready` is true. If its sender is dropped
+    /// before, the server has failed or stopped.
+    fn serve(
+        &mut self,
+        routes: Routes,
+        stops: &watch::Receiver<bool>,
+        mut is_ready: watch::Receiver<bool>,
+    ) -> Vec<JoinHandle<()>> {
+        let listeners = mem::take(&mut self.listeners);
+        if let Some(later) = self.later.take() {
+            return vec![task::spawn(async move {
+                if is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+                    later.send_replace(Some(routes));
+                }
+            })];
+        }
+        let mut tasks = Vec::new();
+        for listener in listeners {
+            let stopped = self.stopped(&listener, stops);
+            let serving = listener::run(listener, routes.clone(), self.options.clone(), stopped);
+            let mut is_ready = is_ready.clone();
+            tasks.push(task::spawn(async move {
+                if is_ready.wait_for(|is_ready| *is_ready).await.is_ok() {
+                    serving.await;
+                }
+            }));
+        }
+        tasks
+    }
+
+    /// Completes when the server stops.
+    fn stopped(
+        &self,
+        listener: &Listener,
+        stops: &watch::Receiver<bool>,
+    ) -> futures_util::future::BoxFuture<'static, ()> {
+        let mut stops = stops.clone();
+        if self.options.gate.is_none() {
+            return Box::pin(runtime_end::stopped(listener, stops));
+        }
+        // A test cluster has its own runtime, and aborts these tasks to kill a member.
+        Box::pin(async move {
+            // An error means that the sender was dropped, which also means stop.
+            let _ = stops.wait_for(|stops| *stops).await;
+        })
+    }
+}

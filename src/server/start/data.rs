@@ -1,0 +1,90 @@
+//! The fourth phase of a start: carries out the plan in the data directory.
+
+use super::directory::age;
+use super::plan::Plan;
+use super::warnings::warn_of_flags;
+use crate::config::Config;
+use crate::engine::Limits;
+use crate::peer::directories::Directories;
+use crate::peer::proofs::Proofs;
+use crate::runtime::fatal::Fatal;
+use crate::server::StartError;
+use crate::server::blocking::blocking;
+use crate::server::first_start::PeerListeners;
+use crate::server::member::settings::random;
+use crate::server::member::{Data, Prepared};
+use crate::server::sockets::own_peer_urls;
+use crate::snapshot::transfer::RESUME_MAX;
+use crate::startup::recover::{self, Place, Recovery};
+
+/// Creates or forces the member, if that is the plan, and opens its other files.
+pub(super) async fn carry_out(
+    config: &Config,
+    prepared: &Prepared,
+    plan: Plan,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Data, StartError> {
+    let place = prepared.place.clone();
+    let is_forced = matches!(plan, Plan::Force(_));
+    let mut recovery = match plan {
+        Plan::Create(mut bootstrap) => {
+            listeners.bind()?;
+            if bootstrap.initial_cluster.len() == 1 {
+                bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
+            }
+            // A restore may have ended since the directory was read. Nothing has decided to force that member.
+            bootstrap.force_new_cluster = false;
+            blocking(move || recover::open(&place, &bootstrap)).await??
+        }
+        Plan::Return(recovery) => recovery,
+        Plan::Force(recovery) => blocking(move || recover::force(&place, recovery)).await??,
+    };
+    warn_of_flags(config, &recovery.state, recovery.is_new);
+    set_timing(config, &prepared.limits, &mut recovery)?;
+    log_start(config, &prepared.limits, &recovery);
+
+    let (member_id, is_new) = (recovery.identity.member_id, recovery.is_new);
+    let (age, random) = (age(config, &recovery), random()?);
+    let fsync = matches!(prepared.place, Place::Disk { fsync: true, .. });
+    let member_dir = prepared.place.member_dir();
+    let open_files = move || {
+        let dir = member_dir.as_deref();
+        (Directories::open(dir, fsync, member_id, age, random), Proofs::open(dir, is_new))
+    };
+    let (directories, proofs) = blocking(open_files).await?;
+    if is_forced {
+        directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
+    }
+    Ok(Data { recovery, directories, proofs })
+}
+
+fn set_timing(config: &Config, limits: &Limits, recovery: &mut Recovery) -> Result<(), StartError> {
+    let start = &mut recovery.start;
+    start.election_ticks = limits.election_ticks() as usize;
+    start.pre_vote = config.pre_vote;
+    start.seed = random()?;
+    start.catch_up_entries = config.snapshot_catchup();
+    start.resume_ticks = u64::from(limits.ticks(RESUME_MAX));
+    Ok(())
+}
+
+fn log_start(config: &Config, limits: &Limits, recovery: &Recovery) {
+    let Recovery { state, start, identity, is_new, .. } = recovery;
+    tracing::info!(
+        member_id = format!("{:x}", identity.member_id),
+        cluster_id = format!("{:x}", identity.cluster_id),
+        name = config.name,
+        data_dir = %config.data_dir.display(),
+        is_new,
+        applied_index = state.applied().index,
+        log_start = start.start.index,
+        log_entries = start.last_entry().index - start.start.index,
+        revision = state.store().revision(),
+        heartbeat_interval = ?limits.heartbeat,
+        election_timeout = ?limits.election_timeout,
+        snapshot_count = config.snapshot_entries(),
+        snapshot_catchup_entries = config.snapshot_catchup(),
+        quota_backend_bytes = limits.quota_bytes,
+        "starting a member"
+    );
+}

@@ -1,0 +1,131 @@
+//! The first phase of a start: reads the flags that describe the cluster, and the data directory.
+
+use crate::config::{ClusterState, Config, Url};
+use crate::log::{BOOTSTRAP, HardState};
+use crate::peer::directories::{Age, Directories, Usage};
+use crate::raft::Start;
+use crate::server::blocking::blocking;
+use crate::server::discovery::registry::Registry;
+#[cfg(feature = "discovery")]
+use crate::server::discovery::srv;
+use crate::server::first_start::PeerListeners;
+use crate::server::member::Prepared;
+use crate::server::member::settings::{bootstrap, random};
+use crate::server::sockets::peer_timeouts;
+use crate::server::{StartError, repair};
+use crate::startup::decision::{Directory, Flags, Mode, Node, OwnMember};
+use crate::startup::recover::{self, Bootstrap, Recovery};
+use crate::startup::stage::RESTORED;
+
+/// What a start knows before it asks the other nodes.
+pub(super) struct Found {
+    pub(super) flags: Flags,
+    /// The flags for creating a member, with the results of discovery.
+    pub(super) bootstrap: Bootstrap,
+    pub(super) directory: Directory,
+    /// The data of the member in the directory.
+    pub(super) recovery: Option<Recovery>,
+}
+
+/// Opens the member in the data directory, if there is one. This can import or repair it, but creates none.
+pub(super) async fn read(
+    config: &Config,
+    prepared: &Prepared,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Found, StartError> {
+    let mut bootstrap = bootstrap(config);
+    if prepared.is_new {
+        discover(config, &mut bootstrap).await?;
+    } else if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+        tracing::info!(
+            "ignored the --discovery-* flags, because the cluster is already initialized"
+        );
+    }
+    let flags = flags(config, &bootstrap);
+
+    let place = prepared.place.clone();
+    if !prepared.is_new && blocking(move || recover::is_first_start(&place)).await?? {
+        // An import must not happen if the start then fails because of a port.
+        listeners.bind()?;
+    }
+    let mut for_repair = bootstrap.clone();
+    if flags.mode == Mode::Join {
+        // The repair of a damaged checkpoint asks these members.
+        let others = flags.others.iter().map(|node| (node.urls.concat(), node.urls.clone()));
+        for_repair.initial_cluster.extend(others);
+    }
+    let (place, timeouts) = (prepared.place.clone(), peer_timeouts(config));
+    let recovery =
+        repair::open(place, for_repair, &prepared.connector, timeouts, listeners).await?;
+
+    let mut found = Found { flags, bootstrap, directory: Directory::Empty, recovery };
+    if let Some(recovery) = &found.recovery {
+        let (identity, age, random) = (recovery.identity, age(config, recovery), random()?);
+        let own_members = recovery.state.members().records();
+        let applied_index = recovery.state.applied().index;
+        let begins_with_restore = recovery.start.start == RESTORED;
+        let last_entry = recovery.start.last_entry();
+        let member_dir = prepared.place.member_dir();
+        let peek =
+            move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
+        found.directory = Directory::Member(OwnMember {
+            identity,
+            members: own_members,
+            applied_index,
+            directories: blocking(peek).await?,
+            begins_with_restore,
+            last_entry,
+        });
+    }
+    Ok(found)
+}
+
+fn flags(config: &Config, bootstrap: &Bootstrap) -> Flags {
+    let mode = match config.initial_cluster_state {
+        _ if !config.join.is_empty() => Mode::Join,
+        ClusterState::Auto if config.initial_cluster.len() > 1 => Mode::Auto,
+        ClusterState::Auto | ClusterState::New => Mode::New,
+        ClusterState::Existing => Mode::Existing,
+    };
+    let mut flags = Flags::new(mode, bootstrap);
+    flags.has_wal_dir = config.wal_dir.is_some();
+    flags.own.urls = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    if mode == Mode::Join {
+        // All nodes can have the same list, with their own URLs in it.
+        let urls =
+            config.join.iter().map(Url::to_string).filter(|url| !flags.own.urls.contains(url));
+        flags.others = urls.map(|url| Node { name: String::new(), urls: vec![url] }).collect();
+    }
+    flags
+}
+
+/// Whether the member has run with its directory.
+pub(super) fn age(config: &Config, recovery: &Recovery) -> Age {
+    let Start { start, hard_state, unread, entries, .. } = &recovery.start;
+    let has_entries = start.index > RESTORED.index || !unread.is_empty() || !entries.is_empty();
+    // All members on port 0 have the same IDs, and can get the port that a member of another cluster had.
+    let has_address = config.listen_peer_urls.iter().any(|url| url.port() != Some(0));
+    let usage =
+        Usage::first(&recovery.state.members().records(), *start == BOOTSTRAP && has_address);
+    if recovery.is_new {
+        Age::New(usage)
+    } else if has_entries || *hard_state != HardState::of_start(*start) {
+        Age::Written
+    } else {
+        Age::Unwritten(usage)
+    }
+}
+
+/// Gets the members of the cluster from DNS or from a discovery service, if the flags say so.
+async fn discover(config: &Config, bootstrap: &mut Bootstrap) -> Result<(), StartError> {
+    if !config.discovery_endpoints.is_empty() {
+        bootstrap.initial_cluster = Registry::of(config)?.join().await?;
+        bootstrap.cluster_token = config.discovery_token.clone();
+    }
+    #[cfg(feature = "discovery")]
+    if config.discovery_endpoints.is_empty() && !config.discovery_srv.is_empty() {
+        bootstrap.initial_cluster = srv::find(config).await?;
+        bootstrap.unnamed = true;
+    }
+    Ok(())
+}

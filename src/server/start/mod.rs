@@ -1,0 +1,135 @@
+//! The start of a server, in phases:
+//!
+//! | phase              | module         | what it does                                                    |
+//! |--------------------|----------------|-----------------------------------------------------------------|
+//! | prepare            | `member`       | checks the flags, binds the client ports, loads the keys        |
+//! | read the directory | `directory`    | runs discovery, and opens the member if there is one            |
+//! | ask the peers      | `questions`    | calls the nodes that the flags name                             |
+//! | decide             | `plan`         | calls [`crate::startup::decision`]; waits and asks again; joins |
+//! | carry it out       | `data`         | creates or forces the member                                    |
+//! | start the threads  | `member`       | the member calls its peers from here on                         |
+//! | serve              | `serve`        | peers and metrics at once, clients when the member is ready     |
+
+mod client_ports;
+mod data;
+mod directory;
+mod plan;
+mod questions;
+mod serve;
+mod warnings;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use self::client_ports::ClientPorts;
+use self::serve::{Serving, Timing};
+use super::first_start::{PeerListeners, Traces};
+use super::member::{Member, Prepared};
+use super::sockets::Bound;
+use super::{Hooks, OpenSockets, Server, Start, StartError, events};
+use crate::config::Config;
+use crate::invariant;
+use crate::os::paused_clock;
+use crate::os::runtime::Runtime;
+use crate::runtime::fatal::Fatal;
+
+/// Runs all phases. After an error, nothing runs any more.
+pub(super) async fn server(
+    config: Config,
+    sockets: OpenSockets,
+    start: Start,
+    peer_runtime: Option<&Runtime>,
+) -> Result<Server, StartError> {
+    let (config, timing, hooks) = match start {
+        Start::InOwnProcess => (config, Timing::WhenReady, None),
+        Start::WhenReady => (config.with_absolute_paths(), Timing::WhenReady, None),
+        Start::Early => (config.with_absolute_paths(), Timing::ReturnsEarly, None),
+        Start::InTest(hooks) => (config.with_absolute_paths(), Timing::ServesEarly, Some(hooks)),
+    };
+    let (began, _slow) = (Instant::now(), paused_clock::slow_down());
+    for notice in config.validate()? {
+        notice.log();
+    }
+    events::starting(&config);
+    let traces = Traces::begin(&config);
+    let Bound { clients, http_only, metrics, client_urls, metrics_urls, http_urls } =
+        Bound::bind(&config, sockets.clients)?;
+    let for_peers = peer_runtime.map(Runtime::downgrade).unwrap_or_default();
+    let mut peers = PeerListeners::new(&config).on(sockets.peers, for_peers);
+    let gate = hooks.as_ref().map(|hooks| hooks.faults.gate.clone());
+    let layer = hooks.as_ref().map(|hooks| Arc::clone(&hooks.layer));
+    let signal = watch::Sender::new(false);
+    let mut ports =
+        ClientPorts::new(&config, [clients, http_only, metrics], gate, signal.subscribe());
+    if config.adds_itself() && hooks.is_none() {
+        ports.answer_livez();
+    }
+
+    let started = invariant::catch_future(member(&config, &mut peers, hooks, signal.clone())).await;
+    let mut member = match started.unwrap_or_else(|violation| Err(Fatal::from(violation).into())) {
+        Ok(member) => member,
+        Err(error) => {
+            close(ports, &signal).await;
+            return Err(error);
+        }
+    };
+    traces.keep();
+
+    let serving =
+        Serving { config: &config, timing, began, layer, peer_runtime, client_urls: &client_urls };
+    let served = match serving.begin(&mut member, peers, &mut ports).await {
+        Ok(served) => served,
+        Err(error) => {
+            member.stop.finish().await;
+            close(ports, &signal).await;
+            return Err(error);
+        }
+    };
+    let Member { engine, fatal, stop, .. } = member;
+    Ok(Server {
+        engine,
+        client_urls,
+        metrics_urls,
+        http_urls,
+        peer_urls: served.peer_urls,
+        router: served.router,
+        fatal,
+        status: served.status,
+        stop,
+        listeners: ports.into_tasks(),
+        peers_stop: served.peers_stop,
+        peer_listeners: served.peer_listeners,
+        closing: served.closing,
+        runtime: Handle::current(),
+        peer_runtime: None,
+        is_leaving: AtomicBool::new(false),
+    })
+}
+
+/// Runs the phases up to the start of the threads. `signal` stops them. Only tests have `hooks`.
+pub(super) async fn member(
+    config: &Config,
+    listeners: &mut PeerListeners<'_>,
+    hooks: Option<Hooks>,
+    signal: watch::Sender<bool>,
+) -> Result<Member, StartError> {
+    let prepared = Prepared::new(config, listeners.runtime.clone(), hooks).await?;
+    let found = directory::read(config, &prepared, listeners).await?;
+    let plan = plan::make(config, &prepared, found, listeners).await?;
+    let data = data::carry_out(config, &prepared, plan, listeners).await?;
+    Member::start(config, prepared, data, signal)
+}
+
+/// Frees the ports after a failed start.
+async fn close(ports: ClientPorts, signal: &watch::Sender<bool>) {
+    signal.send_replace(true);
+    for task in ports.into_tasks() {
+        task.abort();
+        // An error means that the task has not ended by itself.
+        let _ = task.await;
+    }
+}

@@ -1,0 +1,309 @@
+//! The second and third phase of a start: asks the other nodes and [decides](crate::startup::decision), until the
+//! decision is one that changes the data directory or starts the member.
+//!
+//! A node with `auto` waits here without a time limit, as a member of a new cluster waits for a majority.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::directory::Found;
+use super::questions::{Round, ask};
+use crate::config::Config;
+use crate::invariant::Must as _;
+use crate::server::blocking::blocking;
+use crate::server::first_start::PeerListeners;
+use crate::server::join::{
+    Added, Calls, NotAdded, SILENCE_MAX, StartingNode, Target, backoff, be_added, set_aside,
+};
+use crate::server::member::Prepared;
+use crate::server::sockets::advertised_peer_urls;
+use crate::server::{StartError, own_urls};
+use crate::startup::decision::{
+    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
+};
+use crate::startup::error::OpenError;
+use crate::startup::join;
+use crate::startup::recover::{self, Bootstrap, Place, Recovery};
+
+/// The nodes rarely start at the same moment, so the first warning waits this long.
+const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
+/// The time between later warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// With `auto`: after a join has failed for so long, the node asks all others again, because other ones may run now.
+/// This is longer than the five seconds for which a cluster refuses changes after an earlier join.
+const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
+
+/// What remains to be done with the data directory.
+pub(super) enum Plan {
+    /// Create the member that these flags describe.
+    Create(Bootstrap),
+    Return(Recovery),
+    Force(Recovery),
+}
+
+/// See the module documentation.
+pub(super) async fn make(
+    config: &Config,
+    prepared: &Prepared,
+    found: Found,
+    listeners: &mut PeerListeners<'_>,
+) -> Result<Plan, StartError> {
+    let Found { flags, directory, .. } = &found;
+    let (mode, is_empty) = (flags.mode, matches!(directory, Directory::Empty));
+    let calls_others = is_empty
+        || !decision::nodes_to_ask(flags, directory).is_empty()
+        || decision::interrupted_join(flags, directory).is_some();
+    let mut planner = Planner {
+        calls: Calls { config, connector: &prepared.connector },
+        place: &prepared.place,
+        found,
+        node: StartingNode::new()?,
+        has_signs_of_data: false,
+        peer_urls: Vec::new(),
+    };
+    if is_empty {
+        planner.check_empty_node().await?;
+    }
+    match mode {
+        Mode::Join | Mode::Auto if calls_others => {
+            // The others may wait for the answer of this node. It listens before it asks, so that of two nodes
+            // which start together, at least one hears the other.
+            listeners.bind()?;
+            planner.peer_urls = advertised_peer_urls(config, listeners.bound());
+            planner.update_answer();
+            listeners.serve_during(planner.node.router(), planner.run()).await
+        }
+        Mode::New if is_empty => listeners.refuse_during(planner.run()).await?,
+        _ => planner.run().await,
+    }
+}
+
+struct Planner<'a> {
+    calls: Calls<'a>,
+    place: &'a Place,
+    found: Found,
+    node: StartingNode,
+    /// Whether an empty directory has files that suggest that a member has run here.
+    has_signs_of_data: bool,
+    /// The node's own, with the actual ports.
+    peer_urls: Vec<String>,
+}
+
+impl Planner<'_> {
+    async fn run(mut self) -> Result<Plan, StartError> {
+        let began = Instant::now();
+        let mut warn_at = began + FIRST_WARNING_AFTER;
+        let mut round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+        loop {
+            match decide(&self.found.flags, &self.found.directory, &round.answers) {
+                Decision::Create => {
+                    self.log_creation(&round.answers);
+                    return Ok(Plan::Create(self.found.bootstrap));
+                }
+                Decision::StartAsAdded(cluster) => {
+                    let running = Some(cluster);
+                    return Ok(Plan::Create(Bootstrap { running, ..self.found.bootstrap }));
+                }
+                Decision::Join { urls, cluster_id } => {
+                    if let Some(Added { id, cluster }) =
+                        self.join(Target { urls, cluster_id }).await?
+                    {
+                        return Ok(Plan::Create(self.found.bootstrap.as_added(id, cluster)));
+                    }
+                }
+                Decision::Return => {
+                    self.warn_if_alone(&round.answers);
+                    return Ok(Plan::Return(self.found.recovery.must("a member has its data")));
+                }
+                Decision::Force => {
+                    return Ok(Plan::Force(self.found.recovery.must("a member has its data")));
+                }
+                Decision::IgnoreForce(peer, reason) => {
+                    tracing::warn!(
+                        peer,
+                        "ignored --force-new-cluster, because {peer} {reason}. Remove the flag. To force this \
+                         member anyway, stop the other nodes first"
+                    );
+                    self.ignore_force().await?;
+                    // The answers are still recent.
+                    continue;
+                }
+                Decision::Discard => self.discard().await?,
+                Decision::Wait(objections) if Instant::now() >= warn_at => {
+                    self.log_wait(&objections, &round);
+                    warn_at = Instant::now() + WARNING_INTERVAL;
+                }
+                Decision::Wait(_) => {}
+                Decision::Refuse(refusal) => return Err(self.error(refusal).into()),
+            }
+            sleep(backoff(began.elapsed())).await;
+            round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+        }
+    }
+
+    /// Does what can fail on this machine, so that such a node changes nothing in the cluster.
+    async fn check_empty_node(&mut self) -> Result<(), StartError> {
+        let mode = self.found.flags.mode;
+        if matches!(mode, Mode::New | Mode::Auto) {
+            check_own_urls(self.calls.config, &self.found.bootstrap).await?;
+        }
+        if mode == Mode::Auto && self.found.bootstrap.initial_snapshot.is_none() {
+            let place = self.place.clone();
+            if let Err(reason) = blocking(move || recover::refuse_signs_of_data(&place)).await? {
+                // It is itself refused when it would create its member.
+                tracing::warn!(%reason, "this node can join a running cluster, but takes no part in creating one");
+                self.has_signs_of_data = true;
+            }
+        }
+        if mode != Mode::New {
+            let place = self.place.clone();
+            blocking(move || recover::check_writable(&place)).await??;
+        }
+        Ok(())
+    }
+
+    /// Sets what the peer port answers.
+    fn update_answer(&self) {
+        let Found { flags, directory, .. } = &self.found;
+        let mut answer = Answer { cluster: flags.answer(directory), ..Answer::default() };
+        match directory {
+            Directory::Member(own) => answer.directories = own.directories.told(),
+            // The others then create no cluster.
+            Directory::Empty if self.has_signs_of_data => answer.cluster.cluster_id = 0,
+            Directory::Empty => {}
+        }
+        self.node.set_answer(answer);
+    }
+
+    /// Returns `None` if a node with `auto` should ask all others again.
+    async fn join(&mut self, target: Target) -> Result<Option<Added>, StartError> {
+        let is_auto = self.found.flags.mode == Mode::Auto;
+        if is_auto {
+            tracing::info!("joining the cluster of the other nodes, because this one has no data");
+        }
+        set_aside(self.calls.config).await?;
+        let silence_max = if is_auto { JOIN_SILENCE_MAX } else { SILENCE_MAX };
+        match be_added(self.calls, &target, &self.node, &self.peer_urls, silence_max).await {
+            Ok(added) => Ok(Some(added)),
+            Err(NotAdded::Stalled(reason)) if is_auto => {
+                tracing::warn!("cannot join the cluster yet: {reason}");
+                Ok(None)
+            }
+            Err(refused) => Err(refused.into()),
+        }
+    }
+
+    async fn ignore_force(&mut self) -> Result<(), StartError> {
+        self.found.flags.forces = false;
+        self.update_answer();
+        let place = self.place.clone();
+        Ok(blocking(move || recover::check_unforced(&place)).await??)
+    }
+
+    /// Closes the files of the member. The join moves them aside.
+    async fn discard(&mut self) -> Result<(), StartError> {
+        let recovery = self.found.recovery.take();
+        blocking(move || drop(recovery)).await?;
+        self.found.directory = Directory::Empty;
+        self.check_empty_node().await?;
+        self.update_answer();
+        Ok(())
+    }
+
+    fn log_creation(&self, answers: &Answers) {
+        let Found { flags, .. } = &self.found;
+        if flags.mode == Mode::Auto {
+            tracing::info!(
+                "creating this member of a new cluster, because no other node has run with it"
+            );
+        }
+        let own_id = flags.founder.must("a new member is listed").identity.cluster_id;
+        if let Some(other) = answers.received.iter().find(|of| of.cluster.cluster_id != own_id) {
+            tracing::warn!(
+                local_cluster_id = format!("{own_id:x}"),
+                peer_cluster_id = format!("{:x}", other.cluster.cluster_id),
+                "a peer belongs to another cluster: --initial-cluster and --initial-cluster-token \
+                 must be the same on all members. To join a running cluster instead, move this \
+                 data directory aside and set --initial-cluster-state=existing"
+            );
+        }
+    }
+
+    fn warn_if_alone(&self, answers: &Answers) {
+        let Found { flags, directory: Directory::Member(own), .. } = &self.found else { return };
+        let nobody_runs = !flags.others.is_empty() && answers.received.iter().all(Answer::is_empty);
+        if flags.mode == Mode::Join && own.members.len() == 1 && nobody_runs {
+            tracing::warn!(
+                "no member answers at the URLs of --join, so this member serves its own data as a cluster of one. If \
+                 those members have the data that you need, stop this one, and start them first"
+            );
+        }
+    }
+
+    fn log_wait(&self, objections: &[(String, Objection)], round: &Round) {
+        for (peer, objection) in objections {
+            let error = round.errors.get(peer).map(|errors| errors.join("; "));
+            match &self.found.directory {
+                Directory::Empty => {
+                    tracing::warn!(
+                        peer,
+                        error,
+                        "waiting to create or join the cluster: {peer} {objection}"
+                    );
+                }
+                Directory::Member(_) if self.found.flags.forces => {
+                    tracing::warn!(peer, "waiting to force a new cluster: {peer} {objection}");
+                }
+                Directory::Member(_) => tracing::warn!(
+                    peer,
+                    error,
+                    "waiting to serve the restored data: {peer} {objection}. If that node is gone for good, start \
+                     this one once with --force-new-cluster"
+                ),
+            }
+        }
+    }
+
+    fn error(&self, refusal: Refusal) -> OpenError {
+        let config = self.calls.config;
+        match refusal {
+            Refusal::NotListed => OpenError::not_listed(&config.name),
+            Refusal::Emptied(id) if config.in_memory => OpenError::Emptied(id, "(memory)".into()),
+            Refusal::Emptied(id) => OpenError::Emptied(id, config.data_dir.clone()),
+            Refusal::Removed(id) => OpenError::CorrectFlags(format!(
+                "the member has been permanently removed from the cluster, and \
+                 --initial-cluster-state=new would give it its old ID {id:x}: run `etcdctl member add` \
+                 if you have not done so, and start with --initial-cluster-state=existing"
+            )),
+            Refusal::NoPeerAnswered => OpenError::NoPeerAnswered,
+            Refusal::OtherCluster(url) => {
+                let setting = match self.found.flags.mode {
+                    Mode::Join => "--join (in Rust: Config::join)",
+                    _ => "--initial-cluster-state=auto",
+                };
+                OpenError::CorrectFlags(format!(
+                    "cannot join the cluster: {} has the data of another cluster than the one at {url}, for example \
+                     after a restore or --force-new-cluster. To join, move that directory away. To serve its data, \
+                     stop the members of the other cluster, or leave out {setting}",
+                    config.data_dir.display()
+                ))
+            }
+        }
+    }
+}
+
+/// Checks that `--initial-cluster` and `--initial-advertise-peer-urls` agree on this member's URLs.
+/// This must happen before either is saved in the data directory.
+async fn check_own_urls(config: &Config, bootstrap: &Bootstrap) -> Result<(), StartError> {
+    let this = bootstrap.initial_cluster.iter().find(|(name, _)| *name == config.name);
+    // If `--initial-cluster` does not have this member, creating the member fails later.
+    let Some((name, in_cluster)) = this else { return Ok(()) };
+    if !config.in_memory && config.member_dir().exists() {
+        // The member lost the files that show that it is not new. Its log has its URLs.
+        return Ok(());
+    }
+    let advertised = config.initial_advertise_peer_urls.iter().map(|url| url.as_str().to_owned());
+    let advertised: Vec<_> = advertised.collect();
+    own_urls::check(name, in_cluster, &advertised, join::resolve).await
+}

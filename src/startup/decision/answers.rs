@@ -1,0 +1,92 @@
+//! The answers of the other nodes, and for which node each one counts.
+//!
+//! In Kubernetes a pod can get the address that another one had, while DNS still gives it for that one. So a node
+//! says who it is, and the URL at which it was reached counts only if it runs an earlier kvorum.
+
+use super::inputs::Node;
+use super::outcome::Objection;
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+use crate::peer::directories::DirectoryIds;
+use crate::state::reconfig::quorum;
+
+/// A response to the call `Members`.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Answer {
+    /// The URL that was called.
+    pub(crate) url: String,
+    pub(crate) cluster: MembersResponse,
+    pub(crate) directories: DirectoryIds,
+}
+
+/// The results of one round of calls.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Answers {
+    pub(crate) received: Vec<Answer>,
+    /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
+    pub(crate) was_removed: bool,
+}
+
+impl Answers {
+    /// The answer that `node` has given, at any URL.
+    ///
+    /// # Errors
+    /// [`Objection::Silent`] or [`Objection::OtherNode`].
+    pub(super) fn of(&self, node: &Node) -> Result<&Answer, Objection> {
+        if let Some(answer) = self.received.iter().find(|answer| answer.is_from(node)) {
+            return Ok(answer);
+        }
+        let at_its_address = self.received.iter().find(|answer| node.urls.contains(&answer.url));
+        match at_its_address.and_then(|answer| answer.cluster.responder.as_ref()) {
+            Some(other) => Err(Objection::OtherNode(other.name.clone())),
+            None => Err(Objection::Silent),
+        }
+    }
+}
+
+impl Answer {
+    fn is_from(&self, node: &Node) -> bool {
+        match &self.cluster.responder {
+            Some(responder) if !node.name.is_empty() => {
+                let has_its_url = responder.peer_urls.iter().any(|url| node.urls.contains(url));
+                responder.name == node.name || has_its_url
+            }
+            _ => node.urls.contains(&self.url),
+        }
+    }
+
+    /// Whether the node has no data.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.cluster.members.is_empty()
+    }
+
+    /// The ID of the member that has answered, if it can be told.
+    pub(super) fn member_id(&self) -> Option<u64> {
+        if let Some(responder) = &self.cluster.responder {
+            return Some(responder.member_id);
+        }
+        let at_url = self.cluster.members.iter().find(|one| one.peer_urls.contains(&self.url));
+        at_url.map(|member| member.id)
+    }
+
+    pub(super) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.cluster.members.iter().filter(|member| !member.is_learner)
+    }
+
+    /// A member is *used* if it has published its URLs, or if the ID of its directory is known.
+    pub(super) fn is_used(&self, member: &MemberRecord) -> bool {
+        !member.client_urls.is_empty() || self.directories.get(member.id).is_some()
+    }
+
+    /// A cluster is *established* if its unused voters are not a majority. Nodes that create their data late
+    /// therefore cannot elect a leader that lacks the cluster's data.
+    pub(super) fn is_established(&self) -> bool {
+        let unused = self.voters().filter(|voter| !self.is_used(voter));
+        !self.is_empty() && unused.count() < quorum(self.voters().count())
+    }
+
+    /// Whether the two members would refuse each other.
+    pub(super) fn contradicts(&self, other: &Answer) -> bool {
+        self.cluster.cluster_id != other.cluster.cluster_id
+            || !self.directories.conflicts(&other.directories).is_empty()
+    }
+}

@@ -1,0 +1,97 @@
+//! The decisions of a node without data.
+//!
+//! A member that has run before is never created again, because it has lost its votes and the entries that it
+//! acknowledged.
+
+use super::answers::{Answer, Answers};
+use super::inputs::{Flags, Founder, Mode};
+use super::outcome::{Decision, Objection, Refusal};
+use crate::pb::kvorumpb::MembersResponse;
+
+pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
+    // With etcd's flags, the list of any member will do.
+    let running = answers.received.iter().find(|answer| !answer.is_empty());
+    let running = running.map(|answer| &answer.cluster);
+    match (flags.mode, flags.founder) {
+        (Mode::New | Mode::Auto, None) => Decision::Refuse(Refusal::NotListed),
+        (Mode::New, Some(founder)) => create_unless_known(founder, running),
+        (Mode::Auto, Some(founder)) => create_or_join(flags, founder, answers),
+        (Mode::Existing, _) => match running {
+            Some(cluster) => Decision::StartAsAdded(cluster.clone()),
+            None => Decision::Refuse(Refusal::NoPeerAnswered),
+        },
+        (Mode::Join, _) => {
+            let urls = flags.others.iter().flat_map(|node| node.urls.clone());
+            Decision::Join { urls: urls.collect(), cluster_id: 0 }
+        }
+    }
+}
+
+/// As in etcd, silence is normal here, because the members of a new cluster start in any order.
+fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> Decision {
+    let Some(cluster) = running else { return Decision::Create };
+    let id = founder.identity.member_id;
+    match cluster.members.iter().find(|member| member.id == id) {
+        // A running member publishes its client URLs.
+        Some(own) if !own.client_urls.is_empty() => Decision::Refuse(Refusal::Emptied(id)),
+        None if cluster.cluster_id == founder.identity.cluster_id => {
+            Decision::Refuse(Refusal::Removed(id))
+        }
+        _ => Decision::Create,
+    }
+}
+
+fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decision {
+    let mut established: Vec<&Answer> = Vec::new();
+    let mut objections = Vec::new();
+    for node in &flags.others {
+        let answer = match answers.of(node) {
+            Ok(answer) => answer,
+            Err(silence) => {
+                objections.push((node.name.clone(), silence));
+                continue;
+            }
+        };
+        if let Some(objection) = objection_to_creating(founder, answer) {
+            objections.push((node.name.clone(), objection));
+        }
+        if answer.is_established() {
+            if established.iter().any(|earlier| earlier.contradicts(answer)) {
+                return Decision::Wait(vec![(node.name.clone(), Objection::OtherCluster)]);
+            }
+            established.push(answer);
+        }
+    }
+    if objections.is_empty() {
+        return Decision::Create;
+    }
+    match established.first() {
+        None => Decision::Wait(objections),
+        Some(first) => Decision::Join {
+            urls: established.iter().map(|answer| answer.url.clone()).collect(),
+            cluster_id: first.cluster.cluster_id,
+        },
+    }
+}
+
+fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection> {
+    let MembersResponse { cluster_id, members, applied_index, .. } = &answer.cluster;
+    if answer.is_empty() && *cluster_id == 0 {
+        return Some(Objection::OnlyJoins);
+    }
+    if *cluster_id != founder.identity.cluster_id {
+        return Some(Objection::OtherFlags);
+    }
+    let has_same_start = *applied_index == founder.first_index;
+    if answer.is_empty() {
+        return if has_same_start { None } else { Some(Objection::OtherFlags) };
+    }
+    let is_just_created = has_same_start && !members.iter().any(|member| answer.is_used(member));
+    if is_just_created {
+        return None;
+    }
+    // The others elect a leader as soon as they are a majority, so the last node usually gets here.
+    let own = members.iter().find(|member| member.id == founder.identity.member_id);
+    let is_own_unused = own.is_some_and(|own| !answer.is_used(own));
+    if is_own_unused && answer.is_established() { None } else { Some(Objection::HasData) }
+}

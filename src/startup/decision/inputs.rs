@@ -1,0 +1,161 @@
+//! What a start knows before it asks the other nodes: its flags and its directory.
+
+use crate::log::{BOOTSTRAP, Identity, Mark};
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
+use crate::peer::directories::Known;
+use crate::startup::recover::Bootstrap;
+use crate::startup::stage::RESTORED;
+use crate::state::members::{Members, member_id};
+use crate::state::reconfig::join::is_joining;
+
+/// How a node without data gets into its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// `--initial-cluster-state=new`, and `auto` without other nodes.
+    New,
+    /// `--initial-cluster-state=existing`.
+    Existing,
+    /// `--join`.
+    Join,
+    /// `--initial-cluster-state=auto`.
+    Auto,
+}
+
+impl Mode {
+    /// Whether the node needs no `member add`.
+    pub(crate) fn adds_itself(self) -> bool {
+        matches!(self, Mode::Join | Mode::Auto)
+    }
+}
+
+/// A node that the flags name.
+#[derive(Debug, Clone)]
+pub(crate) struct Node {
+    /// Empty for a URL of `--join`, which may lead to any member.
+    pub(crate) name: String,
+    pub(crate) urls: Vec<String>,
+}
+
+/// The member that a node would be in a new cluster.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Founder {
+    pub(crate) identity: Identity,
+    /// The applied index of its first state, which is higher with `--initial-snapshot`.
+    pub(crate) first_index: u64,
+}
+
+/// The flags that a decision depends on.
+#[derive(Debug, Clone)]
+pub(crate) struct Flags {
+    pub(crate) mode: Mode,
+    /// `--force-new-cluster`.
+    pub(crate) forces: bool,
+    pub(crate) has_wal_dir: bool,
+    pub(crate) own: Node,
+    pub(crate) others: Vec<Node>,
+    /// `None` if `--initial-cluster` lacks `--name`.
+    pub(crate) founder: Option<Founder>,
+}
+
+impl Flags {
+    /// The flags of a node that has the others in `--initial-cluster`, and its log in `--data-dir`.
+    pub(crate) fn new(mode: Mode, bootstrap: &Bootstrap) -> Flags {
+        let mut own = Node { name: bootstrap.name.clone(), urls: Vec::new() };
+        let mut others = Vec::new();
+        let mut founder = None;
+        for (name, urls) in &bootstrap.initial_cluster {
+            if *name == bootstrap.name {
+                own.urls.clone_from(urls);
+                founder = Some(Founder::new(bootstrap, urls));
+            } else {
+                others.push(Node { name: name.clone(), urls: urls.clone() });
+            }
+        }
+        Flags {
+            mode,
+            forces: bootstrap.force_new_cluster,
+            has_wal_dir: false,
+            own,
+            others,
+            founder,
+        }
+    }
+
+    /// What this node answers to the call `Members` until it has decided. An empty node has no members. Its
+    /// cluster ID is that of the cluster which it would create, or 0.
+    pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
+        let mut responder = Responder {
+            name: self.own.name.clone(),
+            peer_urls: self.own.urls.clone(),
+            ..Responder::default()
+        };
+        let mut answer = MembersResponse::default();
+        match (directory, self.founder) {
+            (Directory::Member(own), _) => {
+                answer.cluster_id = own.identity.cluster_id;
+                answer.members.clone_from(&own.members);
+                answer.applied_index = own.applied_index;
+                responder.member_id = own.identity.member_id;
+                responder.may_force = self.forces && self.mode == Mode::Auto;
+                responder.last_term = own.last_entry.term;
+                responder.last_index = own.last_entry.index;
+            }
+            (Directory::Empty, Some(founder)) if self.mode == Mode::Auto => {
+                answer.cluster_id = founder.identity.cluster_id;
+                answer.applied_index = founder.first_index;
+            }
+            (Directory::Empty, _) => {}
+        }
+        MembersResponse { responder: Some(responder), ..answer }
+    }
+}
+
+impl Founder {
+    fn new(bootstrap: &Bootstrap, own_urls: &[String]) -> Founder {
+        let token = &bootstrap.cluster_token;
+        let cluster_id = Members::bootstrap(&bootstrap.initial_cluster, token).cluster_id();
+        let start = if bootstrap.initial_snapshot.is_some() { RESTORED } else { BOOTSTRAP };
+        let identity = Identity { cluster_id, member_id: member_id(own_urls, token) };
+        Founder { identity, first_index: start.index }
+    }
+}
+
+/// What is in the data directory.
+#[derive(Debug)]
+pub(crate) enum Directory {
+    /// No data, or only the first files of an interrupted start.
+    Empty,
+    Member(OwnMember),
+}
+
+/// The member in the data directory, as of its checkpoint.
+#[derive(Debug)]
+pub(crate) struct OwnMember {
+    pub(crate) identity: Identity,
+    pub(crate) members: Vec<MemberRecord>,
+    pub(crate) applied_index: u64,
+    /// The IDs of the members' data directories.
+    pub(crate) directories: Known,
+    /// Whether its log begins with a restored snapshot.
+    pub(crate) begins_with_restore: bool,
+    pub(crate) last_entry: Mark,
+}
+
+impl OwnMember {
+    /// Whether it was restored, and has neither been forced nor worked with another member since. So nothing
+    /// shows yet that the cluster of the snapshot has ended.
+    pub(super) fn is_restored(&self) -> bool {
+        self.begins_with_restore && self.directories.is_unused()
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.members.iter().any(|member| member.id == self.identity.member_id && is_joining(member))
+    }
+
+    /// Whether another one of its members has the URLs of this node.
+    pub(super) fn has_peer(&self, node: &Node) -> bool {
+        let peers = self.members.iter().filter(|member| member.id != self.identity.member_id);
+        let peer_urls: Vec<&String> = peers.flat_map(|peer| &peer.peer_urls).collect();
+        node.urls.iter().all(|url| peer_urls.contains(&url))
+    }
+}

@@ -1,0 +1,88 @@
+//! The decisions, and their reasons with the texts for the log.
+
+use crate::pb::kvorumpb::MembersResponse;
+
+/// The result of [`decide`](super::decide).
+#[derive(Debug, PartialEq)]
+pub(crate) enum Decision {
+    /// Create this member of a new cluster.
+    Create,
+    /// Create the member that `member add` has put into this cluster.
+    StartAsAdded(MembersResponse),
+    /// Ask the members at these URLs to add this node. A `cluster_id` of 0 accepts any cluster.
+    Join {
+        urls: Vec<String>,
+        cluster_id: u64,
+    },
+    /// Continue as the member in the directory.
+    Return,
+    /// The same, without all other members.
+    Force,
+    /// Decide again without `--force-new-cluster`, because of the node with this name.
+    IgnoreForce(String, NotForced),
+    /// Decide again as a node without data.
+    Discard,
+    /// Ask again, because of the nodes with these names.
+    Wait(Vec<(String, Objection)>),
+    Refuse(Refusal),
+}
+
+/// Why a start must wait for a node. The text follows the name of that node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Objection {
+    #[error("does not answer, and may have the data; start it, or see its log")]
+    Silent,
+    #[error(
+        "does not answer, and may have the data: the node {0:?} answers at its address; start it, or check DNS \
+         and --initial-cluster"
+    )]
+    OtherNode(String),
+    #[error(
+        "would create another cluster; give all nodes the same --initial-cluster, --initial-cluster-token and \
+         --initial-snapshot"
+    )]
+    OtherFlags,
+    #[error(
+        "takes no part in creating a cluster, because it has --join or the files of a member; see its log"
+    )]
+    OnlyJoins,
+    #[error(
+        "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or start \
+         it once with --force-new-cluster"
+    )]
+    HasData,
+    #[error(
+        "is a member of another cluster than the other nodes; stop the members whose data you do not need"
+    )]
+    OtherCluster,
+    #[error("starts with --force-new-cluster too, and has yet to give way; see its log")]
+    MayForce,
+}
+
+/// Why `--force-new-cluster` has no effect. The text follows the name of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NotForced {
+    #[error("has a leader")]
+    HasLeader,
+    #[error("is in a cluster of which a majority runs")]
+    HasMajority,
+    #[error("was forced before")]
+    WasForced,
+    #[error("starts with that flag too, and its log is at least as new")]
+    HasNewerLog,
+}
+
+/// Why a start fails.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// `--initial-cluster` lacks `--name`.
+    NotListed,
+    /// The member with this ID has run before, and its directory is empty.
+    Emptied(u64),
+    /// The flags would give this node the ID of a removed member.
+    Removed(u64),
+    /// `--initial-cluster-state=existing` needs a member list.
+    NoPeerAnswered,
+    /// The directory has the data of another cluster than the one at this URL.
+    OtherCluster(String),
+}

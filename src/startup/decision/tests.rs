@@ -1,0 +1,303 @@
+//! Each row of the table. The nodes are `m1`, `m2`, …, their URLs `u1`, `u2`, … and their member IDs 1, 2, …. The one
+//! that starts is `m1`.
+
+use super::inputs::Founder;
+use super::member::belongs_in;
+use super::outcome::NotForced;
+use super::*;
+use crate::log::{Identity, Mark};
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
+use crate::peer::directories::{DirectoryIds, Known, Stored, Usage};
+
+const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
+const THREE: [u64; 3] = [1, 2, 3];
+const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
+/// The directories of a cluster that has run.
+const KNOWN: &str = "1=a,2=b,3=c";
+
+fn node(id: u64) -> Node {
+    Node { name: format!("m{id}"), urls: vec![format!("u{id}")] }
+}
+
+fn flags(mode: Mode, listed: &[u64]) -> Flags {
+    let others = listed[1..].iter().copied().map(node).collect();
+    let founder = Some(Founder { identity: IDENTITY, first_index: 1 });
+    Flags { mode, forces: false, has_wal_dir: false, own: node(1), others, founder }
+}
+
+fn forced(mode: Mode, listed: &[u64]) -> Flags {
+    Flags { forces: true, ..flags(mode, listed) }
+}
+
+fn records(ids: &[u64]) -> Vec<MemberRecord> {
+    let record = |&id: &u64| MemberRecord { id, peer_urls: node(id).urls, ..Default::default() };
+    ids.iter().map(record).collect()
+}
+
+fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
+    let stored = Stored { ids: DirectoryIds::parse(directories).unwrap(), usage };
+    OwnMember {
+        identity: IDENTITY,
+        members: records(members),
+        applied_index: 9,
+        directories: Known::new(1, 0, stored),
+        begins_with_restore: false,
+        last_entry: Mark { index: 9, term: 2 },
+    }
+}
+
+fn used(members: &[u64], directories: &str) -> Directory {
+    Directory::Member(own(members, directories, Usage::Used))
+}
+
+fn restored(members: &[u64], usage: Usage) -> Directory {
+    Directory::Member(OwnMember { begins_with_restore: true, ..own(members, "1=f", usage) })
+}
+
+/// The answer of a node without data, which has the same flags.
+fn empty(id: u64) -> Answer {
+    let flags = Flags { own: node(id), ..flags(Mode::Auto, &THREE) };
+    Answer { url: format!("u{id}"), cluster: flags.answer(&Directory::Empty), ..Answer::default() }
+}
+
+/// The answer of a running member.
+fn member(id: u64, members: &[u64], directories: &str) -> Answer {
+    let mut answer = empty(id);
+    answer.cluster.members = records(members);
+    answer.cluster.applied_index = 9;
+    answer.directories = DirectoryIds::parse(directories).unwrap();
+    with_responder(answer, |responder| responder.member_id = id)
+}
+
+fn with(mut answer: Answer, change: impl FnOnce(&mut MembersResponse)) -> Answer {
+    change(&mut answer.cluster);
+    answer
+}
+
+fn with_responder(answer: Answer, change: impl FnOnce(&mut Responder)) -> Answer {
+    with(answer, |cluster| change(cluster.responder.as_mut().unwrap()))
+}
+
+fn of_other_cluster(answer: Answer) -> Answer {
+    with(answer, |cluster| cluster.cluster_id = 8)
+}
+
+fn of_earlier_version(answer: Answer) -> Answer {
+    with(answer, |cluster| cluster.responder = None)
+}
+
+fn published(answer: Answer) -> Answer {
+    with(answer, |cluster| cluster.members[0].client_urls = vec!["http://a:2379".to_owned()])
+}
+
+/// The same answer at the address of the node `id`.
+fn at(id: u64, answer: Answer) -> Answer {
+    Answer { url: format!("u{id}"), ..answer }
+}
+
+fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
+    decide(flags, directory, &Answers { received, was_removed: false })
+}
+
+fn waits_for(id: u64, objection: Objection) -> Decision {
+    Decision::Wait(vec![(node(id).name, objection)])
+}
+
+fn joins(ids: &[u64], cluster_id: u64) -> Decision {
+    Decision::Join { urls: ids.iter().flat_map(|id| node(*id).urls).collect(), cluster_id }
+}
+
+fn refuses_for(id: u64) -> Decision {
+    Decision::Refuse(Refusal::OtherCluster(format!("u{id}")))
+}
+
+#[test]
+fn with_etcds_flags_an_empty_node_is_refused_only_if_a_peer_knows_its_id() {
+    use Decision::{Create, Refuse, StartAsAdded};
+    let running = member(2, &THREE, "");
+    for (mode, answer, expected) in [
+        (Mode::New, None, Create),
+        (Mode::New, Some(running.clone()), Create),
+        (Mode::New, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
+        (Mode::New, Some(member(2, &[2, 3], "")), Refuse(Refusal::Removed(1))),
+        (Mode::New, Some(of_other_cluster(member(2, &[2, 3], ""))), Create),
+        (Mode::Existing, Some(running.clone()), StartAsAdded(running.cluster.clone())),
+        (Mode::Existing, Some(empty(2)), Refuse(Refusal::NoPeerAnswered)),
+        (Mode::Join, None, joins(&[2, 3], 0)),
+    ] {
+        let decision = decided(&flags(mode, &THREE), &Directory::Empty, Vec::from_iter(answer));
+        assert_eq!(decision, expected, "{mode:?}");
+    }
+    let unlisted = Flags { founder: None, ..flags(Mode::New, &THREE) };
+    assert_eq!(decided(&unlisted, &Directory::Empty, vec![]), Refuse(Refusal::NotListed));
+}
+
+#[test]
+fn with_auto_a_cluster_is_created_only_if_no_node_can_have_data_that_it_would_lack() {
+    use Decision::Create;
+    use Objection::{HasData, OnlyJoins, OtherCluster, OtherFlags, Silent};
+    let running = |id| member(id, &THREE, KNOWN);
+    let late = |id| member(id, &THREE, "2=b,3=c");
+    let unused = |index| with(member(2, &THREE, ""), |cluster| cluster.applied_index = index);
+    let restores = with(empty(2), |cluster| cluster.applied_index = 2);
+    let only_joins = with(empty(3), |cluster| cluster.cluster_id = 0);
+    for (case, answers, expected) in [
+        ("all are empty", vec![empty(2), empty(3)], Create),
+        ("one was first", vec![unused(1), empty(3)], Create),
+        ("this one is late", vec![late(2), late(3)], Create),
+        ("one is silent", vec![empty(2)], waits_for(3, Silent)),
+        ("one was first, one is silent", vec![unused(1)], waits_for(3, Silent)),
+        ("the silent one may know this one", vec![late(2)], joins(&[2], 7)),
+        ("this one has voted", vec![late(2), running(3)], joins(&[2, 3], 7)),
+        ("this one has published", vec![published(late(2)), empty(3)], joins(&[2], 7)),
+        ("the majority is lost", vec![empty(2), running(3)], joins(&[3], 7)),
+        ("the list has grown", vec![of_other_cluster(late(2)), empty(3)], joins(&[2], 8)),
+        ("one was restored", vec![unused(2), empty(3)], waits_for(2, HasData)),
+        ("one will restore", vec![restores, empty(3)], waits_for(2, OtherFlags)),
+        ("one has files", vec![empty(2), only_joins], waits_for(3, OnlyJoins)),
+        ("another token", vec![empty(2), of_other_cluster(empty(3))], waits_for(3, OtherFlags)),
+        (
+            "two clusters",
+            vec![running(2), member(3, &THREE, "1=a,3=d")],
+            waits_for(3, OtherCluster),
+        ),
+    ] {
+        let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
+        assert_eq!(decision, expected, "{case}");
+    }
+}
+
+#[test]
+fn an_answer_counts_only_for_the_node_that_gave_it() {
+    use Decision::Create;
+    let instead = |id| waits_for(3, Objection::OtherNode(node(id).name));
+    let renamed = with_responder(empty(3), |responder| responder.name = "other".to_owned());
+    let stranger = of_other_cluster(member(9, &[9], "9=f"));
+    for (case, answers, expected) in [
+        ("one has two addresses", vec![empty(2), at(3, empty(2))], instead(2)),
+        ("this one has the address", vec![empty(2), at(3, empty(1))], instead(1)),
+        ("another cluster has the address", vec![empty(2), at(3, stranger)], instead(9)),
+        ("two have swapped", vec![at(2, empty(3)), at(3, empty(2))], Create),
+        ("a member has moved", vec![at(2, member(3, &THREE, KNOWN))], joins(&[2], 7)),
+        ("only the name differs", vec![empty(2), renamed], Create),
+        ("an earlier version", vec![empty(2), of_earlier_version(empty(3))], Create),
+    ] {
+        let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
+        assert_eq!(decision, expected, "{case}");
+    }
+}
+
+#[test]
+fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_peers() {
+    use Decision::Return;
+    use Objection::{OtherNode, Silent};
+    let alone = || restored(&[1], Usage::Unused);
+    let created = |usage| Directory::Member(own(&[1], "1=a", usage));
+    let instead = waits_for(3, OtherNode("m2".to_owned()));
+    for (case, directory, answers, expected) in [
+        ("one is silent", alone(), vec![empty(2)], waits_for(3, Silent)),
+        ("another has its address", alone(), vec![empty(2), at(3, empty(2))], instead),
+        ("the others are empty", alone(), vec![empty(2), empty(3)], Return),
+        ("the old cluster runs", alone(), vec![member(2, &THREE, KNOWN)], refuses_for(2)),
+        ("two were restored", restored(&[1, 2], Usage::Unused), vec![], waits_for(3, Silent)),
+        ("all were restored", restored(&THREE, Usage::Unused), vec![], Return),
+        ("it was forced since", restored(&[1], Usage::Used), vec![], Return),
+        ("a cluster of one grows", created(Usage::Alone), vec![], Return),
+        ("it was created on port 0", created(Usage::Unused), vec![], Return),
+        ("a member was removed", used(&[1, 2], KNOWN), vec![], Return),
+    ] {
+        assert_eq!(decided(&flags(Mode::Auto, &THREE), &directory, answers), expected, "{case}");
+    }
+    for mode in [Mode::New, Mode::Existing, Mode::Join] {
+        assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Return, "{mode:?}");
+    }
+    assert_eq!(decided(&forced(Mode::Auto, &THREE), &alone(), vec![]), Decision::Force);
+}
+
+#[test]
+fn with_auto_a_member_is_forced_only_if_no_listed_node_can_have_a_leader() {
+    use Decision::Force;
+    use NotForced::{HasLeader, HasMajority, HasNewerLog, WasForced};
+    let ignores = |reason| Decision::IgnoreForce("m2".to_owned(), reason);
+    let peer = |id| member(id, &FIVE, KNOWN);
+    let leads = with_responder(peer(2), |responder| responder.has_leader = true);
+    let rival = |last_term, last_index| {
+        with_responder(peer(2), |responder| {
+            *responder = Responder { may_force: true, last_term, last_index, ..responder.clone() };
+        })
+    };
+    let earlier = |id| of_earlier_version(peer(id));
+    for (case, answers, expected) in [
+        ("all are silent", vec![], Force),
+        ("the others are empty", vec![empty(2), empty(3)], Force),
+        ("a minority runs", vec![peer(2)], Force),
+        ("one has two addresses", vec![peer(2), at(3, peer(2))], Force),
+        ("one has a leader", vec![leads], ignores(HasLeader)),
+        ("a majority needs this one", vec![peer(2), peer(3)], ignores(HasMajority)),
+        ("of an earlier version", vec![earlier(2), earlier(3)], ignores(HasMajority)),
+        ("one was just forced", vec![member(2, &FIVE, "1=a,2=f")], ignores(WasForced)),
+        ("a rival has a later term", vec![rival(3, 5)], ignores(HasNewerLog)),
+        ("a rival has the same log", vec![rival(2, 9)], ignores(HasNewerLog)),
+        ("a rival is behind", vec![rival(2, 8)], waits_for(2, Objection::MayForce)),
+    ] {
+        let directory = used(&FIVE, KNOWN);
+        let decision = decided(&forced(Mode::Auto, &FIVE), &directory, answers.clone());
+        assert_eq!(decision, expected, "{case}");
+        for mode in [Mode::New, Mode::Existing, Mode::Join] {
+            let decision = decided(&forced(mode, &FIVE), &directory, answers.clone());
+            assert_eq!(decision, Force, "{case}, {mode:?}");
+        }
+    }
+}
+
+#[test]
+fn members_that_were_forced_separately_are_different_clusters() {
+    let directory = used(&[1], "1=f,2=b,3=c");
+    let old = |id| member(id, &THREE, KNOWN);
+    for (case, answers, expected) in [
+        ("its old peers run", vec![old(2), old(3)], Decision::Return),
+        ("another one was forced", vec![member(2, &[2], "1=a,2=e,3=c")], refuses_for(2)),
+        ("a leftover runs", vec![member(2, &THREE, "2=b,3=d")], Decision::Return),
+    ] {
+        assert_eq!(decided(&flags(Mode::Auto, &THREE), &directory, answers), expected, "{case}");
+    }
+}
+
+#[test]
+fn the_removed_learner_of_an_interrupted_join_is_discarded() {
+    let mut learner = own(&THREE, "1=a", Usage::Unused);
+    learner.members[0].is_learner = true;
+    let (directory, auto) = (Directory::Member(learner), flags(Mode::Auto, &THREE));
+    assert_eq!(interrupted_join(&auto, &directory), Some(1));
+    assert_eq!(interrupted_join(&auto, &used(&THREE, KNOWN)), None);
+    assert_eq!(interrupted_join(&flags(Mode::Existing, &THREE), &directory), None);
+    assert_eq!(interrupted_join(&Flags { has_wal_dir: true, ..auto.clone() }, &directory), None);
+    let removed = Answers { was_removed: true, ..Answers::default() };
+    assert_eq!(decide(&auto, &directory, &removed), Decision::Discard);
+    assert_eq!(decide(&auto, &directory, &Answers::default()), Decision::Return);
+}
+
+#[test]
+fn a_member_asks_its_peers_only_before_it_is_forced() {
+    let asked = |flags: Flags| {
+        let nodes = nodes_to_ask(&flags, &used(&[1, 2], KNOWN));
+        Vec::from_iter(nodes.into_iter().map(|node| node.name.clone()))
+    };
+    assert_eq!(asked(flags(Mode::Auto, &THREE)), ["m3"]);
+    assert_eq!(asked(forced(Mode::Auto, &THREE)), ["m2", "m3"]);
+    assert_eq!(asked(forced(Mode::New, &THREE)), [""; 0]);
+}
+
+#[test]
+fn a_member_with_peers_gives_way_only_to_a_larger_cluster_that_lists_it() {
+    for (case, ours, theirs, expected) in [
+        ("this node was restored", &[1][..], &[1, 2, 3][..], true),
+        ("this node has created a cluster", &[1], &[2], true),
+        ("two of five were restored", &[1, 2], &[1, 2, 3, 4, 5], true),
+        ("a peer has lost its directory", &[1, 2, 3], &[2], false),
+        ("two peers have lost their directories", &[1, 2, 3], &[1, 2, 3], false),
+        ("a removed node has a cluster of its own", &[1, 2, 3], &[4], false),
+    ] {
+        assert_eq!(belongs_in(&records(theirs), 1, &records(ours)), expected, "{case}");
+    }
+}
