@@ -2,6 +2,7 @@
 #
 # The first start waits for all three, and creates the cluster. A member whose volume is lost
 # gets the data from the others. There is no TLS, so each pod that reaches the ports has access.
+# docs/statefulset.md says how to get the image, scale, restore a backup and turn on TLS.
 apiVersion: v1
 kind: Service
 metadata:
@@ -44,7 +45,7 @@ metadata:
   name: kvorum
 spec:
   serviceName: kvorum
-  # --initial-cluster must list all replicas.
+  # --initial-cluster must list all replicas. Remove members before you lower this number.
   replicas: 3
   # No member becomes ready alone, so all must start at once.
   podManagementPolicy: Parallel
@@ -81,22 +82,37 @@ spec:
         - --name=$(POD_NAME)
         - --data-dir=/var/lib/etcd/data
         - --listen-client-urls=http://0.0.0.0:2379
-        - --advertise-client-urls=http://$(POD_NAME).kvorum:2379
+        - --advertise-client-urls=http://$(POD_NAME).kvorum.$(POD_NAMESPACE).svc:2379
+        - --listen-metrics-urls=http://0.0.0.0:2381
         - --listen-peer-urls=http://0.0.0.0:2380
         - --initial-advertise-peer-urls=http://$(POD_NAME).kvorum:2380
         - --initial-cluster=kvorum-0=http://kvorum-0.kvorum:2380,kvorum-1=http://kvorum-1.kvorum:2380,kvorum-2=http://kvorum-2.kvorum:2380
+        - --initial-cluster-token=$(POD_NAMESPACE)
         - --initial-cluster-state=auto
         env:
         - name: POD_NAME
           valueFrom:
             fieldRef:
               fieldPath: metadata.name
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
         ports:
         - name: client
           containerPort: 2379
         - name: peer
           containerPort: 2380
-        # There is no liveness probe, because a node that waits for the others does not answer one.
+        - name: metrics
+          containerPort: 2381
+        # A node that waits for the others is live, but not ready.
+        livenessProbe:
+          httpGet:
+            path: /livez
+            port: metrics
+          periodSeconds: 10
+          timeoutSeconds: 10
+          failureThreshold: 6
         readinessProbe:
           httpGet:
             path: /readyz

@@ -1,0 +1,114 @@
+//! The procedures of docs/statefulset.md. The flags that it adds are read from that page.
+
+use std::fs;
+use std::path::Path;
+
+use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, template_with};
+use crate::common::ca::Ca;
+use crate::common::wait::until_blocking;
+
+/// The template with the flags that a section of the guide adds. `mount` is their directory in a pod, and `local` here.
+fn template_of_section(title: &str, mount: &str, local: &Path) -> Vec<String> {
+    let guide =
+        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/statefulset.md"))
+            .unwrap();
+    let section = guide.split("\n## ").find(|section| section.starts_with(title)).unwrap();
+    let flags = section.lines().filter_map(|line| line.trim().strip_prefix("- --"));
+    let flags = flags.map(|flag| {
+        format!("--{}", flag.replace(&format!("={mount}/"), &format!("={}/", local.display())))
+    });
+    let command = Vec::from_iter(template().into_iter().chain(flags));
+    assert!(command.len() > template().len(), "{title} adds no flag");
+    command
+}
+
+#[test]
+fn the_cluster_scales_up_and_down() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 5);
+    create(&mut nodes[..3]);
+    let mut five = template();
+    let list = five.iter_mut().find(|flag| flag.starts_with("--initial-cluster=")).unwrap();
+    list.push_str(",kvorum-3=http://kvorum-3.kvorum:2380,kvorum-4=http://kvorum-4.kvorum:2380");
+    nodes[3..].iter_mut().for_each(|node| node.start(&five));
+    nodes[3..].iter_mut().for_each(Node::assert_has_the_key);
+    roll(&mut nodes[..3], &five);
+    assert_one_cluster(&mut nodes);
+
+    // A shorter list alone removes nobody, and the log says so.
+    roll(&mut nodes[2..3], &template());
+    assert!(nodes[2].process.log().contains("--initial-cluster lacks a member of the cluster"));
+    for number in [4, 3] {
+        let members = nodes[0].members();
+        let member =
+            members.iter().find(|member| member["name"] == format!("kvorum-{number}")).unwrap();
+        let id = format!("{:x}", member["ID"].as_str().unwrap().parse::<u64>().unwrap());
+        // The cluster refuses changes for five seconds after a restart.
+        until_blocking("the removal", || {
+            nodes[0].etcdctl(&["member", "remove", &id]).status.success().then_some(())
+        });
+        nodes[number].process.ended();
+    }
+    roll(&mut nodes[..3], &template());
+    assert_one_cluster(&mut nodes[..3]);
+}
+
+#[test]
+fn a_backup_is_restored_in_all_pods_or_in_one() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let backup = directory.path().join("backup.db");
+    fs::rename(nodes[0].backup(), &backup).unwrap();
+
+    nodes.iter_mut().for_each(Node::lose_volume);
+    let restoring = template_of_section("Restore a backup", "/backup", directory.path());
+    nodes.iter_mut().for_each(|node| node.start(&restoring));
+    assert_one_cluster(&mut nodes);
+    roll(&mut nodes, &template());
+
+    nodes[1..].iter_mut().for_each(Node::lose_volume);
+    nodes[0].restore(&backup);
+    nodes.iter_mut().for_each(|node| node.start(&template()));
+    assert_one_cluster(&mut nodes);
+}
+
+#[test]
+fn the_force_flag_in_the_template_recovers_from_a_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    nodes[1..].iter_mut().for_each(Node::lose_volume);
+    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
+
+    let forcing = template_with(&["--force-new-cluster"]);
+    roll(&mut nodes[..1], &forcing);
+    assert_one_cluster(&mut nodes);
+    roll(&mut nodes[1..], &forcing);
+    roll(&mut nodes, &template());
+    assert_one_cluster(&mut nodes);
+}
+
+#[test]
+fn a_rolling_update_turns_on_tls_between_the_members() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = Ca::new("ca");
+    let (certificate, key) = ca.issue("kvorum");
+    for (name, pem) in [("ca.crt", &ca.pem), ("tls.crt", &certificate), ("tls.key", &key)] {
+        fs::write(directory.path().join(name), pem).unwrap();
+    }
+    let mut command = template_of_section("Turn on TLS", "/tls", directory.path());
+    for flag in command.iter_mut().filter(|flag| flag.contains(":2380")) {
+        *flag = flag.replace("http:", "https:");
+    }
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    roll(&mut nodes, &command);
+    for member in nodes[0].members() {
+        assert!(member["peerURLs"][0].as_str().unwrap().starts_with("https:"), "{member}");
+    }
+    // No connection of the earlier URLs is left after this.
+    nodes.iter_mut().for_each(|node| node.process.kill());
+    nodes.iter_mut().for_each(|node| node.start(&command));
+    assert_one_cluster(&mut nodes);
+}

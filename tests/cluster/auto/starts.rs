@@ -1,0 +1,170 @@
+//! What a node does when the others are silent, empty, or not who they seem to be.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use super::nodes::{Node, assert_one_cluster, create, lists, nodes, roll, template, template_with};
+use crate::common::http;
+use crate::common::wait::until_blocking;
+
+#[test]
+fn the_stateful_set_waits_for_all_nodes_and_replaces_a_lost_volume() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    nodes[..2].iter_mut().for_each(|node| node.start(&template()));
+    for node in &nodes[..2] {
+        node.process.wait_for_log("kvorum-2 does not answer");
+        assert!(!node.volume.join("data/member").exists());
+    }
+    nodes[1].stop();
+    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
+    nodes[0].put();
+    assert_one_cluster(&mut nodes);
+
+    // A restore gives a cluster of one, which must not serve beside the others.
+    let backup = nodes[0].backup();
+    nodes[0].restore(&backup);
+    nodes[0].start(&template());
+    assert!(!nodes[0].process.ended().success());
+    assert!(nodes[0].process.log().contains("has the data of another cluster"));
+
+    nodes[0].lose_volume();
+    nodes[0].start(&template());
+    assert_one_cluster(&mut nodes);
+    until_blocking("the replacement to be counted", || {
+        let metrics = http::get(nodes[1].address(2381), "/metrics").unwrap().text();
+        metrics.contains("\nkvorum_server_members_replaced_total 1\n").then_some(())
+    });
+}
+
+#[test]
+fn a_waiting_node_answers_livez_and_lets_other_clients_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    nodes[0].start(&template());
+    nodes[0].process.wait_for_log("kvorum-1 does not answer");
+    for port in [2379, 2381] {
+        let answer = http::get(nodes[0].address(port), "/livez").unwrap();
+        assert_eq!((answer.status, answer.text().as_str()), (200, "ok\n"));
+    }
+    // The second request is the preface of HTTP/2 with empty settings. A gRPC client takes any answer to it for a sign
+    // that the member is ready.
+    let requests: [&[u8]; 2] = [
+        b"GET /version HTTP/1.1\r\nhost: kvorum\r\n\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0",
+    ];
+    let mut waiting = requests.map(|request| {
+        let mut stream = TcpStream::connect(nodes[0].address(2379)).unwrap();
+        stream.write_all(request).unwrap();
+        stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
+        assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        stream
+    });
+    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
+    nodes[0].put();
+    let [http1, http2] = waiting.each_mut().map(|stream| {
+        let mut start = [0; 12];
+        stream.set_read_timeout(Some(crate::common::wait::PATIENCE)).unwrap();
+        stream.read_exact(&mut start).unwrap();
+        start
+    });
+    assert_eq!(&http1, b"HTTP/1.1 200");
+    assert_eq!(http2[3], 4, "the first frame has the server's settings");
+}
+
+#[test]
+fn two_empty_nodes_of_the_compose_file_wait_for_the_one_with_the_data() {
+    let directory = tempfile::tempdir().unwrap();
+    let environment = lists("compose.yaml", "environment").remove(0);
+    let mut commands = lists("compose.yaml", "command");
+    let mut nodes = nodes(&directory, commands.len());
+    for (node, command) in nodes.iter_mut().zip(&commands) {
+        node.start_with(command, &environment);
+    }
+    nodes[0].put();
+    nodes.iter_mut().for_each(Node::assert_has_the_key);
+
+    nodes[2].stop();
+    nodes[..2].iter_mut().for_each(Node::lose_volume);
+    for (node, command) in nodes[..2].iter_mut().zip(&commands) {
+        node.start_with(command, &environment);
+    }
+    nodes[..2].iter().for_each(|node| node.process.wait_for_log("kvorum-2 does not answer"));
+    commands[2].push("--force-new-cluster".to_owned());
+    nodes[2].start_with(&commands[2], &environment);
+    assert_one_cluster(&mut nodes);
+}
+
+#[test]
+fn an_empty_node_at_the_address_of_a_silent_one_does_not_answer_for_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    nodes[0].start(&template());
+    nodes[1]
+        .start(&template_with(&["--listen-peer-urls=http://0.0.0.0:2380,http://kvorum-2:2380"]));
+    for node in &nodes[..2] {
+        node.process.wait_for_log(r#"the node \"kvorum-1\" answers at its address"#);
+        assert!(!node.volume.join("data/member").exists());
+    }
+}
+
+#[test]
+fn a_restored_member_waits_for_the_nodes_that_it_lists() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let backup = nodes[0].backup();
+    nodes.iter_mut().for_each(|node| node.process.kill());
+    nodes[0].restore(&backup);
+    // A restart does not end the wait.
+    for _ in 0..2 {
+        nodes[0].process.kill();
+        nodes[0].start(&template());
+        nodes[0]
+            .process
+            .wait_for_log("waiting to serve the restored data: kvorum-2 does not answer");
+    }
+    nodes[1].start(&template());
+    assert!(!nodes[0].process.ended().success());
+    assert!(nodes[0].process.log().contains("has the data of another cluster"));
+
+    // The others are gone for good.
+    nodes[1].process.kill();
+    for command in [template_with(&["--force-new-cluster"]), template()] {
+        nodes[0].start(&command);
+        nodes[0].assert_has_the_key();
+        nodes[0].stop();
+    }
+}
+
+#[test]
+fn a_rolling_update_with_the_force_flag_changes_no_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let members = nodes[0].members();
+    roll(&mut nodes, &template_with(&["--force-new-cluster"]));
+    for node in &mut nodes {
+        assert!(node.process.log().contains("ignored --force-new-cluster"));
+        assert_eq!(node.members(), members);
+    }
+}
+
+#[test]
+fn members_that_were_forced_separately_do_not_both_serve() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    nodes.iter_mut().for_each(|node| node.process.kill());
+    for node in &mut nodes[..2] {
+        node.start(&template_with(&["--force-new-cluster"]));
+        node.assert_has_the_key();
+        node.stop();
+    }
+    nodes[0].start(&template());
+    nodes[0].assert_has_the_key();
+    nodes[1].start(&template());
+    assert!(!nodes[1].process.ended().success());
+    assert!(nodes[1].process.log().contains("has the data of another cluster"));
+}
