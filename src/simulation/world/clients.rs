@@ -10,7 +10,7 @@ use prost::Message as _;
 use super::super::Failure;
 use super::super::judge::{Asked, Cursor, Ended, Op};
 use super::event::{Event, Turn};
-use super::leases::{Lease, Timing};
+use super::lease_event::{Lease, Timing};
 use super::machine::Watching;
 use super::{MS, World};
 use crate::error::Error;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::super::member::Transfer;
-use super::leases::LeaseEvent;
+use super::lease_event::LeaseEvent;
 use crate::pb::kvorumpb::{Refusal, SnapshotBegin};
 use crate::runtime::messages::Proposal;
 

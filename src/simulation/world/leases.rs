@@ -15,46 +15,11 @@ use std::time::Duration;
 
 use super::super::judge::{Asked, Ended};
 use super::event::{Event, Turn};
+use super::lease_event::{Lease, LeaseEvent, Timing};
 use super::{MS, SECOND, World};
 use crate::pb::etcdserverpb::LeaseGrantRequest;
 use crate::pb::kvorumpb::command::Request;
 use crate::runtime::messages::RaftInput;
-
-/// A lease that a client was granted, or has asked for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Lease {
-    pub(super) id: i64,
-    /// In seconds.
-    pub(super) ttl: i64,
-}
-
-/// What happens to a keepalive at its member.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Timing {
-    /// It is handled when it arrives.
-    AtOnce,
-    /// It waits until the member leads, as a keepalive does that arrives during an election.
-    WhenLeading,
-    /// Its task does not run for this long between the renewal and the confirmation of leadership.
-    PausedFor(Duration),
-}
-
-#[derive(Debug)]
-pub(super) enum LeaseEvent {
-    /// A new client asks for a lease.
-    Grant,
-    /// A client renews its lease at the leader, unless it has stopped.
-    Renew(Lease),
-    LastRenewal {
-        lease: Lease,
-        member: usize,
-        timing: Timing,
-    },
-    /// The leader is partitioned or paused.
-    LoseLeader,
-    /// The current leader transfers leadership to this former one.
-    Return(usize),
-}
 
 impl World {
     pub(super) fn begin_leases(&mut self) {

@@ -7,6 +7,7 @@
 mod clients;
 mod event;
 mod faults;
+mod lease_event;
 mod leases;
 mod machine;
 mod membership;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::event::Event;
-use self::leases::Lease;
+use self::lease_event::Lease;
 use self::machine::{Machine, first_state};
 pub(super) use self::nature::Focus;
 use self::nature::Nature;
