@@ -296,6 +296,42 @@ fn no_header_names_a_position_that_is_not_synced() {
 }
 
 #[test]
+fn what_sled_has_flushed_is_synced_before_the_next_write() {
+    use Operation::{Sync, Write};
+    let dir = TempDir::new().unwrap();
+    // The operations of `change` up to its first write, after a flush that nothing has synced.
+    let after_a_flush = |storage: &mut SledStorage, change: &dyn Fn(&mut SledStorage)| {
+        storage.db.flush().unwrap();
+        let (sender, operations) = std::sync::mpsc::channel();
+        PLAN.set(Some(Box::new(move |operation| {
+            sender.send(operation).unwrap();
+            None
+        })));
+        change(storage);
+        PLAN.set(None);
+        Vec::from_iter(operations.try_iter().take_while(|operation| *operation != Write))
+    };
+    let append = |storage: &mut SledStorage| {
+        storage.append_versions(&mut many_versions(10..20, 0)).unwrap();
+    };
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    commit(&mut storage, many_versions(0..10, 0));
+    assert_eq!(after_a_flush(&mut storage, &append), [Sync], "an insert");
+
+    // No batch has committed these versions, so the next append begins by removing them.
+    drop(storage);
+    let mut storage = SledStorage::open(dir.path()).unwrap();
+    assert_eq!(after_a_flush(&mut storage, &append), [Sync], "a removal");
+
+    let write = |storage: &mut SledStorage| storage.write(Batch::new()).unwrap();
+    assert_eq!(
+        after_a_flush(&mut storage, &write),
+        [Sync, Sync],
+        "the reads of a batch, and the batch"
+    );
+}
+
+#[test]
 fn a_lost_segment_is_found_before_sled_empties_the_file() {
     for is_committed in [false, true] {
         let dir = TempDir::new().unwrap();
