@@ -496,6 +496,9 @@ pub struct MembersRequest {
     /// another data directory than before.
     #[prost(bool, tag = "2")]
     pub has_leader: bool,
+    /// The caller also wants the answer of a member that has not started yet, which has only its checkpoint.
+    #[prost(bool, tag = "3")]
+    pub accepts_starting: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MembersResponse {

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::StartError;
 use super::blocking::blocking;
-use crate::config::{Config, Url};
+use crate::config::{ClusterState, Config, Url};
 use crate::engine::Engine;
 use crate::pb::etcdserverpb::MemberUpdateRequest;
 use crate::startup::join;
@@ -94,10 +94,33 @@ pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &Adver
     if is_less_useful || advertised.iter().all(|url| member.peer_urls.contains(url)) {
         return;
     }
-    let update = MemberUpdateRequest { id: member.id, peer_ur_ls: advertised.to_vec() };
+    let mut new_urls = advertised.clone();
+    if let Some(listed) = listed_urls(config) {
+        // The list can have a host name where the member advertises its address, which changes more often.
+        if listed.iter().all(|url| member.peer_urls.contains(url)) {
+            return;
+        }
+        let (own, named) = (advertised.clone(), listed.clone());
+        if blocking(move || join::same_urls(&own, &named, &join::resolve))
+            .await
+            .is_ok_and(|same| same.is_ok())
+        {
+            new_urls = listed;
+        }
+    }
+    let update = MemberUpdateRequest { id: member.id, peer_ur_ls: new_urls };
     if let Err(error) = engine.member_update(update).await {
         tracing::warn!(%error, "cannot store this member's peer URLs; restart the member before you add another one");
     }
+}
+
+/// The URLs at which the other nodes with `auto` expect this one.
+fn listed_urls(config: &Config) -> Option<Vec<String>> {
+    let is_auto = config.initial_cluster_state == ClusterState::Auto && config.join.is_empty();
+    if !is_auto || config.initial_cluster.len() < 2 {
+        return None;
+    }
+    Some(config.initial_cluster.get(&config.name)?.iter().map(Url::to_string).collect())
 }
 
 fn are_local(urls: &[String]) -> bool {

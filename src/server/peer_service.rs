@@ -127,7 +127,7 @@ impl Receiver for PeerService {
     ) -> Result<JoinResponse, Error> {
         let method = Some(http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Join"));
         let caller = Credentials { remote, method, ..Credentials::default() };
-        let is_meant = [0, self.identity().cluster_id].contains(&node.cluster_id);
+        let is_meant = node.cluster_id == 0 || node.cluster_id == self.identity().cluster_id;
         let outcome = match node.existing {
             0 if !is_meant => Some(Outcome::Unreachable(OTHER_CLUSTER.to_owned())),
             0 if self.lacks_certificates => Some(Outcome::Refused(NEEDS_CERTIFICATES.to_owned())),

@@ -63,7 +63,7 @@ pub struct NotHealed {
     errors: Vec<String>,
 }
 
-/// Opens a member as [`recover::open_existing`] does. If its checkpoint is damaged, repairs the
+/// Opens a member as [`recover::open_existing`] does. If its checkpoint is damaged and `may_repair` is set, repairs the
 /// checkpoint first. Dropping the future cancels the repair, but a disk operation that has started
 /// still completes.
 ///
@@ -72,6 +72,7 @@ pub struct NotHealed {
 pub(super) async fn open(
     place: Place,
     bootstrap: Bootstrap,
+    may_repair: bool,
     connector: &Connector,
     timeouts: Timeouts,
     listeners: &mut PeerListeners<'_>,
@@ -82,7 +83,8 @@ pub(super) async fn open(
         Err(error) => error,
     };
     let mut damage = {
-        let (place, bootstrap) = (place.clone(), bootstrap.clone());
+        let place = place.clone();
+        let bootstrap = Bootstrap { force_new_cluster: !may_repair, ..bootstrap.clone() };
         blocking(move || Damage::examine(&place, &bootstrap, error)).await??
     };
     tracing::error!(
@@ -258,6 +260,7 @@ mod tests {
         super::open(
             place,
             bootstrap,
+            true,
             connector,
             Timeouts::default(),
             &mut PeerListeners::new(&config),

@@ -549,6 +549,17 @@ fn only_a_member_without_data_starts_from_the_initial_snapshot() {
 }
 
 #[test]
+fn a_forced_member_that_starts_from_the_initial_snapshot_needs_no_peers() {
+    let (source, flag) = with_snapshot();
+    let mut server =
+        TestServer::named(&kvorum(), source.directory(), "a", &[&flag, "--force-new-cluster"]);
+    let silent = TestServer::named(&kvorum(), source.directory(), "b", &[]);
+    server.flags.push(format!("--initial-cluster=a={},b={}", server.peer_url(), silent.peer_url()));
+    server.serve();
+    assert_eq!(ok(&server, "etcdctl get key"), ok(&source, "etcdctl get key"));
+}
+
+#[test]
 fn an_interrupted_start_from_the_initial_snapshot_is_completed() {
     let (source, _) = with_snapshot();
     let bootstrap = Bootstrap {

@@ -5,8 +5,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::Request;
 use axum::response::Response;
-use axum::routing::get;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use tokio::time::timeout;
 use tower::Service as _;
 
@@ -18,11 +17,14 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Answers `/livez`. All other requests wait for the routes of the running member.
 pub(crate) fn starting_router(later: LaterRoutes) -> Router {
-    let forward = move |request: Request| forward(later.clone(), request);
-    Router::new().route("/livez", get(|| async { plain("ok\n".to_owned()) })).fallback(forward)
+    Router::new().fallback(move |request: Request| answer(later.clone(), request))
 }
 
-async fn forward(later: LaterRoutes, request: Request) -> Response {
+async fn answer(later: LaterRoutes, request: Request) -> Response {
+    let is_starting = later.borrow().is_none();
+    if is_starting && request.method() == Method::GET && request.uri().path() == "/livez" {
+        return plain("ok\n");
+    }
     let Ok(Some(mut routes)) = timeout(WAIT_MAX, replaced(later)).await else {
         return error(StatusCode::SERVICE_UNAVAILABLE, "this member has not started; see its log");
     };

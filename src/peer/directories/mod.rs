@@ -102,29 +102,19 @@ impl Directories {
         random: u64,
     ) -> Directories {
         let file = member_dir.map(|dir| IdFile::of(dir, fsync));
-        let found = file.as_ref().filter(|_| !matches!(age, Age::New(_))).and_then(IdFile::read);
-        let stored = match (found, age) {
-            (None, Age::New(usage) | Age::Unwritten(usage)) => {
-                let stored = Stored::new(member_id, random, usage);
-                // The first promise to a peer writes the file again, and reports an error.
-                let _ = file.as_ref().map(|file| file.write(&stored));
-                stored
-            }
-            (found, _) => found.unwrap_or_default(),
-        };
+        let (stored, is_new) = read_or_begin(file.as_ref(), member_id, age, random);
+        if is_new && let Some(file) = &file {
+            // The first promise to a peer writes the file again, and reports an error.
+            let _ = file.write(&stored);
+        }
         let known = Mutex::new(Known::new(member_id, random, stored));
         Directories(Arc::new(Inner { file, known, ..Inner::default() }))
     }
 
     /// What [`Directories::open`] would know, without storing a new ID. Blocks on the disk.
     pub(crate) fn peek(member_dir: Option<&Path>, member_id: u64, age: Age, random: u64) -> Known {
-        let found = member_dir.and_then(|dir| IdFile::of(dir, false).read());
-        let stored = match (found, age) {
-            (None, Age::Unwritten(usage)) | (_, Age::New(usage)) => {
-                Stored::new(member_id, random, usage)
-            }
-            (found, _) => found.unwrap_or_default(),
-        };
+        let file = member_dir.map(|dir| IdFile::of(dir, false));
+        let (stored, _) = read_or_begin(file.as_ref(), member_id, age, random);
         Known::new(member_id, random, stored)
     }
 
@@ -209,5 +199,21 @@ impl Directories {
         }
         self.known().set_stored(new);
         Ok(())
+    }
+}
+
+/// What a starting member knows, and whether its directory has just got its ID.
+fn read_or_begin(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
+    let found = match age {
+        Age::New(_) => None,
+        Age::Unwritten(_) | Age::Written => file.and_then(IdFile::read),
+    };
+    match (found, age) {
+        (Some(stored), _) => (stored, false),
+        (None, Age::New(usage) | Age::Unwritten(usage)) => {
+            (Stored::new(member_id, random, usage), true)
+        }
+        // The peers know its ID, if it has had one.
+        (None, Age::Written) => (Stored::default(), false),
     }
 }

@@ -83,8 +83,8 @@ impl State {
         Ok(Connection { route: route.clone(), channel, caller })
     }
 
-    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. Until the
-    /// first of these, it keeps the channel for calls with the peer.
+    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. While
+    /// `current` is listed, it keeps the channel for calls connected to the peer.
     pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
         let (mut changes, mut logged) = (self.urls.subscribe(), Vec::new());
         loop {

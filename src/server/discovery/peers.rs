@@ -132,7 +132,7 @@ async fn ask_one(
     patience: Duration,
 ) -> Result<MembersResponse, String> {
     let mut peer = PeerClient::new(channel);
-    let request = MembersRequest { linearizable, has_leader: false };
+    let request = MembersRequest { linearizable, ..MembersRequest::default() };
     let answer = match timeout(patience, peer.members(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) => return Err(refusal::reason(&status)),

@@ -53,14 +53,12 @@ impl Calls<'_> {
         answer.is_ok_and(|answer| answer.outcome == Some(Outcome::Removed(id)))
     }
 
-    /// With `linearizable`, the answer tells whether the member has a leader.
     pub(in crate::server) async fn members(
         self,
         url: &str,
-        linearizable: bool,
+        request: MembersRequest,
     ) -> Result<Answer, Status> {
         let mut peer = self.client(url)?;
-        let request = MembersRequest { linearizable, has_leader: false };
         let response = self.within(ACCEPT_TIMEOUT, peer.members(request)).await?;
         // An earlier version tells no directories.
         let directories = DirectoryIds::read(response.metadata()).unwrap_or_default();

@@ -15,7 +15,9 @@ use crate::error::Error;
 use crate::invariant::Must as _;
 use crate::pb::etcdserverpb::AuthenticateRequest;
 use crate::pb::kvorumpb::join_response::Outcome;
-use crate::pb::kvorumpb::{JoinRequest, JoinResponse, MemberRecord, MembersResponse, Obstacle};
+use crate::pb::kvorumpb::{
+    JoinRequest, JoinResponse, MemberRecord, MembersRequest, MembersResponse, Obstacle,
+};
 use crate::peer::refusal;
 use crate::server::StartError;
 use crate::server::sockets::peer_timeouts;
@@ -226,7 +228,7 @@ impl Joiner<'_> {
 
     /// Checks that this node could take part in the cluster of the member at `url`.
     async fn check_can_take_part(&self, url: &str) -> Result<(), Failure> {
-        let cluster = self.calls.members(url, false).await?.cluster;
+        let cluster = self.calls.members(url, MembersRequest::default()).await?.cluster;
         if cluster.members.is_empty() {
             let error = "that node has no data yet".to_owned();
             return Err(Failure::Temporary { error, advice: CHECK_MEMBERS });
@@ -254,7 +256,10 @@ impl Joiner<'_> {
         if urls.iter().any(|url| *url == answering) {
             return true;
         }
-        let answers = join_all(urls.into_iter().map(|url| self.calls.members(url, false))).await;
+        let answers = join_all(
+            urls.into_iter().map(|url| self.calls.members(url, MembersRequest::default())),
+        )
+        .await;
         let mut clusters = answers.into_iter().flatten().map(|answer| answer.cluster);
         clusters.any(|theirs| theirs.cluster_id == cluster.cluster_id && !theirs.members.is_empty())
     }

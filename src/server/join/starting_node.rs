@@ -50,6 +50,10 @@ impl StartingNode {
             if Named::read(request.metadata()).is_some() {
                 return Err(not_running(&answer));
             }
+            // The list in a checkpoint can be too old for a node that joins or repairs.
+            if !answer.is_empty() && !request.get_ref().accepts_starting {
+                return Err(not_running(&answer));
+            }
             let mut response = Response::new(answer.cluster.clone());
             answer.directories.write(response.metadata_mut());
             Ok(response)

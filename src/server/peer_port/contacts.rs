@@ -72,7 +72,7 @@ async fn offer_reverse(
 /// process that the peer has just replaced.
 async fn announce_leader(engine: &Engine, mut client: Client) -> Result<(), Status> {
     engine.linearizable_barrier().await.map_err(status)?;
-    let call = client.members(MembersRequest { linearizable: false, has_leader: true });
+    let call = client.members(MembersRequest { has_leader: true, ..MembersRequest::default() });
     let answer = timeout(engine.request_timeout(), call).await;
     answer.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))?.map(drop)
 }

@@ -8,6 +8,9 @@
 use std::mem;
 use std::sync::Arc;
 
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -59,8 +62,8 @@ impl ClientPorts {
         }
     }
 
-    /// Begins to answer `/livez` on each listener that serves HTTP.
-    pub(super) fn answer_livez(&mut self) {
+    /// Prepares each listener that serves HTTP to answer `/livez`, and adds it to `early`.
+    pub(super) fn answer_livez(&mut self, early: &mut EarlyListeners) {
         let with_health =
             if self.has_http_only() { &mut self.http_only } else { &mut self.clients };
         for group in [with_health, &mut self.metrics] {
@@ -77,7 +80,7 @@ impl ClientPorts {
                     options,
                     stopped,
                 );
-                self.tasks.push(task::spawn(serving));
+                early.running.push(Box::pin(serving));
             }
             group.later = Some(sender);
         }
@@ -110,8 +113,43 @@ impl ClientPorts {
     }
 
     /// The tasks of the listeners. They end after the server has begun to stop.
-    pub(super) fn into_tasks(self) -> Vec<JoinHandle<()>> {
+    pub(super) fn into_tasks(mut self, mut early: EarlyListeners) -> Vec<JoinHandle<()>> {
+        self.tasks.extend(mem::take(&mut early.running).into_iter().map(task::spawn));
         self.tasks
+    }
+}
+
+/// The listeners that answer `/livez` during the start. They run in its future and not in tasks, so that their ports
+/// are free as soon as that future fails or is dropped.
+pub(super) struct EarlyListeners {
+    running: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Stops the server.
+    signal: watch::Sender<bool>,
+}
+
+impl EarlyListeners {
+    pub(super) fn new(signal: watch::Sender<bool>) -> EarlyListeners {
+        EarlyListeners { running: FuturesUnordered::new(), signal }
+    }
+
+    /// Runs the listeners until `phase` has ended.
+    pub(super) async fn during<T>(&mut self, phase: impl Future<Output = T>) -> T {
+        let mut phase = std::pin::pin!(phase);
+        loop {
+            tokio::select! {
+                result = &mut phase => return result,
+                Some(()) = self.running.next() => {}
+            }
+        }
+    }
+}
+
+impl Drop for EarlyListeners {
+    fn drop(&mut self) {
+        // Without the signal, the listeners would take this for the end of the runtime, and keep their sockets.
+        if !self.running.is_empty() {
+            self.signal.send_replace(true);
+        }
     }
 }
 
@@ -151,7 +189,7 @@ impl Group {
         &self,
         listener: &Listener,
         stops: &watch::Receiver<bool>,
-    ) -> futures_util::future::BoxFuture<'static, ()> {
+    ) -> BoxFuture<'static, ()> {
         let mut stops = stops.clone();
         if self.options.gate.is_none() {
             return Box::pin(runtime_end::stopped(listener, stops));

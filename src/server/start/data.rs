@@ -1,4 +1,4 @@
-//! The fourth phase of a start: carries out the plan in the data directory.
+//! The phase "carry it out" of a start: carries out the plan in the data directory.
 
 use super::directory::age;
 use super::plan::Plan;
@@ -32,8 +32,6 @@ pub(super) async fn carry_out(
             if bootstrap.initial_cluster.len() == 1 {
                 bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
             }
-            // A restore may have ended since the directory was read. Nothing has decided to force that member.
-            bootstrap.force_new_cluster = false;
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
         Plan::Return(recovery) => recovery,

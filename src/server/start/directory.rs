@@ -1,4 +1,4 @@
-//! The first phase of a start: reads the flags that describe the cluster, and the data directory.
+//! The phase "read the directory" of a start: reads the flags that describe the cluster, and the data directory.
 
 use crate::config::{ClusterState, Config, Url};
 use crate::log::{BOOTSTRAP, HardState};
@@ -13,7 +13,7 @@ use crate::server::member::Prepared;
 use crate::server::member::settings::{bootstrap, random};
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, repair};
-use crate::startup::decision::{Directory, Flags, Mode, Node, OwnMember};
+use crate::startup::decision::{Directory, Flags, Force, Mode, Node, OwnMember};
 use crate::startup::recover::{self, Bootstrap, Recovery};
 use crate::startup::stage::RESTORED;
 
@@ -41,22 +41,29 @@ pub(super) async fn read(
             "ignored the --discovery-* flags, because the cluster is already initialized"
         );
     }
-    let flags = flags(config, &bootstrap);
+    let mut flags = flags(config, &bootstrap);
 
     let place = prepared.place.clone();
     if !prepared.is_new && blocking(move || recover::is_first_start(&place)).await?? {
         // An import must not happen if the start then fails because of a port.
         listeners.bind()?;
+        // The import of a forced member changes its log, so it could not continue with its peers.
+        if flags.force == Force::IfOthersAreGone {
+            flags.force = Force::Always;
+        }
     }
-    let mut for_repair = bootstrap.clone();
+    let mut for_opening = bootstrap.clone();
     if flags.mode == Mode::Join {
-        // The repair of a damaged checkpoint asks these members.
+        // The repair of a damaged checkpoint asks these members. Their names are unknown, so the URLs serve as names.
         let others = flags.others.iter().map(|node| (node.urls.concat(), node.urls.clone()));
-        for_repair.initial_cluster.extend(others);
+        for_opening.initial_cluster.extend(others);
     }
     let (place, timeouts) = (prepared.place.clone(), peer_timeouts(config));
+    // A member that continues without its peers must not get their data.
+    let may_repair = flags.force != Force::Always;
     let recovery =
-        repair::open(place, for_repair, &prepared.connector, timeouts, listeners).await?;
+        repair::open(place, for_opening, may_repair, &prepared.connector, timeouts, listeners)
+            .await?;
 
     let mut found = Found { flags, bootstrap, directory: Directory::Empty, recovery };
     if let Some(recovery) = &found.recovery {

@@ -2,7 +2,7 @@
 //!
 //! | phase              | module         | what it does                                                    |
 //! |--------------------|----------------|-----------------------------------------------------------------|
-//! | prepare            | `member`       | checks the flags, binds the client ports, loads the keys        |
+//! | prepare            | this one       | checks the flags, binds the client ports, loads the keys        |
 //! | read the directory | `directory`    | runs discovery, and opens the member if there is one            |
 //! | ask the peers      | `questions`    | calls the nodes that the flags name                             |
 //! | decide             | `plan`         | calls [`crate::startup::decision`]; waits and asks again; joins |
@@ -25,7 +25,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use self::client_ports::ClientPorts;
+use self::client_ports::{ClientPorts, EarlyListeners};
 use self::serve::{Serving, Timing};
 use super::first_start::{PeerListeners, Traces};
 use super::member::{Member, Prepared};
@@ -65,27 +65,21 @@ pub(super) async fn server(
     let signal = watch::Sender::new(false);
     let mut ports =
         ClientPorts::new(&config, [clients, http_only, metrics], gate, signal.subscribe());
+    let mut early = EarlyListeners::new(signal.clone());
     if config.adds_itself() && hooks.is_none() {
-        ports.answer_livez();
+        ports.answer_livez(&mut early);
     }
 
-    let started = invariant::catch_future(member(&config, &mut peers, hooks, signal.clone())).await;
-    let mut member = match started.unwrap_or_else(|violation| Err(Fatal::from(violation).into())) {
-        Ok(member) => member,
-        Err(error) => {
-            close(ports, &signal).await;
-            return Err(error);
-        }
-    };
+    let starting = invariant::catch_future(member(&config, &mut peers, hooks, signal));
+    let mut member = early.during(Box::pin(starting)).await.map_err(Fatal::from)??;
     traces.keep();
 
     let serving =
         Serving { config: &config, timing, began, layer, peer_runtime, client_urls: &client_urls };
-    let served = match serving.begin(&mut member, peers, &mut ports).await {
+    let served = match early.during(Box::pin(serving.begin(&mut member, peers, &mut ports))).await {
         Ok(served) => served,
         Err(error) => {
             member.stop.finish().await;
-            close(ports, &signal).await;
             return Err(error);
         }
     };
@@ -100,7 +94,7 @@ pub(super) async fn server(
         fatal,
         status: served.status,
         stop,
-        listeners: ports.into_tasks(),
+        listeners: ports.into_tasks(early),
         peers_stop: served.peers_stop,
         peer_listeners: served.peer_listeners,
         closing: served.closing,
@@ -122,14 +116,4 @@ pub(super) async fn member(
     let plan = plan::make(config, &prepared, found, listeners).await?;
     let data = data::carry_out(config, &prepared, plan, listeners).await?;
     Member::start(config, prepared, data, signal)
-}
-
-/// Frees the ports after a failed start.
-async fn close(ports: ClientPorts, signal: &watch::Sender<bool>) {
-    signal.send_replace(true);
-    for task in ports.into_tasks() {
-        task.abort();
-        // An error means that the task has not ended by itself.
-        let _ = task.await;
-    }
 }

@@ -1,4 +1,4 @@
-//! The second and third phase of a start: asks the other nodes and [decides](crate::startup::decision), until the
+//! The phases "ask the peers" and "decide" of a start: asks the other nodes and [decides](crate::startup::decision), until the
 //! decision is one that changes the data directory or starts the member.
 //!
 //! A node with `auto` waits here without a time limit, as a member of a new cluster waits for a majority.
@@ -20,7 +20,7 @@ use crate::server::member::Prepared;
 use crate::server::sockets::advertised_peer_urls;
 use crate::server::{StartError, own_urls};
 use crate::startup::decision::{
-    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
+    self, Answer, Answers, Decision, Directory, Force, Mode, Objection, Refusal, decide,
 };
 use crate::startup::error::OpenError;
 use crate::startup::join;
@@ -96,10 +96,16 @@ impl Planner<'_> {
         let mut warn_at = began + FIRST_WARNING_AFTER;
         let mut round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
         loop {
+            round.answers.waited = began.elapsed();
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
                 Decision::Create => {
                     self.log_creation(&round.answers);
-                    return Ok(Plan::Create(self.found.bootstrap));
+                    // With `auto`, the others have just answered. So they are not gone.
+                    let force_new_cluster = self.found.flags.force == Force::Always;
+                    return Ok(Plan::Create(Bootstrap {
+                        force_new_cluster,
+                        ..self.found.bootstrap
+                    }));
                 }
                 Decision::StartAsAdded(cluster) => {
                     let running = Some(cluster);
@@ -151,7 +157,7 @@ impl Planner<'_> {
         if mode == Mode::Auto && self.found.bootstrap.initial_snapshot.is_none() {
             let place = self.place.clone();
             if let Err(reason) = blocking(move || recover::refuse_signs_of_data(&place)).await? {
-                // It is itself refused when it would create its member.
+                // `recover::open` refuses this node later, if it tries to create its member.
                 tracing::warn!(%reason, "this node can join a running cluster, but takes no part in creating one");
                 self.has_signs_of_data = true;
             }
@@ -169,7 +175,7 @@ impl Planner<'_> {
         let mut answer = Answer { cluster: flags.answer(directory), ..Answer::default() };
         match directory {
             Directory::Member(own) => answer.directories = own.directories.told(),
-            // The others then create no cluster.
+            // This says that the node only joins. The others then create no cluster.
             Directory::Empty if self.has_signs_of_data => answer.cluster.cluster_id = 0,
             Directory::Empty => {}
         }
@@ -195,7 +201,7 @@ impl Planner<'_> {
     }
 
     async fn ignore_force(&mut self) -> Result<(), StartError> {
-        self.found.flags.forces = false;
+        self.found.flags.force = Force::Ignored;
         self.update_answer();
         let place = self.place.clone();
         Ok(blocking(move || recover::check_unforced(&place)).await??)
@@ -252,7 +258,7 @@ impl Planner<'_> {
                         "waiting to create or join the cluster: {peer} {objection}"
                     );
                 }
-                Directory::Member(_) if self.found.flags.forces => {
+                Directory::Member(_) if self.found.flags.force == Force::IfOthersAreGone => {
                     tracing::warn!(peer, "waiting to force a new cluster: {peer} {objection}");
                 }
                 Directory::Member(_) => tracing::warn!(

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 
+use crate::pb::kvorumpb::MembersRequest;
 use crate::peer::refusal;
 use crate::server::join::Calls;
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, discovery};
-use crate::startup::decision::{self, Answer, Answers, Directory, Flags, Mode, Node, nodes_to_ask};
+use crate::startup::decision::{
+    self, Answer, Answers, Directory, Flags, Force, Mode, Node, nodes_to_ask,
+};
 
 /// The results of one round.
 #[derive(Default)]
@@ -28,23 +31,28 @@ pub(super) async fn ask(
     directory: &Directory,
 ) -> Result<Round, StartError> {
     let nodes = nodes_to_ask(flags, directory);
+    match (flags.mode, directory) {
+        (Mode::Join | Mode::Auto, _) => Ok(ask_each(calls, flags, directory, &nodes).await),
+        (Mode::New | Mode::Existing, Directory::Empty) => ask_any(calls, flags.mode, &nodes).await,
+        (Mode::New | Mode::Existing, Directory::Member(_)) => Ok(Round::default()),
+    }
+}
+
+/// With etcd's flags, the first member list that arrives is enough, whoever has sent it.
+async fn ask_any(calls: Calls<'_>, mode: Mode, nodes: &[&Node]) -> Result<Round, StartError> {
     let mut urls: Vec<String> = nodes.iter().flat_map(|node| node.urls.clone()).collect();
     // This is etcd's order.
     urls.sort_unstable();
     let connect = &**calls.connector;
-    let first_answer = match flags.mode {
-        Mode::Join | Mode::Auto => return Ok(ask_each(calls, flags, directory, &nodes).await),
-        Mode::New => discovery::peers::when_new(&urls, connect).await,
-        Mode::Existing if matches!(directory, Directory::Member(_)) => None,
-        Mode::Existing => {
-            Some(discovery::peers::when_joining(&urls, connect, peer_timeouts(calls.config)).await?)
-        }
+    let cluster = if mode == Mode::Existing {
+        Some(discovery::peers::when_joining(&urls, connect, peer_timeouts(calls.config)).await?)
+    } else {
+        discovery::peers::when_new(&urls, connect).await
     };
     let mut round = Round::default();
-    round
-        .answers
-        .received
-        .extend(first_answer.map(|cluster| Answer { cluster, ..Answer::default() }));
+    if let Some(cluster) = cluster {
+        round.answers.received.push(Answer { cluster, ..Answer::default() });
+    }
     Ok(round)
 }
 
@@ -54,12 +62,15 @@ async fn ask_each(
     directory: &Directory,
     nodes: &[&Node],
 ) -> Round {
+    // Only a forced member needs to know who has a leader, which can take a while to confirm.
+    let may_force =
+        flags.force == Force::IfOthersAreGone && matches!(directory, Directory::Member(_));
+    let request =
+        MembersRequest { linearizable: may_force, has_leader: false, accepts_starting: true };
     let mut asked = Vec::new();
     for node in nodes {
         for url in &node.urls {
-            // Only a forced member needs to know who has a leader, which can take a while to confirm.
-            let linearizable = flags.forces && matches!(directory, Directory::Member(_));
-            asked.push(async move { (&node.name, url, calls.members(url, linearizable).await) });
+            asked.push(async move { (&node.name, url, calls.members(url, request).await) });
         }
     }
     let mut round = Round::default();

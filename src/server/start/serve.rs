@@ -1,4 +1,4 @@
-//! The last phase of a start: serves the peers, and the clients when the member is ready.
+//! The phase "serve" of a start: serves the peers, and the clients when the member is ready.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -22,11 +22,11 @@ use crate::transport::listener::{self, Listener, Routes};
 /// What waits until the member is ready.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timing {
-    /// The start and the clients.
+    /// The start returns, and clients are served, when the member is ready.
     WhenReady,
-    /// Only the clients.
+    /// The start returns at once, and clients wait.
     ReturnsEarly,
-    /// Nothing.
+    /// The start returns, and clients are served, at once.
     ServesEarly,
 }
 

@@ -158,7 +158,7 @@ impl Site {
         }
         // Any peer can be the first to answer.
         let first = received.get(self.random.index(received.len().max(1))).cloned();
-        let answers = Answers { received: Vec::from_iter(first), was_removed: false };
+        let answers = Answers { received: Vec::from_iter(first), ..Answers::default() };
         let running = match decide(&flags, &directory, &answers) {
             Decision::Return => return self.start_member(host, false),
             Decision::Force => return self.start_member(host, true),

@@ -3,6 +3,8 @@
 //! In Kubernetes a pod can get the address that another one had, while DNS still gives it for that one. So a node
 //! says who it is, and the URL at which it was reached counts only if it runs an earlier kvorum.
 
+use std::time::Duration;
+
 use super::inputs::Node;
 use super::outcome::Objection;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
@@ -24,6 +26,8 @@ pub(crate) struct Answers {
     pub(crate) received: Vec<Answer>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub(crate) was_removed: bool,
+    /// The time since the first round began.
+    pub(crate) waited: Duration,
 }
 
 impl Answers {

@@ -21,11 +21,17 @@ pub(crate) enum Mode {
     Auto,
 }
 
-impl Mode {
-    /// Whether the node needs no `member add`.
-    pub(crate) fn adds_itself(self) -> bool {
-        matches!(self, Mode::Join | Mode::Auto)
-    }
+/// What `--force-new-cluster` means for this start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Force {
+    /// The flag is not set.
+    No,
+    /// As in etcd, it removes all other members.
+    Always,
+    /// With `auto`, it does so only if the others are gone.
+    IfOthersAreGone,
+    /// They are not gone. The flag now only ends the wait of a restored member.
+    Ignored,
 }
 
 /// A node that the flags name.
@@ -48,8 +54,7 @@ pub(crate) struct Founder {
 #[derive(Debug, Clone)]
 pub(crate) struct Flags {
     pub(crate) mode: Mode,
-    /// `--force-new-cluster`.
-    pub(crate) forces: bool,
+    pub(crate) force: Force,
     pub(crate) has_wal_dir: bool,
     pub(crate) own: Node,
     pub(crate) others: Vec<Node>,
@@ -71,18 +76,16 @@ impl Flags {
                 others.push(Node { name: name.clone(), urls: urls.clone() });
             }
         }
-        Flags {
-            mode,
-            forces: bootstrap.force_new_cluster,
-            has_wal_dir: false,
-            own,
-            others,
-            founder,
-        }
+        let force = match (bootstrap.force_new_cluster, mode) {
+            (false, _) => Force::No,
+            (true, Mode::Auto) => Force::IfOthersAreGone,
+            (true, _) => Force::Always,
+        };
+        Flags { mode, force, has_wal_dir: false, own, others, founder }
     }
 
     /// What this node answers to the call `Members` until it has decided. An empty node has no members. Its
-    /// cluster ID is that of the cluster which it would create, or 0.
+    /// cluster ID is that of the cluster which it would create, or 0 if it only joins.
     pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
         let mut responder = Responder {
             name: self.own.name.clone(),
@@ -96,7 +99,7 @@ impl Flags {
                 answer.members.clone_from(&own.members);
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.identity.member_id;
-                responder.may_force = self.forces && self.mode == Mode::Auto;
+                responder.may_force = self.force == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
             }

@@ -3,85 +3,133 @@
 //! With `auto`, all nodes have the same flags and can start in any order. So `--force-new-cluster` reaches members
 //! for which it was not meant, and a restored member can start before the cluster of its snapshot.
 
+use std::time::Duration;
+
 use super::answers::{Answer, Answers};
-use super::inputs::{Flags, Mode, Node, OwnMember};
+use super::inputs::{Flags, Force, Mode, Node, OwnMember};
 use super::outcome::{Decision, NotForced, Objection, Refusal};
 use crate::pb::kvorumpb::{MemberRecord, Responder};
 use crate::state::reconfig::quorum;
 
-/// The listed nodes that have data, with their answers.
-type Running<'a> = [(&'a Node, &'a Answer)];
+/// A forced member takes a node for gone after it has been silent for so long. The network of a new container can be
+/// late, and other forced nodes may be starting.
+const GONE_AFTER: Duration = Duration::from_secs(3);
+
+/// The listed nodes that have data, with their answers. Some may still be starting.
+type WithData<'a> = [(&'a Node, &'a Answer)];
 
 pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
-    let mut running = Vec::new();
-    let mut silent_strangers = Vec::new();
+    let mut with_data = Vec::new();
     for node in &flags.others {
-        match answers.of(node) {
-            Ok(answer) if answer.is_empty() => {}
-            Ok(answer) => running.push((node, answer)),
-            Err(_) if own.has_peer(node) => {}
-            Err(silence) => silent_strangers.push((node.name.clone(), silence)),
+        if let Ok(answer) = answers.of(node)
+            && !answer.is_empty()
+        {
+            with_data.push((node, answer));
         }
     }
-    if flags.mode == Mode::Auto
-        && flags.forces
-        && let Some(decision) = instead_of_forcing(flags, own, &running)
+    if flags.force == Force::IfOthersAreGone
+        && let Some(decision) = instead_of_forcing(flags, own, answers, &with_data)
     {
         return decision;
     }
-    for (node, answer) in &running {
+    for (node, answer) in &with_data {
+        let is_other_cluster =
+            is_unrelated(own, answer) || was_forced_apart(own, answer, &with_data);
         if !own.has_peer(node)
-            && is_other_cluster(own, answer, &running)
+            && is_other_cluster
             && belongs_in(&answer.cluster.members, own.identity.member_id, &own.members)
         {
             return Decision::Refuse(Refusal::OtherCluster(answer.url.clone()));
         }
     }
-    if flags.forces {
-        // Silence does not stop a forced member, because the flag says that the others are gone.
+    if matches!(flags.force, Force::Always | Force::IfOthersAreGone) {
         return Decision::Force;
     }
     if answers.was_removed {
         return Decision::Discard;
     }
-    if flags.mode == Mode::Auto && own.is_restored() && !silent_strangers.is_empty() {
-        return Decision::Wait(silent_strangers);
+    if flags.mode == Mode::Auto && flags.force == Force::No && own.is_restored() {
+        let objections = objections_to_restored(flags, own, answers);
+        if !objections.is_empty() {
+            return Decision::Wait(objections);
+        }
     }
     Decision::Return
 }
 
-/// `None` if no answer speaks against `--force-new-cluster`.
-fn instead_of_forcing(flags: &Flags, own: &OwnMember, running: &Running<'_>) -> Option<Decision> {
-    let mut rivals = Vec::new();
-    for (node, answer) in running {
-        if let Some(reason) = reason_not_to_force(flags, own, answer, running) {
-            return Some(Decision::IgnoreForce(node.name.clone(), reason));
-        }
-        // That node may have asked before this one listened. Then it does not give way.
-        if answer.cluster.responder.as_ref().is_some_and(|responder| responder.may_force) {
-            rivals.push((node.name.clone(), Objection::MayForce));
+/// The listed nodes that are not peers of a restored member, and may have the cluster of its snapshot.
+fn objections_to_restored(
+    flags: &Flags,
+    own: &OwnMember,
+    answers: &Answers,
+) -> Vec<(String, Objection)> {
+    let mut objections = Vec::new();
+    for node in flags.others.iter().filter(|node| !own.has_peer(node)) {
+        match answers.of(node) {
+            Err(silence) => objections.push((node.name.clone(), silence)),
+            // The pods of another namespace have the same names, but another token.
+            Ok(answer) if would_create_other_cluster(flags, answer) => {
+                objections.push((node.name.clone(), Objection::OtherFlags));
+            }
+            Ok(_) => {}
         }
     }
-    if rivals.is_empty() { None } else { Some(Decision::Wait(rivals)) }
+    objections
+}
+
+fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
+    let (Some(founder), theirs) = (flags.founder, answer.cluster.cluster_id) else { return false };
+    answer.is_empty() && theirs != 0 && theirs != founder.identity.cluster_id
+}
+
+/// `None` if the member may be forced now.
+fn instead_of_forcing(
+    flags: &Flags,
+    own: &OwnMember,
+    answers: &Answers,
+    with_data: &WithData<'_>,
+) -> Option<Decision> {
+    let mut objections = Vec::new();
+    for (node, answer) in with_data {
+        if let Some(reason) = reason_not_to_force(flags, own, answer, with_data) {
+            return Some(Decision::IgnoreForce(node.name.clone(), reason));
+        }
+        // The other node may not have heard this one, and may force too. So this one waits until it has decided.
+        if answer.cluster.responder.as_ref().is_some_and(|responder| responder.may_force) {
+            objections.push((node.name.clone(), Objection::MayForce));
+        }
+    }
+    if answers.waited < GONE_AFTER {
+        for node in &flags.others {
+            if let Err(silence) = answers.of(node) {
+                objections.push((node.name.clone(), silence));
+            }
+        }
+    }
+    if objections.is_empty() { None } else { Some(Decision::Wait(objections)) }
 }
 
 fn reason_not_to_force(
     flags: &Flags,
     own: &OwnMember,
     answer: &Answer,
-    running: &Running<'_>,
+    with_data: &WithData<'_>,
 ) -> Option<NotForced> {
     let responder = answer.cluster.responder.as_ref();
     if responder.is_some_and(|responder| responder.has_leader) {
         return Some(NotForced::HasLeader);
     }
     // An election may be under way, or may need this member.
-    if has_majority(own, answer, running) {
+    if has_majority(own, answer, with_data) {
         return Some(NotForced::HasMajority);
     }
     // A forced member has a leader only when it has applied its log.
     if answer.member_id().is_some_and(|id| own.directories.was_forced(id, &answer.directories)) {
         return Some(NotForced::WasForced);
+    }
+    // A rolling update gives the flag to one survivor first, whichever the operator has chosen.
+    if is_own_cluster(own, answer) && answer.cluster.applied_index > own.last_entry.index {
+        return Some(NotForced::HasNewerData);
     }
     if responder.is_some_and(|responder| responder.may_force && goes_first(responder, flags, own)) {
         return Some(NotForced::HasNewerLog);
@@ -95,19 +143,19 @@ fn goes_first(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
     theirs > (own.last_entry.term, own.last_entry.index, &flags.own.name)
 }
 
-/// Whether a majority of the voters that `answer` lists runs, if this member starts too.
-fn has_majority(own: &OwnMember, answer: &Answer, running: &Running<'_>) -> bool {
+/// Whether a majority of the voters that `answer` lists is there, this member included.
+fn has_majority(own: &OwnMember, answer: &Answer, with_data: &WithData<'_>) -> bool {
     let mut ids = Vec::new();
-    for (_, other) in running {
+    for (_, other) in with_data {
         if !other.contradicts(answer) {
             ids.extend(other.member_id());
         }
     }
-    if answer.cluster.cluster_id == own.identity.cluster_id && conflicts(own, answer).is_empty() {
+    if is_own_cluster(own, answer) {
         ids.push(own.identity.member_id);
     }
-    let running_voters = answer.voters().filter(|voter| ids.contains(&voter.id));
-    running_voters.count() >= quorum(answer.voters().count())
+    let present = answer.voters().filter(|voter| ids.contains(&voter.id));
+    present.count() >= quorum(answer.voters().count())
 }
 
 /// The members for which this one and `answer` know different directories.
@@ -115,17 +163,21 @@ fn conflicts(own: &OwnMember, answer: &Answer) -> Vec<u64> {
     own.directories.stored().ids.conflicts(&answer.directories)
 }
 
-fn is_other_cluster(own: &OwnMember, answer: &Answer, running: &Running<'_>) -> bool {
-    // A restore from the same flags gives the same cluster ID, but another directory ID.
-    if answer.cluster.cluster_id != own.identity.cluster_id
+fn is_own_cluster(own: &OwnMember, answer: &Answer) -> bool {
+    answer.cluster.cluster_id == own.identity.cluster_id && conflicts(own, answer).is_empty()
+}
+
+/// A restore from the same flags gives the same cluster ID, but other directory IDs.
+fn is_unrelated(own: &OwnMember, answer: &Answer) -> bool {
+    answer.cluster.cluster_id != own.identity.cluster_id
         || own.directories.is_unrelated(&answer.directories)
-    {
-        return true;
-    }
-    // A forced member has a new directory ID. If only this one was forced, the others stop when they call it. If
-    // another one was forced, they do not call it, and have a working cluster of their own.
-    let is_forced_apart = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
-    is_forced_apart && has_majority(own, answer, running)
+}
+
+/// Whether another member than this one was forced, which gave it a new directory ID, and now has a working cluster.
+/// If only this one was forced, the others stop when they call it.
+fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &WithData<'_>) -> bool {
+    let is_other_forced = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
+    is_other_forced && has_majority(own, answer, with_data)
 }
 
 /// Whether the member `own_id` of the cluster `ours` is meant to be in the cluster `theirs`, which its flags lead to.

@@ -3,30 +3,32 @@
 //!
 //! The first row that matches applies. A node without data (`empty`):
 //!
-//! | mode       | answers                                                                    | decision        |
-//! |------------|----------------------------------------------------------------------------|-----------------|
-//! | `new`      | this member has run before, or was removed                                 | refuse          |
-//! | `new`      | any others, or none                                                        | create          |
-//! | `existing` | a member list                                                              | start as added  |
-//! | `existing` | none                                                                       | refuse          |
-//! | `--join`   | (it asks nobody)                                                           | join            |
-//! | `auto`     | members of different clusters                                              | wait            |
-//! | `auto`     | each node is empty, or in the same new cluster and has never met this one  | create          |
-//! | `auto`     | a member of an established cluster                                         | join            |
-//! | `auto`     | any others                                                                 | wait            |
+//! | mode          | answers                                                                   | decision        |
+//! |---------------|---------------------------------------------------------------------------|-----------------|
+//! | `new`, `auto` | any, if `--initial-cluster` lacks this node                               | refuse          |
+//! | `new`         | this member has run before, or was removed                                | refuse          |
+//! | `new`         | any others, or none                                                       | create          |
+//! | `existing`    | a member list                                                             | start as added  |
+//! | `existing`    | none                                                                      | refuse          |
+//! | `--join`      | (it asks nobody)                                                          | join            |
+//! | `auto`        | members of different clusters                                             | wait            |
+//! | `auto`        | each node is empty, or in the same new cluster and has never met this one | create          |
+//! | `auto`        | a member of an established cluster                                        | join            |
+//! | `auto`        | any others                                                                | wait            |
 //!
 //! A member with data (`member`). "Forced" means that it has `--force-new-cluster`:
 //!
-//! | mode             | directory and answers                                                | decision        |
-//! |------------------|----------------------------------------------------------------------|-----------------|
-//! | `auto`, forced   | a node has a leader, can elect one, or was forced before             | ignore the flag |
-//! | `auto`, forced   | another forced node is starting, and has a newer log                 | ignore the flag |
-//! | `auto`, forced   | another forced node is starting                                      | wait            |
-//! | `auto`, `--join` | a node has another cluster, which this one would join without data   | refuse          |
-//! | any, forced      | any others                                                           | force           |
-//! | `auto`, `--join` | it is the learner of an interrupted join, and was removed            | discard         |
-//! | `auto`           | it was restored, and a listed node that is not its peer is silent    | wait            |
-//! | any              | any others                                                           | return          |
+//! | mode             | directory and answers                                                  | decision        |
+//! |------------------|------------------------------------------------------------------------|-----------------|
+//! | `auto`, forced   | a node has a leader, can elect one, or was forced before               | ignore the flag |
+//! | `auto`, forced   | a node has applied entries that this one lacks                         | ignore the flag |
+//! | `auto`, forced   | another forced node is starting, and has a newer log                   | ignore the flag |
+//! | `auto`, forced   | another forced node is starting, or one is silent in the first seconds | wait            |
+//! | `auto`, `--join` | a node has another cluster, which this one would join without data     | refuse          |
+//! | any, forced      | any others                                                             | force           |
+//! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard         |
+//! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait            |
+//! | any              | any others                                                             | return          |
 //!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
 //! (`answers`).
@@ -40,7 +42,7 @@ mod outcome;
 mod tests;
 
 pub(crate) use self::answers::{Answer, Answers};
-pub(crate) use self::inputs::{Directory, Flags, Mode, Node, OwnMember};
+pub(crate) use self::inputs::{Directory, Flags, Force, Mode, Node, OwnMember};
 pub(crate) use self::outcome::{Decision, Objection, Refusal};
 
 /// The nodes whose answers [`decide`] needs.
@@ -51,7 +53,9 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
         (Mode::Join, Directory::Empty) | (Mode::New | Mode::Existing, Directory::Member(_)) => {
             Vec::new()
         }
-        (Mode::Auto, Directory::Member(_)) if flags.forces => all.collect(),
+        (Mode::Auto, Directory::Member(_)) if flags.force == Force::IfOthersAreGone => {
+            all.collect()
+        }
         // The links check the peers later, so a start need not wait for those that are down.
         (Mode::Join | Mode::Auto, Directory::Member(own)) => {
             all.filter(|node| !own.has_peer(node)).collect()
@@ -63,7 +67,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
 pub(crate) fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u64> {
     let Directory::Member(own) = directory else { return None };
     // A separate log cannot be moved aside in the same step as the other files.
-    let may_discard = flags.mode.adds_itself() && !flags.has_wal_dir;
+    let may_discard = matches!(flags.mode, Mode::Join | Mode::Auto) && !flags.has_wal_dir;
     if may_discard && own.is_joining() { Some(own.identity.member_id) } else { None }
 }
 

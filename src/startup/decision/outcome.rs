@@ -38,8 +38,8 @@ pub(crate) enum Objection {
     )]
     OtherNode(String),
     #[error(
-        "would create another cluster; give all nodes the same --initial-cluster, --initial-cluster-token and \
-         --initial-snapshot"
+        "has or would create another cluster; see its log, and give all nodes the same --initial-cluster, \
+         --initial-cluster-token and --initial-snapshot"
     )]
     OtherFlags,
     #[error(
@@ -68,6 +68,8 @@ pub(crate) enum NotForced {
     HasMajority,
     #[error("was forced before")]
     WasForced,
+    #[error("has newer data; start that node with the flag instead")]
+    HasNewerData,
     #[error("starts with that flag too, and its log is at least as new")]
     HasNewerLog,
 }

@@ -1,6 +1,8 @@
 //! Each row of the table. The nodes are `m1`, `m2`, …, their URLs `u1`, `u2`, … and their member IDs 1, 2, …. The one
 //! that starts is `m1`.
 
+use std::time::Duration;
+
 use super::inputs::Founder;
 use super::member::belongs_in;
 use super::outcome::NotForced;
@@ -22,11 +24,12 @@ fn node(id: u64) -> Node {
 fn flags(mode: Mode, listed: &[u64]) -> Flags {
     let others = listed[1..].iter().copied().map(node).collect();
     let founder = Some(Founder { identity: IDENTITY, first_index: 1 });
-    Flags { mode, forces: false, has_wal_dir: false, own: node(1), others, founder }
+    Flags { mode, force: Force::No, has_wal_dir: false, own: node(1), others, founder }
 }
 
 fn forced(mode: Mode, listed: &[u64]) -> Flags {
-    Flags { forces: true, ..flags(mode, listed) }
+    let force = if mode == Mode::Auto { Force::IfOthersAreGone } else { Force::Always };
+    Flags { force, ..flags(mode, listed) }
 }
 
 fn records(ids: &[u64]) -> Vec<MemberRecord> {
@@ -96,7 +99,7 @@ fn at(id: u64, answer: Answer) -> Answer {
 }
 
 fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
-    decide(flags, directory, &Answers { received, was_removed: false })
+    decide(flags, directory, &Answers { received, was_removed: false, waited: Duration::MAX })
 }
 
 fn waits_for(id: u64, objection: Objection) -> Decision {
@@ -190,13 +193,19 @@ fn an_answer_counts_only_for_the_node_that_gave_it() {
 #[test]
 fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_peers() {
     use Decision::Return;
-    use Objection::{OtherNode, Silent};
+    use Objection::{OtherFlags, OtherNode, Silent};
     let alone = || restored(&[1], Usage::Unused);
     let created = |usage| Directory::Member(own(&[1], "1=a", usage));
     let instead = waits_for(3, OtherNode("m2".to_owned()));
     for (case, directory, answers, expected) in [
         ("one is silent", alone(), vec![empty(2)], waits_for(3, Silent)),
         ("another has its address", alone(), vec![empty(2), at(3, empty(2))], instead),
+        (
+            "one has another token",
+            alone(),
+            vec![empty(2), of_other_cluster(empty(3))],
+            waits_for(3, OtherFlags),
+        ),
         ("the others are empty", alone(), vec![empty(2), empty(3)], Return),
         ("the old cluster runs", alone(), vec![member(2, &THREE, KNOWN)], refuses_for(2)),
         ("two were restored", restored(&[1, 2], Usage::Unused), vec![], waits_for(3, Silent)),
@@ -212,12 +221,15 @@ fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_
         assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Return, "{mode:?}");
     }
     assert_eq!(decided(&forced(Mode::Auto, &THREE), &alone(), vec![]), Decision::Force);
+    // The flag ends the wait also if the restored peers are a majority, so that it forces nothing.
+    let ignored = Flags { force: Force::Ignored, ..flags(Mode::Auto, &THREE) };
+    assert_eq!(decided(&ignored, &restored(&[1, 2], Usage::Unused), vec![]), Return);
 }
 
 #[test]
 fn with_auto_a_member_is_forced_only_if_no_listed_node_can_have_a_leader() {
     use Decision::Force;
-    use NotForced::{HasLeader, HasMajority, HasNewerLog, WasForced};
+    use NotForced::{HasLeader, HasMajority, HasNewerData, HasNewerLog, WasForced};
     let ignores = |reason| Decision::IgnoreForce("m2".to_owned(), reason);
     let peer = |id| member(id, &FIVE, KNOWN);
     let leads = with_responder(peer(2), |responder| responder.has_leader = true);
@@ -236,6 +248,11 @@ fn with_auto_a_member_is_forced_only_if_no_listed_node_can_have_a_leader() {
         ("a majority needs this one", vec![peer(2), peer(3)], ignores(HasMajority)),
         ("of an earlier version", vec![earlier(2), earlier(3)], ignores(HasMajority)),
         ("one was just forced", vec![member(2, &FIVE, "1=a,2=f")], ignores(WasForced)),
+        (
+            "one is ahead",
+            vec![with(peer(2), |cluster| cluster.applied_index = 10)],
+            ignores(HasNewerData),
+        ),
         ("a rival has a later term", vec![rival(3, 5)], ignores(HasNewerLog)),
         ("a rival has the same log", vec![rival(2, 9)], ignores(HasNewerLog)),
         ("a rival is behind", vec![rival(2, 8)], waits_for(2, Objection::MayForce)),
@@ -248,6 +265,15 @@ fn with_auto_a_member_is_forced_only_if_no_listed_node_can_have_a_leader() {
             assert_eq!(decision, Force, "{case}, {mode:?}");
         }
     }
+}
+
+#[test]
+fn with_auto_a_forced_member_asks_a_silent_node_more_than_once() {
+    let (flags, directory) = (forced(Mode::Auto, &THREE), used(&THREE, KNOWN));
+    let first_round =
+        |received| decide(&flags, &directory, &Answers { received, ..Answers::default() });
+    assert_eq!(first_round(vec![empty(2)]), waits_for(3, Objection::Silent));
+    assert_eq!(first_round(vec![empty(2), empty(3)]), Decision::Force);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Opens this member from its data directory, or creates it.
 //!
-//! [`open`] decides what kind of member this is. The first row that matches applies:
+//! A server first calls `open_existing`, and then lets `super::decision` choose. [`open`] knows three kinds of members:
 //!
 //! | condition                          | member    | source of its ID and the member list |
 //! |------------------------------------|-----------|--------------------------------------|
@@ -99,8 +99,7 @@ pub struct Bootstrap {
     pub running: Option<MembersResponse>,
     /// `--max-learners`.
     pub max_learners: u64,
-    /// `--force-new-cluster`: the caller may remove the other members afterwards. So data is opened that this member
-    /// could not use together with them.
+    /// `--force-new-cluster`: a member with data continues without the other members.
     pub force_new_cluster: bool,
     /// `--initial-snapshot`: a new member starts with the data of this file.
     pub initial_snapshot: Option<PathBuf>,
@@ -302,10 +301,12 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
             open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Create)?
         }
     };
-    Ok(opened.must("an empty directory has got a member"))
+    let recovery = opened.must("an empty directory has got a member");
+    let has_data = !recovery.is_new || bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
+    if bootstrap.force_new_cluster && has_data { force(place, recovery) } else { Ok(recovery) }
 }
 
-/// Like [`open`], but returns `None` instead of creating a member.
+/// Like [`open`], but returns `None` instead of creating a member, and leaves the call of [`force`] to the caller.
 ///
 /// # Errors
 /// [`OpenError`].
@@ -380,7 +381,7 @@ fn open_on_disk(
     Ok(Some(recovery))
 }
 
-/// Removes all other members from a member that was opened with [`Bootstrap::force_new_cluster`]. Blocks.
+/// Removes all other members from a member that [`open_existing`] has opened with [`Bootstrap::force_new_cluster`]. Blocks.
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.

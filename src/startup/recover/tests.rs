@@ -386,7 +386,7 @@ fn a_forced_member_has_the_others_removals_in_its_log() {
     let dir = tempfile::tempdir().expect("a directory");
     drop(begin(dir.path(), &founder()));
     let forces = Bootstrap { force_new_cluster: true, ..founder() };
-    let start = force(&place(dir.path()), begin(dir.path(), &forces)).expect("is forced").start;
+    let start = begin(dir.path(), &forces).start;
     assert_eq!((start.entries.len(), start.hard_state.commit), (2, 3));
     // The entries stay in the log, with or without the flag.
     let again = begin(dir.path(), &founder()).start;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::nodes::{Node, assert_one_cluster, create, lists, nodes, roll, template, template_with};
 use crate::common::http;
+use crate::common::ports::free_port;
 use crate::common::wait::until_blocking;
 
 #[test]
@@ -167,4 +168,36 @@ fn members_that_were_forced_separately_do_not_both_serve() {
     nodes[1].start(&template());
     assert!(!nodes[1].process.ended().success());
     assert!(nodes[1].process.log().contains("has the data of another cluster"));
+}
+
+#[test]
+fn a_host_name_in_the_list_is_not_replaced_by_the_advertised_address() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    let named = |node: &Node| node.address(2380).replace("127.0.0.1", "localhost");
+    let list = Vec::from_iter(
+        nodes.iter().enumerate().map(|(at, node)| format!("kvorum-{at}=http://{}", named(node))),
+    );
+    let command = template_with(&[&format!("--initial-cluster={}", list.join(","))]);
+    nodes.iter_mut().for_each(|node| node.start(&command));
+    nodes[0].put();
+    assert_one_cluster(&mut nodes);
+    for member in nodes[0].members() {
+        assert!(member["peerURLs"][0].as_str().unwrap().contains("localhost"), "{member}");
+    }
+}
+
+#[tokio::test]
+async fn a_start_that_is_given_up_frees_its_ports_at_once() {
+    let members = format!("a=http://127.0.0.1:{},b=http://127.0.0.1:{}", free_port(), free_port());
+    let directory = tempfile::tempdir().unwrap();
+    let mut config =
+        kvorum::Config::member("a", directory.path(), &members).unwrap().create_or_join();
+    let address = format!("127.0.0.1:{}", free_port());
+    config.listen_client_urls = vec![format!("http://{address}").parse().unwrap()];
+    config.advertise_client_urls = config.listen_client_urls.clone();
+    let started =
+        tokio::time::timeout(Duration::from_millis(500), kvorum::Server::start(config)).await;
+    assert!(started.is_err(), "it has not waited for b");
+    std::net::TcpListener::bind(address).unwrap();
 }

@@ -1,15 +1,17 @@
 //! The start of a node with `auto`, one call at a time. So its first answers can be outdated when it decides.
 
 use std::mem;
+use std::time::Duration;
 
 use super::Auto;
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord};
-use crate::simulation::operator::host::{self, urls};
+use crate::simulation::operator::host::{self, TIMING, urls};
 use crate::simulation::operator::site::{host_of, require};
 use crate::simulation::{Failure, Planted};
 use crate::startup::decision::{
-    Answer, Answers, Decision, Directory, Flags, Mode, decide, interrupted_join, nodes_to_ask,
+    Answer, Answers, Decision, Directory, Flags, Force, Mode, decide, interrupted_join,
+    nodes_to_ask,
 };
 use crate::startup::recover::Bootstrap;
 use crate::state::reconfig::join::{Step, next_step, obstacle};
@@ -19,6 +21,8 @@ pub(super) struct Starting {
     flags: Flags,
     directory: Directory,
     activity: Activity,
+    /// The time since it has begun to ask.
+    waited: Duration,
 }
 
 enum Activity {
@@ -41,9 +45,11 @@ impl Auto<'_> {
             let flags = Flags::new(Mode::Auto, &self.operator.site.hosts[host].flags);
             let directory = self.operator.site.hosts[host].read_directory()?;
             let activity = Activity::Asking(0, Answers::default());
-            self.starting[host] = Some(Starting { flags, directory, activity });
+            self.starting[host] =
+                Some(Starting { flags, directory, activity, waited: Duration::ZERO });
             return Ok(());
         };
+        node.waited += TIMING.tick;
         let next = match &mut node.activity {
             Activity::Joining(id) => {
                 let id = *id;
@@ -60,7 +66,7 @@ impl Auto<'_> {
                         return Ok(());
                     }
                     None => {
-                        let answers = mem::take(answers);
+                        let answers = Answers { waited: node.waited, ..mem::take(answers) };
                         self.decide(host, node, answers)?
                     }
                 }
@@ -113,7 +119,7 @@ impl Auto<'_> {
                 return Ok(Some(Starting { activity, ..node }));
             }
             Decision::IgnoreForce(..) => {
-                node.flags.forces = false;
+                node.flags.force = Force::Ignored;
                 return self.decide(host, node, answers);
             }
             Decision::Discard => {
@@ -150,7 +156,9 @@ impl Auto<'_> {
             (Planted::ServesRestoredBesideSilentNodes, Directory::Member(own)) => {
                 own.begins_with_restore = false
             }
-            (Planted::ForcesBesideLeader, Directory::Member(_)) if flags.forces => {
+            (Planted::ForcesBesideLeader, Directory::Member(_))
+                if flags.force == Force::IfOthersAreGone =>
+            {
                 answers.received.clear()
             }
             _ => {}
