@@ -722,25 +722,30 @@ fn a_segment_may_lose_the_proof_at_its_end() {
 
 #[test]
 fn damage_in_a_record_that_is_larger_than_one_read_is_refused() {
-    const LARGE_BYTES: u64 = 3 << 20;
+    const LARGE_BYTES: usize = 2 << 20;
+    const PAIRS_MAX: u64 = 8;
     let dir = scratch();
     let (mut log, _) =
-        Log::open(Options { segment_bytes: 2 * LARGE_BYTES, ..options(dir.path()) }).unwrap();
-    // The first records lead to a segment that has room for the last two. Only the last record shows that the one
-    // before it was synced.
-    for (index, size) in (1..).zip([LARGE_BYTES as usize, 10, LARGE_BYTES as usize, 10]) {
-        log.append(&entries(index, 1, 1, size), None).unwrap();
-        log.sync().unwrap();
-        log.spares.settle();
-    }
+        Log::open(Options { segment_bytes: 8 << 20, ..options(dir.path()) }).unwrap();
+    // Only a later record of the same segment shows that the large one was synced. The first segments are too
+    // small for both.
+    let large = (0..PAIRS_MAX).map(|pair| 2 * pair + 1).find(|&index| {
+        let segments = [(index, LARGE_BYTES), (index + 1, 10)].map(|(index, size)| {
+            log.append(&entries(index, 1, 1, size), None).unwrap();
+            log.sync().unwrap();
+            log.spares.settle();
+            last_segment(dir.path())
+        });
+        segments[0] == segments[1]
+    });
+    let start = format!("<{}@1>", large.expect("a segment with room for both"));
     let crashed = copy_dir(dir.path());
     let segment = last_segment(crashed.path());
-    flip(&segment, LARGE_BYTES / 2, 1);
-    assert_damaged(
-        look(crashed.path()).map(|log| Recovered { entries: Vec::new(), ..log }),
-        &segment,
-        LARGE_BYTES / 2,
-    );
+    let bytes = fs::read(&segment).unwrap();
+    let offset = bytes.windows(start.len()).position(|at| at == start.as_bytes()).unwrap() as u64;
+    flip(&segment, offset, 1);
+    let found = look(crashed.path()).map(|log| Recovered { entries: Vec::new(), ..log });
+    assert_damaged(found, &segment, offset);
 }
 
 #[test]

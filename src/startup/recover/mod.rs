@@ -316,8 +316,12 @@ pub(crate) fn open_existing(
 ) -> Result<Option<Recovery>, OpenError> {
     let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(None) };
     // The claim would create and sync the directory, only to remove it again.
-    if wal_dir.is_none() && matches!(data_dir.try_exists(), Ok(false)) {
-        return Ok(None);
+    if matches!(data_dir.try_exists(), Ok(false)) {
+        // A log without its data directory is refused below.
+        let has_log = wal_dir.as_deref().is_some_and(|dir| !matches!(Log::exists(dir), Ok(false)));
+        if !has_log {
+            return Ok(None);
+        }
     }
     open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Leave)
 }

@@ -174,7 +174,8 @@ fn members_that_were_forced_separately_do_not_both_serve() {
 fn a_host_name_in_the_list_is_not_replaced_by_the_advertised_address() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = nodes(&directory, 3);
-    let named = |node: &Node| node.address(2380).replace("127.0.0.1", "localhost");
+    // As in etcd, the usual spelling of this name is never resolved.
+    let named = |node: &Node| node.address(2380).replace("127.0.0.1", "LocalHost");
     let list = Vec::from_iter(
         nodes.iter().enumerate().map(|(at, node)| format!("kvorum-{at}=http://{}", named(node))),
     );
@@ -183,7 +184,10 @@ fn a_host_name_in_the_list_is_not_replaced_by_the_advertised_address() {
     nodes[0].put();
     assert_one_cluster(&mut nodes);
     for member in nodes[0].members() {
-        assert!(member["peerURLs"][0].as_str().unwrap().contains("localhost"), "{member}");
+        assert!(
+            member["peerURLs"][0].as_str().unwrap().to_lowercase().contains("localhost"),
+            "{member}"
+        );
     }
 }
 
