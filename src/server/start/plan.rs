@@ -128,8 +128,8 @@ impl Planner<'_> {
                 Decision::IgnoreForce(peer, reason) => {
                     tracing::warn!(
                         peer,
-                        "ignored --force-new-cluster, because {peer} {reason}. Remove the flag. To force this \
-                         member anyway, stop the other nodes first"
+                        "ignored --force-new-cluster, because {peer} {reason}. Remove the flag when the cluster \
+                         works. To force this member anyway, stop the other nodes first"
                     );
                     self.ignore_force().await?;
                     // The answers are still recent.

@@ -68,7 +68,7 @@ pub(crate) enum NotForced {
     HasMajority,
     #[error("was forced before")]
     WasForced,
-    #[error("has newer data; start that node with the flag instead")]
+    #[error("has newer data, so that node must start with the flag")]
     HasNewerData,
     #[error("starts with that flag too, and its log is at least as new")]
     HasNewerLog,

@@ -98,11 +98,12 @@ fn a_rolling_update_turns_on_tls_between_the_members() {
         fs::write(directory.path().join(name), pem).unwrap();
     }
     let mut command = template_of_section("Turn on TLS", "/tls", directory.path());
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    roll(&mut nodes, &command);
     for flag in command.iter_mut().filter(|flag| flag.contains(":2380")) {
         *flag = flag.replace("http:", "https:");
     }
-    let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
     roll(&mut nodes, &command);
     for member in nodes[0].members() {
         assert!(member["peerURLs"][0].as_str().unwrap().starts_with("https:"), "{member}");
