@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_when_a_new_one_publishes_its_name() {
-        let steps: [(&[(u64, &str)], &[&str]); 7] = [
+        type Members<'a> = &'a [(u64, &'a str)];
+        let steps: [(Members<'_>, &[&str]); 7] = [
             (&[(1, "a"), (2, "b"), (3, "a")], &[]),
             (&[(1, "a"), (3, "a")], &[]),
             (&[(1, "a"), (3, "a"), (4, "")], &[]),

@@ -164,7 +164,7 @@ pub(in crate::server) mod tests {
     /// How a test peer handles the request.
     #[derive(Clone)]
     enum Peer {
-        Answers(MembersResponse),
+        Answers(Box<MembersResponse>),
         Silent,
         Refuses,
         NoUrl,
@@ -174,7 +174,7 @@ pub(in crate::server) mod tests {
         peer: impl Fn(&str) -> Peer + Send + Sync,
     ) -> impl Fn(&str) -> Result<Channel, io::Error> + Send + Sync {
         move |url: &str| match peer(url) {
-            Peer::Answers(answer) => Ok(in_process_channel(answering(Some(answer)))),
+            Peer::Answers(answer) => Ok(in_process_channel(answering(Some(*answer)))),
             Peer::Silent => Ok(in_process_channel(answering(None))),
             Peer::Refuses => Ok(refusing()),
             Peer::NoUrl => Err(io::Error::other(format!("{url} is none"))),
@@ -223,8 +223,8 @@ pub(in crate::server) mod tests {
             "a" => Peer::Silent,
             "b" => Peer::Refuses,
             "c" => Peer::NoUrl,
-            "d" => Peer::Answers(MembersResponse::default()),
-            _ => Peer::Answers(cluster(7)),
+            "d" => Peer::Answers(Box::default()),
+            _ => Peer::Answers(Box::new(cluster(7))),
         });
         let urls = urls(&["a", "b", "c", "d", "e"]);
         assert_eq!(when_new(&urls, &connect).await, Some(cluster(7)));
@@ -258,7 +258,7 @@ pub(in crate::server) mod tests {
         let counted = Arc::clone(&asked);
         let connect = connect(move |_| match counted.fetch_add(1, Ordering::Relaxed) {
             0..3 => Peer::Refuses,
-            _ => Peer::Answers(cluster(7)),
+            _ => Peer::Answers(Box::new(cluster(7))),
         });
         let answer =
             when_joining(&urls(&["a"]), &connect, Timeouts::default()).await.expect("an answer");
