@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::pb::kvorumpb::MemberRecord;
 
-/// The names of so many removed members are kept.
+/// The maximum number of removed members whose names are kept.
 const NAMES_MAX: usize = 64;
 
 /// The names of removed members that no other member has taken yet, the oldest first.

@@ -30,7 +30,7 @@ use crate::startup::recover::{self, Bootstrap, Place, Recovery};
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
 /// The time between later warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// With `auto`: after a join has failed for so long, the node asks all others again, because other ones may run now.
+/// With `auto`: how long a join may fail before the node asks all others again, because other nodes may run by then.
 /// This is longer than the five seconds for which a cluster refuses changes after an earlier join.
 const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
 

@@ -11,7 +11,7 @@ use super::outcome::{Decision, NotForced, Objection, Refusal};
 use crate::pb::kvorumpb::{MemberRecord, Responder};
 use crate::state::reconfig::quorum;
 
-/// A forced member takes a node for gone after it has been silent for so long. The network of a new container can be
+/// How long a node must be silent before a forced member treats it as gone. The network of a new container can be
 /// late, and other forced nodes may be starting.
 const GONE_AFTER: Duration = Duration::from_secs(3);
 

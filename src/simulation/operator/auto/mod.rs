@@ -24,7 +24,7 @@ use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{MemberChange, MemberRecord};
 use crate::state::reconfig::quorum;
 
-/// The faults of a seed end after at most so many rounds.
+/// The maximum number of rounds in which a seed injects faults.
 const FAULTY_ROUNDS_MAX: u64 = 400;
 /// A node stays down, or DNS stays wrong, for less than one of these numbers of rounds.
 const DELAYS_MAX: [u64; 3] = [1, 20, 150];

@@ -26,7 +26,7 @@ pub(super) struct Starting {
 }
 
 enum Activity {
-    /// It has made so many calls in this round.
+    /// It asks the other nodes. The number counts its calls in this round.
     Asking(usize, Answers),
     /// It asks the cluster to add it with this ID.
     Joining(u64),
