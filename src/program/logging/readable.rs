@@ -22,12 +22,13 @@ const FLAGS: [&str; 2] = ["log", "enable-log-rotation"];
 /// The time of day in a timestamp.
 const CLOCK: Range<usize> = 11..19;
 /// The `info` lines of these modules repeat the configuration, so they have only these fields.
-const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::member::data"];
+const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::start::data"];
 const FIELDS_OF_START: [&str; 4] = ["address", "data-dir", "data_dir", "status"];
 /// A [brief](Style::Brief) log leaves out the `info` lines of these modules, unless the event has the name `milestone`.
-const OF_DETAILS: [&str; 4] = [
+const OF_DETAILS: [&str; 5] = [
     "kvorum::server::events",
     "kvorum::server::member",
+    "kvorum::server::start::data",
     "kvorum::runtime::raft_thread",
     "kvorum::program::systemd",
 ];
@@ -157,7 +158,19 @@ fn from_any_directory(program: OsString) -> OsString {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
+
+    /// The compiler does not notice if a module moves.
+    #[test]
+    fn the_named_modules_exist() {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        for module in OF_START.iter().chain(&OF_DETAILS).chain([&OF_NOTICES]) {
+            let path = source.join(module.trim_start_matches("kvorum::").replace("::", "/"));
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{module}");
+        }
+    }
 
     #[test]
     fn the_suggested_program_is_found_from_any_directory() {
