@@ -158,7 +158,7 @@ impl Builder {
                 true => error,
                 false => Invalid::Rule(HAS_USER.to_owned()),
             };
-            Rejected { error, expected: value.expected() }
+            Rejected { error, expected: flag.expected(value) }
         })?;
         self.origins.insert(flag.name, origin);
         Ok(())

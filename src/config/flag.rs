@@ -47,7 +47,22 @@ pub(crate) struct Flag {
     pub(crate) field: Option<fn(&mut Config) -> &mut dyn Value>,
 }
 
+/// The flags whose value is a number in a unit that their name does not tell.
+const UNITS: [(&str, &str); 3] = [
+    ("heartbeat-interval", "milliseconds"),
+    ("election-timeout", "milliseconds"),
+    ("auth-token-ttl", "seconds"),
+];
+
 impl Flag {
+    /// Describes the values that the flag's `field` allows, for error messages.
+    pub(super) fn expected(&self, field: &dyn Value) -> String {
+        match UNITS.iter().find(|(name, _)| *name == self.name) {
+            Some((_, unit)) => format!("a whole number of {unit}, without a unit"),
+            None => field.expected(),
+        }
+    }
+
     /// Finds a flag by name.
     pub(crate) fn named(name: &str) -> Option<&'static Flag> {
         all().find(|flag| flag.name == name)

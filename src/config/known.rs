@@ -43,8 +43,8 @@ impl Known {
     /// Describes the allowed values, for error messages.
     pub(super) fn expected(self) -> String {
         match self {
-            Known::Flag(Flag { field: Some(field), .. }) => {
-                field(&mut Config::default()).expected()
+            Known::Flag(flag @ Flag { field: Some(field), .. }) => {
+                flag.expected(field(&mut Config::default()))
             }
             Known::Old(Deprecated { meaning: Meaning::Flag(now), .. }) => {
                 Flag::named(now).map(|flag| Known::Flag(flag).expected()).unwrap_or_default()

@@ -227,8 +227,22 @@ fn surprise(kind: Kind, value: &Yaml, text: &str) -> Option<String> {
                 )
             })
         }
+        Kind::Whole if has_thousands_point(written) && scalar::whole(written).is_some() => {
+            let digits = written.replace('.', "");
+            Some(format!(
+                "{written} is {text}, as in etcd, because the point begins a fraction; write \
+                 {text} or {digits}"
+            ))
+        }
         _ => None,
     }
+}
+
+/// Whether a number may have a point between its thousands, as in `50.000`.
+fn has_thousands_point(written: &str) -> bool {
+    let Some((before, after)) = written.split_once('.') else { return false };
+    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    after.len() == 3 && is_digits(before) && is_digits(after)
 }
 
 /// Returns whether etcd reads the value as a number, or Helm has quoted a number. Quoted digits are

@@ -115,6 +115,26 @@ fn what_reads_otherwise_than_it_looks_is_pointed_out() {
 }
 
 #[test]
+fn a_point_between_thousands_is_a_fraction_as_in_etcd_and_causes_a_warning() {
+    let (config, notices) = read("snapshot-count: 50.000\nquota-backend-bytes: 8.589934592e+09");
+    assert_eq!(config.snapshot_count, 50);
+    assert!(says(&notices, "line 1: snapshot-count: 50.000 is 50,"), "{notices:?}");
+    assert!(says(&notices, "write 50 or 50000") && !says(&notices, "line 2"), "{notices:?}");
+}
+
+#[test]
+fn the_refusal_of_a_number_with_a_unit_names_the_unit_of_the_flag() {
+    for (text, unit) in [
+        ("heartbeat-interval: 300ms", "milliseconds"),
+        ("election-timeout: 3s", "milliseconds"),
+        ("auth-token-ttl: 5m", "seconds"),
+    ] {
+        let message = refusal(text);
+        assert!(message.contains(&format!("number of {unit}, without a unit")), "{message}");
+    }
+}
+
+#[test]
 fn a_quoted_retention_is_decimal_as_on_the_command_line() {
     for (written, retention) in
         [("\"010\"", "010"), ("010", "8"), ("'1e+01'", "10"), ("'10h'", "10h")]
