@@ -9,9 +9,9 @@
 //! receiving, has just received, or may resume. [`APPLIED_BYTES_MAX`] limits their size in memory, and
 //! [`REPLICATED_BYTES_MAX`] that of the entries that all members have.
 //!
-//! Entries that such a member needs beyond that size stay in the log on disk. The cache knows only
-//! their terms and sizes ([`OnDisk`]), and `from_disk` sends them. Any other member that is further
-//! behind receives a snapshot.
+//! Kept entries beyond that size stay in the log on disk, up to a limit of their own. The cache knows only
+//! their terms and sizes ([`OnDisk`]), and `from_disk` sends them. A member that is further behind
+//! receives a snapshot.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,17 +22,16 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::Configuration;
 use crate::invariant::{Must as _, invariant};
-use crate::log::{Entry, HardState, Mark};
+use crate::log::{Entry, HardState, Mark, Span};
 
-/// In a cluster, applied entries are dropped when the cache exceeds this size in bytes.
-/// A follower that needs dropped entries is sent a snapshot.
+/// In a cluster, applied entries leave the memory when the cache exceeds this size in bytes.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Entries that all members have, and so all entries of a single member, are dropped above this size. They are second
 /// copies of the values, and nobody needs them: a member that joins gets a snapshot.
 pub const REPLICATED_BYTES_MAX: usize = 256 * 1024;
 
-/// Replaces [`APPLIED_BYTES_MAX`] while a member needs entries that are only on disk. Raft sends all entries in memory
-/// at once when the member reaches them, and the queue for that member must have room for them.
+/// Replaces [`APPLIED_BYTES_MAX`] while entries are kept only on disk. Raft sends all entries in memory
+/// at once when a member reaches them, and the queue for that member must have room for them.
 const APPLIED_BYTES_MAX_WITH_DISK: usize = 16 * 1024 * 1024;
 /// Entries that are only on disk are given up in groups of this size, in bytes.
 const GROUP_BYTES: u64 = 1024 * 1024;
@@ -62,6 +61,18 @@ struct Group {
 }
 
 impl OnDisk {
+    /// The entries after `start` that a starting member has not read. They are kept until the limit is set.
+    pub(super) fn of_spans(start: Mark, spans: &[Span]) -> OnDisk {
+        let mut on_disk = OnDisk::default();
+        let mut before = start;
+        for span in spans {
+            on_disk.push(before, span.last, span.bytes as u64);
+            before = span.last;
+        }
+        on_disk.bytes_max = on_disk.bytes;
+        on_disk
+    }
+
     fn push(&mut self, before: Mark, last: Mark, bytes: u64) {
         self.bytes += bytes;
         match self.groups.back_mut() {
@@ -194,28 +205,27 @@ impl LogCache {
             })
     }
 
-    /// Drops applied entries (those before `applied`) up to `forget`, and more if the cache exceeds
-    /// its size limits. Of these, it keeps the ones after `needed_after` on disk, within that limit.
+    /// Drops applied entries (those before `applied`) up to `forget`. If the cache exceeds its size limits, later
+    /// ones stay only on disk, unless all members have them. The receiver of a snapshot needs those after
+    /// `needed_after`.
     pub(super) fn forget_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let bytes_max = applied_bytes_max(voters.len() + learners.len());
-        let needed_after = needed_after.unwrap_or(u64::MAX);
         // No member needs the entries up to this index.
-        let unneeded = self.replicated.min(needed_after);
+        let unneeded = self.replicated.min(needed_after.unwrap_or(u64::MAX));
         loop {
             let disk = &mut self.on_disk;
             while let Some(Group { last, bytes, .. }) = disk.groups.front()
-                && (last.index <= forget.max(unneeded)
-                    || disk.bytes > disk.bytes_max
-                    || last.index <= needed_after
-                        && disk.bytes + self.bytes as u64 > bytes_max as u64)
+                && (last.index <= forget.max(unneeded) || disk.bytes > disk.bytes_max)
             {
                 disk.bytes -= bytes;
                 disk.groups.pop_front();
             }
-            let needs_disk = (self.log_start().index..self.start.index).contains(&needed_after);
-            let is_full =
-                self.bytes > if needs_disk { APPLIED_BYTES_MAX_WITH_DISK } else { bytes_max };
+            let is_full = if disk.groups.is_empty() {
+                self.bytes > bytes_max
+            } else {
+                self.bytes > bytes_max.min(APPLIED_BYTES_MAX_WITH_DISK)
+            };
             let leaves = |first: &&eraftpb::Entry| {
                 let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
                 first.index < applied && (first.index <= forget || is_spare || is_full)

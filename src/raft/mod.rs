@@ -26,8 +26,8 @@
 //! * An entry is committed only after a majority has it on disk, also in a cluster of one. It
 //!   may be applied before this member has it on disk: see [`Node::logged`].
 //! * [`LogCache`] holds all entries that are not yet applied and the last applied ones, so raft
-//!   never reads the disk. A member that needs older entries receives a snapshot. The caller reads
-//!   the entries after it that have left the cache meanwhile ([`Node::take_log_reads`]).
+//!   never reads the disk. The caller reads older entries for a member that is behind
+//!   ([`Node::take_log_reads`]). A member that needs entries that are no longer kept receives a snapshot.
 //! * Raft's configuration matches the state machine's member list. A committed change takes effect
 //!   after the state machine has accepted it ([`Node::change_applied`]). Only one change, of one
 //!   member, is in progress at a time, so there is never a joint configuration. A leader that is
@@ -56,6 +56,7 @@ use raft::{Config as RaftConfig, RawNode, StateRole};
 
 use crate::advice::re_add;
 use crate::log::{Entry, HardState, Mark};
+use cache::OnDisk;
 pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max};
 pub use change::{Change, change_entry, is_change};
 use committed::Committed;
@@ -157,6 +158,10 @@ impl Node {
             HardState { commit, ..hard_state },
             &configuration,
         );
+        // A member that is alone has nobody to send the older entries to.
+        if configuration.voters.len() + configuration.learners.len() > 1 {
+            cache.on_disk = OnDisk::of_spans(start.start, &start.unread);
+        }
         let Mark { index: last, term } = cache.last();
         if term > hard_state.term {
             // Only imported or changed files have this. The member cannot have voted in that term.

@@ -92,7 +92,8 @@ impl Node {
         self.forget_applied();
     }
 
-    /// Sets the size of the entries that may be kept only on disk, in bytes. It is 0 at first.
+    /// Sets the size of the entries that may be kept only on disk, in bytes. Until then, only those of
+    /// [`Start::unread`](super::Start::unread) are.
     pub fn keep_on_disk_at_most(&mut self, bytes: u64) {
         self.raw.mut_store().on_disk.bytes_max = bytes;
         self.forget_applied();

@@ -36,7 +36,8 @@ pub struct Start {
     pub hard_state: HardState,
     /// The checkpoint contains everything up to this entry, and the log no longer does.
     pub start: Mark,
-    /// The entries after `start` that are only on disk. The node needs them to be applied.
+    /// The entries after `start` that are only on disk. The node needs them to be applied, and keeps them for members
+    /// that are behind.
     pub unread: Vec<Span>,
     /// The log after those, without gaps.
     pub entries: Vec<Entry>,

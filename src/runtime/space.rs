@@ -78,8 +78,8 @@ const UNWRITTEN_BYTES_LATE: usize = 6 << 20;
 /// While the disks have space for a write of this size, a write that is too large is refused on its
 /// own, without refusing all others.
 const SMALL_WRITE_BYTES: u64 = 64 << 10;
-/// The log that is kept for the receiver of a snapshot may exceed twice the size of the data by this much,
-/// in bytes. A link that is faster than the writes needs less than the size of the data. The rest is for
+/// The log that is kept for members that are behind may exceed twice the size of the data by this much, in bytes.
+/// During a snapshot, a link that is faster than the writes needs less than the size of the data. The rest is for
 /// the installation, for interruptions, and for data that is compacted meanwhile.
 const KEPT_LOG_EXTRA_BYTES: u64 = 512 << 20;
 /// Interval between checks of the free space.
@@ -219,7 +219,7 @@ impl Shortage {
         self.log_bytes_max.load(Ordering::Relaxed) != usize::MAX
     }
 
-    /// The limit for entries that stay on disk for the receivers of snapshots. They leave as much space for
+    /// The limit for entries that stay on disk for members that are behind. They leave as much space for
     /// new writes as they take, and are given up before the disk [is tight](Shortage::is_tight).
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
         let room =

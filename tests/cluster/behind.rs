@@ -106,6 +106,27 @@ async fn one_snapshot_is_enough_although_much_is_written_during_its_transfer() {
     .await;
 }
 
+/// The missed entries exceed what a member keeps in memory, and what it reads at its start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long: just test-long"]
+async fn a_member_gets_large_entries_from_the_log_also_after_a_restart_of_the_others() {
+    let mut cluster = Cluster::start(&["--unsafe-no-fsync", "--election-timeout=5000"]).await;
+    cluster[2].put("before", "value").await.unwrap();
+    assert!(cluster[2].terminate().success());
+    let (leader, value) = (cluster.leader().await, "v".repeat(1 << 20));
+    for _ in 0..75 {
+        cluster[leader].put("missed", &value).await.unwrap();
+    }
+    for member in &mut cluster.members[..2] {
+        assert!(member.terminate().success());
+    }
+    cluster.members[..2].iter_mut().for_each(|member| member.spawn());
+    cluster.leader().await;
+    cluster[2].serve();
+    cluster.equal().await;
+    assert!(!cluster[2].log().contains("receiving a snapshot"), "{}", cluster[2].log());
+}
+
 /// A watch at a member that stood still goes on where it was, whether the member catches up
 /// from the log or, as mostly, is sent the state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,4 +1,4 @@
-//! More is written during a snapshot than the leader keeps in memory.
+//! A member misses more entries than the leader keeps in memory, while it is down or receives a snapshot.
 
 use super::*;
 
@@ -61,6 +61,29 @@ fn a_member_gets_the_log_from_disk_despite_writes_and_lost_messages() {
 }
 
 #[test]
+fn a_member_that_returns_gets_the_entries_of_the_flag_from_disk() {
+    let mut all = OneBehind::new();
+    all.send_snapshot();
+    all.put_in_force();
+    all.report(true);
+    all.write(1);
+    all.assert_catches_up();
+    all.leader().retention.catch_up_entries = 5000;
+    all.leader().keep_on_disk_at_most(100 << 20);
+    all.three.cut_off = vec![all.behind];
+    (0..=RESUME_TICKS).for_each(|_| all.three.tick());
+    all.write_mib(90);
+    all.three.cut_off.clear();
+    all.three.wanted.clear();
+    for _ in 0..3 {
+        all.three.tick();
+        while all.read() {}
+    }
+    assert_eq!(all.three.wanted, [0; 0]);
+    assert_eq!(all.three.committed[&all.behind].last(), all.three.committed[&all.leader].last());
+}
+
+#[test]
 fn a_member_that_is_too_slow_gets_another_snapshot() {
     let mut all = OneBehind::far(70);
     assert!(all.three.wanted.is_empty());
@@ -81,6 +104,8 @@ fn a_full_disk_keeps_no_entries() {
 fn the_entries_for_a_member_that_has_stopped_are_given_up_without_further_writes() {
     let mut all = OneBehind::far(100);
     all.three.cut_off = vec![all.behind];
+    // Only the snapshot keeps the entries, and not their number.
+    all.leader().retention.catch_up_entries = 5;
     for _ in 0..=RESUME_TICKS {
         assert!(all.leader().log_start() <= all.mark.index);
         all.three.tick();

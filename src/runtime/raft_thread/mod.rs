@@ -194,6 +194,8 @@ impl RaftThread {
             shared: self.parts.shared.clone(),
         };
         let mut thread = self;
+        // The replay can already truncate the log.
+        thread.keep_log();
         let begun = thread.replay().and_then(|flow| match flow {
             Flow::GoOn => thread.begin(Instant::now()).map(|()| flow),
             Flow::Stop => Ok(flow),
@@ -350,7 +352,7 @@ impl RaftThread {
         self.keep_log();
     }
 
-    /// Tells the log thread which entries the receivers of snapshots need, as far as the disk has space.
+    /// Tells the log thread which entries the members that are behind need, as far as the disk has space.
     fn keep_log(&mut self) {
         let RaftParts { node, shared, log, .. } = &mut self.parts;
         node.keep_on_disk_at_most(
