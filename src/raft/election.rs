@@ -21,7 +21,7 @@ pub(super) struct ElectionTimeout {
     seed: u64,
     /// Number of campaigns so far.
     pub(super) round: u64,
-    pub(super) election_ticks: usize,
+    election_ticks: usize,
 }
 
 impl ElectionTimeout {
@@ -56,6 +56,11 @@ pub(super) fn mix(number: u64) -> u64 {
 }
 
 impl Node {
+    /// The election timeout in ticks.
+    pub(super) fn election_ticks(&self) -> u64 {
+        self.election_timeout.election_ticks as u64
+    }
+
     /// [`Node::tick`], but it neither begins an election nor makes the leader step down.
     pub fn tick_and_keep_leader(&mut self) {
         let raft = &mut self.raw.raft;
@@ -64,7 +69,8 @@ impl Node {
             for id in ids {
                 raft.mut_prs().get_mut(id).into_iter().for_each(|one| one.recent_active = true);
             }
-            self.tick();
+            self.ticks += 1;
+            self.tick_raft();
         }
     }
 
@@ -153,11 +159,17 @@ impl Node {
     /// progress. And if one voter is left, the removed leader answers reads at once as if it were
     /// that voter, although another leader may have committed entries since.
     pub(super) fn step_down_if_removed(&mut self) {
-        let raft = &mut self.raw.raft;
+        let raft = &self.raw.raft;
         let votes = raft.prs().conf().voters().contains(raft.id);
         if raft.state == StateRole::Leader && !votes {
-            raft.become_follower(raft.term, 0);
-            self.reset_election_timeout();
+            self.step_down();
         }
+    }
+
+    /// Makes this leader a follower of nobody, in the same term.
+    pub(super) fn step_down(&mut self) {
+        let raft = &mut self.raw.raft;
+        raft.become_follower(raft.term, 0);
+        self.reset_election_timeout();
     }
 }

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use raft::StateRole;
-use raft::eraftpb::MessageType;
+use raft::eraftpb::{Message, MessageType};
+use raft::{CAMPAIGN_TRANSFER, StateRole};
 
 use super::Node;
 
@@ -28,6 +28,15 @@ pub(super) struct HandOver {
     asked: Vec<u64>,
     /// The tick in which the last of them was asked.
     asked_at: u64,
+    /// The term of the last election that a leader transfer has caused.
+    transfer_term: u64,
+}
+
+impl HandOver {
+    /// Whether a member has responded within the last [`ANSWERS_TICKS`].
+    pub(super) fn has_answered(&self, id: u64) -> bool {
+        self.answered.contains_key(&id)
+    }
 }
 
 impl Node {
@@ -49,6 +58,22 @@ impl Node {
         self.ask_next()
     }
 
+    /// Whether the election of this term is part of a leader transfer, and not caused by a timeout.
+    pub fn is_transfer(&self, term: u64) -> bool {
+        self.hand_over.transfer_term == term
+    }
+
+    /// Records the term of a leader transfer, if the message begins its election.
+    pub(super) fn note_transfer(&mut self, message: &Message) {
+        match message.get_msg_type() {
+            MessageType::MsgTimeoutNow => self.hand_over.transfer_term = message.term + 1,
+            MessageType::MsgRequestVote if message.context == CAMPAIGN_TRANSFER => {
+                self.hand_over.transfer_term = message.term;
+            }
+            _ => {}
+        }
+    }
+
     /// Asks the voter with the longest log that was not asked yet.
     fn ask_next(&mut self) -> bool {
         let Some(successor) = self.successor() else { return false };
@@ -59,13 +84,12 @@ impl Node {
     }
 
     fn successor(&self) -> Option<u64> {
-        let HandOver { answered, asked, .. } = &self.hand_over;
         let voters = self.raw.raft.prs().conf().voters();
         let others = self.progress().into_iter().filter(|progress| {
             progress.id != self.raw.raft.id
                 && voters.contains(progress.id)
-                && answered.contains_key(&progress.id)
-                && !asked.contains(&progress.id)
+                && self.hand_over.has_answered(progress.id)
+                && !self.hand_over.asked.contains(&progress.id)
         });
         others.max_by_key(|progress| (progress.matched, progress.id)).map(|progress| progress.id)
     }

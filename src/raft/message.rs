@@ -171,6 +171,12 @@ pub(super) fn check(node: &RawNode<LogCache>, message: &eraftpb::Message) -> Res
             }
             Ok(())
         }
+        MessageType::MsgTransferLeader => {
+            if message.from == raft.leader_id && message.term == raft.term {
+                return malformed("a leader does not ask for a leader transfer");
+            }
+            Ok(())
+        }
         MessageType::MsgSnapshot => check_snapshot(message),
         MessageType::MsgReadIndex => check_read_index(message),
         MessageType::MsgReadIndexResp

@@ -41,9 +41,11 @@ mod election;
 mod from_disk;
 mod hand_over;
 mod message;
+mod one_way;
 mod receipt;
 mod receive;
 mod retention;
+mod stall;
 mod types;
 mod writes;
 
@@ -63,8 +65,10 @@ use committed::Committed;
 use election::ElectionTimeout;
 use hand_over::HandOver;
 pub use message::{Kind, Malformed, Outgoing, Promise};
+use one_way::OneWay;
 use receipt::LastReceipt;
 use retention::Retention;
+use stall::Stall;
 pub use types::{
     Append, Configuration, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused,
     Role, Start,
@@ -105,6 +109,8 @@ pub struct Node {
     /// [`Node::may_campaign`] and expires after this tick.
     told_to_lead: Option<(u64, eraftpb::Message)>,
     hand_over: HandOver,
+    stall: Stall,
+    one_way: OneWay,
     /// Committed configuration changes that the state machine has not yet accepted or refused, by
     /// index.
     changes: BTreeMap<u64, ConfChangeV2>,
@@ -208,6 +214,8 @@ impl Node {
             probed_again: BTreeSet::new(),
             told_to_lead: None,
             hand_over: HandOver::default(),
+            stall: Stall::default(),
+            one_way: OneWay::default(),
             changes: BTreeMap::new(),
             election_timeout: ElectionTimeout::new(seed ^ id, election_ticks),
             connected: Some(BTreeSet::new()),
@@ -220,10 +228,17 @@ impl Node {
     }
 
     /// Advances the clock by one heartbeat interval. The election timer does not advance while the
-    /// node may not campaign.
+    /// node may not campaign, or lets the others campaign first.
     pub fn tick(&mut self) {
-        let leads = self.raw.raft.state == StateRole::Leader;
         self.ticks += 1;
+        self.tick_stall();
+        self.tick_raft();
+    }
+
+    /// The part of a tick that a leader also does if it must not step down.
+    fn tick_raft(&mut self) {
+        let leads = self.raw.raft.state == StateRole::Leader;
+        self.tick_one_way();
         self.go_on_handing_over();
         self.tick_members_on_disk();
         self.probed_again.clear();
@@ -231,6 +246,9 @@ impl Node {
             self.retention.kept_for.clear();
         }
         if !leads && !self.may_campaign() {
+            return;
+        }
+        if self.is_backing_off() {
             return;
         }
         self.raw.tick();
@@ -257,9 +275,14 @@ impl Node {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }
-        let members = self.raw.raft.prs().iter();
-        let mut members: Vec<Progress> =
-            members.map(|(id, progress)| Progress { id: *id, matched: progress.matched }).collect();
+        let members = self.raw.raft.prs().iter().map(|(id, progress)| {
+            // A new leader has 0 for a member until that acknowledges an entry.
+            let is_unknown = progress.matched == 0;
+            let presumed =
+                if is_unknown { progress.next_idx.saturating_sub(1) } else { progress.matched };
+            Progress { id: *id, matched: progress.matched, presumed }
+        });
+        let mut members: Vec<Progress> = members.collect();
         members.sort_unstable_by_key(|progress| progress.id);
         members
     }

@@ -61,6 +61,7 @@ impl Node {
         if !is_receipt || raft.state != StateRole::Leader || message.term != raft.term {
             return;
         }
+        self.stall.note_received(message.from, arrived);
         let Some(progress) = raft.mut_prs().get_mut(message.from) else { return };
         let was_paused = progress.is_paused();
         match progress.state {

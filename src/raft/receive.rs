@@ -64,12 +64,18 @@ impl Node {
             self.raw.raft.msgs.push(refusal(&self.raw.raft, &message));
             return Ok(());
         }
+        self.note_transfer(&message);
+        self.note_silence(&message);
         match message.get_msg_type() {
+            MessageType::MsgTransferLeader => {
+                self.ask_for_leadership(&message);
+                return Ok(());
+            }
             MessageType::MsgAppend if self.has_backlog() => return Ok(()),
             MessageType::MsgAppend => skip_committed(&mut message, self.committed()),
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
                 // The leader cancels the transfer after an election timeout.
-                let until = self.ticks + self.election_timeout.election_ticks as u64;
+                let until = self.ticks + self.election_ticks();
                 self.told_to_lead = Some((until, message));
                 return Ok(());
             }

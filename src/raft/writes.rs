@@ -163,6 +163,7 @@ impl Node {
         for (batch, waits_for) in [(now, self.writes.promised), (later, self.writes.unpersisted)] {
             for mut message in batch {
                 self.add_replicated(&mut message);
+                self.add_silence(&mut message);
                 if waits_for == 0 || self.forgets_to_hold() {
                     messages.push(self.writes.encode(&message));
                 } else {
@@ -217,14 +218,18 @@ impl Node {
     /// because the next heartbeat gets a new one.
     fn take_urgent(&mut self) -> Vec<Outgoing> {
         use MessageType::{MsgHeartbeatResponse, MsgReadIndex};
-        let is_written =
-            self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term;
+        let is_written = self.is_term_on_disk();
         let messages = &mut self.raw.raft.msgs;
         messages
             .extract_if(.., |one| matches!(one.msg_type, MsgHeartbeatResponse | MsgReadIndex))
             .filter(|one| is_written || one.msg_type == MsgReadIndex)
             .map(|one| message::encode(&one))
             .collect()
+    }
+
+    /// Whether the current term and vote are on disk.
+    pub(super) fn is_term_on_disk(&self) -> bool {
+        self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term
     }
 
     fn forgets_to_hold(&self) -> bool {

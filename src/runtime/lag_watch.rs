@@ -62,7 +62,8 @@ pub(crate) async fn run(shared: Shared, election_timeout: Duration) {
         let others = progress.iter().filter(|member| member.id != identity.member_id);
         let lags = others.map(|member| {
             let follower = followers.entry(member.id).or_default();
-            let (lag, entries) = (follower.note(member.matched, last, now), last - member.matched);
+            let lag = follower.note(member.matched, last, now);
+            let entries = last.saturating_sub(member.presumed);
             let seconds = follower.peak.map_or(0.0, |(peak, _)| peak.as_secs_f64());
             let id = format!("{:x}", member.id);
             entries_gauge.with_label_values(&[&id]).set(i64::try_from(entries).unwrap_or(i64::MAX));

@@ -22,7 +22,7 @@
 //! First there is a phase with faults, in which some seeds also change the members. Then all faults
 //! end, and the cluster has to reach a final state: a write succeeds through each member, all
 //! members have the same state, and every watcher has received all events. The clients and faults are random,
-//! or aimed at leases ([`Focus`]).
+//! or aimed at leases or at broken links ([`Focus`]).
 //!
 //! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
 //! --release --lib simulation`. For a longer campaign use a wider range, or
@@ -57,9 +57,11 @@ use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 /// The defaults for `KVORUM_SIM_SEEDS`: with each [`Focus`], and for the operator.
 const SEEDS: Range<u64> = 0..120;
 const LEASE_SEEDS: Range<u64> = 0..12;
+const LINK_SEEDS: Range<u64> = 0..16;
 const OPERATOR_SEEDS: Range<u64> = 0..8;
 /// The seeds that `just test-long` adds.
 const MORE_LEASE_SEEDS: Range<u64> = LEASE_SEEDS.end..60;
+const MORE_LINK_SEEDS: Range<u64> = LINK_SEEDS.end..60;
 const MORE_OPERATOR_SEEDS: Range<u64> = OPERATOR_SEEDS.end..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
@@ -249,6 +251,18 @@ fn no_seed_ends_a_lease_before_its_ttl() {
 #[ignore = "takes long: just test-long"]
 fn none_of_more_seeds_ends_a_lease_before_its_ttl() {
     check_seeds(MORE_LEASE_SEEDS, Focus::Leases, None);
+}
+
+#[test]
+fn a_connected_majority_commits_in_each_seed() {
+    let (seeds, limit) = campaign(LINK_SEEDS);
+    check_seeds(seeds, Focus::Links, limit);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn a_connected_majority_commits_in_more_seeds() {
+    check_seeds(MORE_LINK_SEEDS, Focus::Links, None);
 }
 
 /// Runs these seeds until the time limit. Returns how many have run, and the sum of their results.

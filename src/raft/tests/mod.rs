@@ -11,6 +11,7 @@ use crate::log::Mark;
 mod from_disk_tests;
 mod hand_over_tests;
 mod last_voter_tests;
+mod link_tests;
 mod random_turns_tests;
 mod read_tests;
 mod script_tests;
@@ -278,6 +279,8 @@ struct Cluster {
     written_commit: BTreeMap<u64, u64>,
     slow: Vec<u64>,
     cut_off: Vec<u64>,
+    /// Whether a message from this member is lost in transit.
+    loses: Box<Loses>,
     /// Whether snapshots are lost in transit.
     loses_snapshots: bool,
     committed: BTreeMap<u64, Vec<Entry>>,
@@ -285,6 +288,8 @@ struct Cluster {
     wanted: Vec<u64>,
     reads: Vec<(u64, ReadReady)>,
 }
+
+type Loses = dyn Fn(u64, &Outgoing) -> bool;
 
 const BEGIN: Mark = Mark { index: 1, term: 1 };
 
@@ -325,6 +330,7 @@ impl Cluster {
             written_commit: BTreeMap::new(),
             slow: vec![],
             cut_off: vec![],
+            loses: Box::new(|_, _| false),
             loses_snapshots: false,
             committed: BTreeMap::new(),
             installs: vec![],
@@ -371,7 +377,10 @@ impl Cluster {
             while let Some((from, message)) = self.wire.pop_front() {
                 quiet = false;
                 let is_cut_off = [from, message.to].iter().any(|id| self.cut_off.contains(id));
-                if let Some(node) = self.nodes.get_mut(&message.to).filter(|_| !is_cut_off) {
+                if is_cut_off || (self.loses)(from, &message) {
+                    continue;
+                }
+                if let Some(node) = self.nodes.get_mut(&message.to) {
                     match message.kind {
                         Kind::Snapshot(_) if self.loses_snapshots => {}
                         Kind::Snapshot(_) => drop(node.step_snapshot(&message.bytes).unwrap()),

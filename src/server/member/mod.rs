@@ -91,6 +91,7 @@ impl Member {
             prepared;
         let Recovery { state, start, mut log, storage, generations, .. } = data.recovery;
         let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
+        let is_in_test_cluster = faults.is_some();
         let mut etcd_gate = None;
         let segments = log.open_segments();
         if let Some(faults) = faults {
@@ -115,7 +116,11 @@ impl Member {
         let settings = settings(config, &limits, &place, has_etcd_errors)?;
         let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
         let durable = Durable { start, log, storage, generations };
-        let assembled = assemble(shared.clone(), durable, network, settings)?;
+        let mut assembled = assemble(shared.clone(), durable, network, settings)?;
+        if is_in_test_cluster {
+            // A test that cuts one direction of a link must see what etcd does.
+            assembled.raft.node.keep_leader_despite_one_way_links();
+        }
 
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();

@@ -12,7 +12,7 @@ use super::super::judge::{Asked, Cursor, Ended, Op};
 use super::event::{Event, Turn};
 use super::lease_event::{Lease, Timing};
 use super::machine::Watching;
-use super::{MS, World};
+use super::{Focus, MS, World};
 use crate::error::Error;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
@@ -37,6 +37,9 @@ impl World {
         }
         let next = self.random.below(self.nature.op_us * 2);
         self.schedule(next, Event::Client);
+        if self.nature.focus == Focus::Links {
+            return self.write_large();
+        }
         let member = self.random.index(self.machines.len());
         if self.machines[member].life.is_none() {
             return;
@@ -293,7 +296,7 @@ impl World {
 }
 
 /// The value contains the operation's tag.
-fn put(key: Bytes, tag: u64, lease: i64) -> PutRequest {
+pub(super) fn put(key: Bytes, tag: u64, lease: i64) -> PutRequest {
     PutRequest {
         key,
         value: Bytes::copy_from_slice(&tag.to_be_bytes()),

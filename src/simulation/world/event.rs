@@ -51,6 +51,7 @@ pub(super) enum Event {
     Client,
     Lease(LeaseEvent),
     Fault,
+    BreakLinks,
     Change,
     Farewell { member: usize, boot: u64 },
     Start(usize),

@@ -45,7 +45,7 @@ impl World {
     }
 
     /// The machine that leads in the highest term.
-    fn leader(&self) -> Option<usize> {
+    pub(super) fn leader(&self) -> Option<usize> {
         let terms = self.machines.iter().enumerate().filter_map(|(member, machine)| {
             Some((machine.life.as_ref()?.shared.published.leading_term()?, member))
         });

@@ -9,6 +9,7 @@ mod event;
 mod faults;
 mod lease_event;
 mod leases;
+mod links;
 mod machine;
 mod membership;
 mod nature;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 
 use self::event::Event;
 use self::lease_event::Lease;
+use self::links::BrokenLinks;
 use self::machine::{Machine, first_state};
 pub(super) use self::nature::Focus;
 use self::nature::Nature;
@@ -49,6 +51,8 @@ pub(super) struct World {
     cut: Vec<Vec<bool>>,
     /// Additional delay of these messages, in microseconds.
     lag: Vec<Vec<u64>>,
+    /// The lasting fault, with [`Focus::Links`].
+    broken_links: Option<BrokenLinks>,
     calm: bool,
     judge: Judge,
     ops: BTreeMap<u64, Op>,
@@ -84,6 +88,7 @@ impl World {
             machines,
             cut: vec![vec![false; members]; members],
             lag: vec![vec![0; members]; members],
+            broken_links: None,
             calm: false,
             judge: Judge::new(Box::new(move || first_state(members, 0))),
             ops: BTreeMap::new(),
@@ -134,8 +139,12 @@ impl World {
             self.schedule(after, Event::Start(member));
         }
         self.schedule(100 * MS, Event::Client);
-        let first_fault = self.random.below(self.nature.fault_us * 2);
-        self.schedule(first_fault, Event::Fault);
+        if self.nature.focus == Focus::Links {
+            self.begin_links();
+        } else {
+            let first_fault = self.random.below(self.nature.fault_us * 2);
+            self.schedule(first_fault, Event::Fault);
+        }
         if let Some(change_us) = self.nature.change_us {
             self.schedule(change_us, Event::Change);
         }
@@ -217,7 +226,11 @@ impl World {
             Event::Wake { member, suspended } => self.wake(member, suspended),
             Event::Heal => self.heal(),
             Event::FastAgain(member) => self.machines[member].slowness = 1,
-            Event::Calm => self.calm_down(),
+            Event::BreakLinks => self.break_links(),
+            Event::Calm => {
+                self.end_links()?;
+                self.calm_down();
+            }
         }
         Ok(())
     }

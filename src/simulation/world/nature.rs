@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::super::member::Timing;
 use super::super::random::Random;
-use super::{MS, SECOND};
+use super::{MS, SECOND, links};
 
 /// What the clients and the faults of a simulation are chosen for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub(in crate::simulation) enum Focus {
     Everything,
     /// Leases that end too early: see [`super::leases`].
     Leases,
+    /// A majority that does not commit although it is connected: see [`super::links`].
+    Links,
 }
 
 /// The properties of a seed. Chances are per mille.
@@ -62,7 +64,32 @@ impl Nature {
                 change_us: None,
                 ..nature
             },
+            Focus::Links => Nature {
+                focus,
+                members: nature.members.max(3),
+                timing: Timing {
+                    // Without pre-vote, a member that hears no leader disrupts each one, as in etcd.
+                    pre_vote: true,
+                    // Snapshots take a way of their own, which the faults do not affect.
+                    snapshot_entries: 1 << 40,
+                    entries_kept: 1 << 40,
+                    ..nature.timing
+                },
+                chaos_us: links::FAULT_UNTIL * nature.election_us(),
+                // Nothing but the fault may lose a write.
+                loss: 0,
+                strays: 0,
+                op_us: nature.election_us() / 8,
+                outlives_leases: false,
+                change_us: None,
+                ..nature
+            },
         }
+    }
+
+    /// The election timeout.
+    pub(super) fn election_us(&self) -> u64 {
+        self.timing.tick.as_micros() as u64 * self.timing.election_ticks as u64
     }
 
     fn draw_any(random: &mut Random) -> Nature {

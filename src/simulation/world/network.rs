@@ -54,6 +54,9 @@ impl World {
     pub(super) fn deliver(&mut self, packet: Packet) {
         match packet {
             Packet::Raft { from, to, bytes } => {
+                if self.link_drops(from, to, bytes.len()) {
+                    return;
+                }
                 if self.cut[from][to] || self.refuses(to, from, true) {
                     return;
                 }
@@ -65,6 +68,9 @@ impl World {
                 }
             }
             Packet::Forward { from, boot, to, term, proposal } => {
+                if self.link_drops(from, to, proposal.command.len()) {
+                    return;
+                }
                 if self.cut[from][to] || self.refuses(to, from, false) {
                     return;
                 }

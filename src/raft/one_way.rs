@@ -1,0 +1,158 @@
+//! Moves the leadership away from a leader that does not hear one of its followers.
+//!
+//! If the link from a follower to its leader is blocked, for example by a large proposal and a wrong MTU, the leader
+//! keeps its quorum through the others. The follower still gets heartbeats, so it never campaigns, and none of its
+//! proposals arrives.
+//!
+//! ```text
+//! leader ── heartbeat: "no response from you" ──▶ follower ── MsgTransferLeader ──▶ third voter
+//!    ▲                                                                                  │
+//!    └────────────────────────── MsgTransferLeader: "to me" ────────────────────────────┘
+//! ```
+//!
+//! The follower does not ask for the leadership itself, because the fault may be in its own network. The result is an
+//! ordinary leader transfer, which is safe at any time. The heartbeat has the number of silent ticks in `reject_hint`,
+//! which raft does not use there.
+
+use std::collections::BTreeMap;
+
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
+
+use super::Node;
+
+/// A follower asks for a transfer after it has been unheard for this number of election timeouts. That is longer than
+/// the difference between the reconnects of two directions after a partition.
+const FIRST_WAIT_TIMEOUTS: u64 = 4;
+/// Each request doubles the wait, at most this often. No transfer helps if the follower's own link is the cause.
+const DOUBLINGS_MAX: u32 = 4;
+/// A follower forgets all this when it has been heard for this number of election timeouts.
+const FORGET_TIMEOUTS: u64 = 20;
+
+/// What a leader knows about its followers' responses, and what a follower knows about its own.
+#[derive(Debug, Default)]
+pub(super) struct OneWay {
+    /// See [`Node::keep_leader_despite_one_way_links`].
+    is_off: bool,
+    /// On the leader: the ticks since the last heartbeat response of each other member.
+    silent_ticks: BTreeMap<u64, u64>,
+    /// On a follower: the tick in which a heartbeat last said that the leader does not hear it.
+    unheard_at: Option<u64>,
+    /// The number of such ticks since the last request.
+    unheard_ticks: u64,
+    /// The number of requests for a transfer.
+    requests: u32,
+}
+
+impl Node {
+    /// Makes this member ask for no transfer, as in etcd.
+    pub fn keep_leader_despite_one_way_links(&mut self) {
+        self.one_way.is_off = true;
+    }
+
+    /// Called at each tick.
+    pub(super) fn tick_one_way(&mut self) {
+        let raft = &self.raw.raft;
+        let silent_ticks = &mut self.one_way.silent_ticks;
+        if raft.state == StateRole::Leader {
+            silent_ticks.retain(|id, _| raft.prs().get(*id).is_some());
+            for (id, _) in raft.prs().iter() {
+                *silent_ticks.entry(*id).or_default() += 1;
+            }
+        } else {
+            silent_ticks.clear();
+        }
+        let forget_ticks = FORGET_TIMEOUTS * self.election_ticks();
+        if self.one_way.unheard_at.is_some_and(|at| self.ticks - at > forget_ticks) {
+            self.one_way.unheard_at = None;
+            self.one_way.unheard_ticks = 0;
+            self.one_way.requests = 0;
+        }
+    }
+
+    /// Tells the receiver of a heartbeat that it has not responded for an election timeout, if that is so.
+    pub(super) fn add_silence(&self, message: &mut Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeat
+            && let Some(ticks) = self.one_way.silent_ticks.get(&message.to)
+            && *ticks > self.election_ticks()
+        {
+            message.reject_hint = *ticks;
+        }
+    }
+
+    /// Called for each message, before raft sees it.
+    pub(super) fn note_silence(&mut self, message: &Message) {
+        if message.term != self.term() {
+            return;
+        }
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeatResponse => {
+                self.one_way.silent_ticks.remove(&message.from);
+            }
+            MessageType::MsgHeartbeat if message.reject_hint != 0 => {
+                self.note_unheard(message.from);
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles a follower's request to take over: asks the leader for a transfer to this member.
+    pub(super) fn ask_for_leadership(&mut self, request: &Message) {
+        let raft = &self.raw.raft;
+        if request.term != raft.term {
+            return;
+        }
+        if raft.state == StateRole::Leader {
+            self.transfer_leader(request.from);
+        } else if raft.leader_id != 0 && raft.promotable() {
+            self.send_transfer_request(raft.leader_id);
+        }
+    }
+
+    fn note_unheard(&mut self, leader: u64) {
+        if self.one_way.is_off {
+            return;
+        }
+        // A member that was paused gets many old heartbeats at once, so only one counts in each tick.
+        if self.one_way.unheard_at.replace(self.ticks) == Some(self.ticks) {
+            return;
+        }
+        // This member sends no responses until its term is on disk.
+        if !self.is_term_on_disk() {
+            return;
+        }
+        self.one_way.unheard_ticks += 1;
+        let wait_timeouts = FIRST_WAIT_TIMEOUTS << self.one_way.requests.min(DOUBLINGS_MAX);
+        if self.one_way.unheard_ticks < wait_timeouts * self.election_ticks() {
+            return;
+        }
+        self.one_way.unheard_ticks = 0;
+        if let Some(voter) = self.third_voter(leader) {
+            tracing::warn!(
+                leader = format!("{leader:x}"),
+                "the leader does not receive this member's messages, asking {voter:x} to take \
+                 over; check the MTU and the firewall between this member and the leader"
+            );
+            self.send_transfer_request(voter);
+            self.one_way.requests = self.one_way.requests.saturating_add(1);
+        }
+    }
+
+    /// A voter other than this member and the leader. Each request goes to the next one.
+    fn third_voter(&self, leader: u64) -> Option<u64> {
+        let raft = &self.raw.raft;
+        let voters = raft.prs().conf().voters().ids();
+        let mut others: Vec<u64> =
+            voters.iter().filter(|id| *id != raft.id && *id != leader).collect();
+        others.sort_unstable();
+        let position = (self.one_way.requests as usize).checked_rem(others.len())?;
+        others.get(position).copied()
+    }
+
+    fn send_transfer_request(&mut self, to: u64) {
+        let raft = &mut self.raw.raft;
+        let mut request = Message { from: raft.id, to, term: raft.term, ..Message::default() };
+        request.set_msg_type(MessageType::MsgTransferLeader);
+        raft.msgs.push(request);
+    }
+}

@@ -1,0 +1,109 @@
+//! Keeps a leader whose entries do not reach the others from blocking the cluster.
+//!
+//! A link with a wrong MTU passes votes and heartbeats, and drops large entries. Raft's quorum check does not notice
+//! that, and the longer log lets the same member win the next election. So such a leader steps down, and a member
+//! that has led without committing lets the others campaign first.
+//!
+//! Both are safe, because a leader may step down, and a member may stay a follower, at any time. The backoff has a
+//! limit, so a cluster that needs this member's log still elects it.
+
+use std::collections::BTreeMap;
+
+use raft::{ProgressState, StateRole};
+
+use super::Node;
+
+/// A leader steps down after this number of election timeouts in which its entries have not arrived.
+const UNDELIVERED_TIMEOUTS_MAX: u64 = 2;
+/// The longest backoff, in election timeouts. The first one is one election timeout, and each further one doubles.
+const BACKOFF_TIMEOUTS_MAX: u64 = 8;
+
+/// The progress of commits, and the backoff of campaigns.
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    /// The commit index at the last tick.
+    committed: u64,
+    /// Ticks for which this leader has had uncommitted entries, without a commit.
+    uncommitted_ticks: u64,
+    /// Ticks for which a majority of other voters has responded, but has received none of these entries.
+    undelivered_ticks: u64,
+    /// The last entry in a [receipt](super::receipt) of each member, while this member leads.
+    received: BTreeMap<u64, u64>,
+    /// The last backoff in election timeouts; 0 if an entry was committed since.
+    backoff_timeouts: u64,
+    /// The election timer does not advance before this tick.
+    backoff_until: u64,
+}
+
+impl Stall {
+    pub(super) fn note_received(&mut self, from: u64, index: u64) {
+        self.received.insert(from, index);
+    }
+}
+
+impl Node {
+    /// Called at each tick, before raft's own tick.
+    pub(super) fn tick_stall(&mut self) {
+        let committed = self.committed();
+        if committed > self.stall.committed {
+            self.stall.committed = committed;
+            self.stall.uncommitted_ticks = 0;
+            self.stall.undelivered_ticks = 0;
+            self.stall.backoff_timeouts = 0;
+        }
+        if self.raw.raft.state != StateRole::Leader {
+            self.end_stall();
+            return;
+        }
+        if self.last_index() == committed {
+            return;
+        }
+        self.stall.uncommitted_ticks += 1;
+        if self.majority_lacks_uncommitted() {
+            self.stall.undelivered_ticks += 1;
+        } else {
+            self.stall.undelivered_ticks = 0;
+        }
+        if self.stall.undelivered_ticks >= UNDELIVERED_TIMEOUTS_MAX * self.election_ticks() {
+            tracing::warn!(
+                "the other members answer heartbeats but receive no entries, stepping down; check \
+                 the MTU and the firewall of this member's network"
+            );
+            self.step_down();
+            self.end_stall();
+        }
+    }
+
+    /// Whether this member lets the others campaign first. A member that follows a leader needs its timer, which
+    /// also decides when it grants votes again.
+    pub(super) fn is_backing_off(&self) -> bool {
+        self.ticks < self.stall.backoff_until && self.raw.raft.leader_id == 0
+    }
+
+    /// Begins the backoff if this member has just stopped leading, and could not commit before.
+    fn end_stall(&mut self) {
+        let election_ticks = self.election_ticks();
+        let stall = &mut self.stall;
+        // An entry that was proposed a moment ago shows nothing.
+        if 2 * stall.uncommitted_ticks > election_ticks {
+            stall.backoff_timeouts = (2 * stall.backoff_timeouts).clamp(1, BACKOFF_TIMEOUTS_MAX);
+            stall.backoff_until = self.ticks + stall.backoff_timeouts * election_ticks;
+        }
+        stall.uncommitted_ticks = 0;
+        stall.undelivered_ticks = 0;
+        stall.received.clear();
+    }
+
+    /// Whether other voters that respond, and have none of the uncommitted entries, are a majority. They could elect
+    /// one of them. A slow disk does not count, because its member sends receipts.
+    fn majority_lacks_uncommitted(&self) -> bool {
+        let (raft, committed) = (&self.raw.raft, self.committed());
+        let lacking = raft.prs().iter().filter(|(id, progress)| {
+            let received = self.stall.received.get(id).copied().unwrap_or(0);
+            let has_some = progress.matched.max(received) > committed;
+            let needs_snapshot = progress.state == ProgressState::Snapshot;
+            self.hand_over.has_answered(**id) && !has_some && !needs_snapshot
+        });
+        raft.prs().has_quorum(&lacking.map(|(id, _)| *id).collect())
+    }
+}
