@@ -13,6 +13,7 @@ x-member: &member
   - ETCD_LISTEN_PEER_URLS=http://0.0.0.0:2380
   - ETCD_INITIAL_CLUSTER=kvorum-0=http://kvorum-0:2380,kvorum-1=http://kvorum-1:2380,kvorum-2=http://kvorum-2:2380
   - ETCD_INITIAL_CLUSTER_STATE=auto
+  - ETCD_DRAIN_AFTER_LEADER_LOSS=2s
   healthcheck:
     test: [CMD, etcdctl, endpoint, health]
     interval: 5s

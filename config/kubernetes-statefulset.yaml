@@ -89,6 +89,7 @@ spec:
         - --initial-cluster=kvorum-0=http://kvorum-0.kvorum:2380,kvorum-1=http://kvorum-1.kvorum:2380,kvorum-2=http://kvorum-2.kvorum:2380
         - --initial-cluster-token=$(POD_NAMESPACE)
         - --initial-cluster-state=auto
+        - --drain-after-leader-loss=2s
         env:
         - name: POD_NAME
           valueFrom:

@@ -32,3 +32,7 @@ initial-cluster-token: kvorum-one-machine
 # after which an election starts. Do not set them too low, because three members share one disk.
 heartbeat-interval: 100
 election-timeout: 1000
+
+# After this time without a leader, a member sends its clients to the others. Remove the key if a
+# client knows only one member: see docs/cluster.md.
+drain-after-leader-loss: 2s

@@ -36,6 +36,10 @@ peer-transport-security:
 heartbeat-interval: 300
 election-timeout: 3000
 
+# After this time without a leader, a member sends its clients to the others. Remove the key if a
+# client knows only one member: see docs/cluster.md.
+drain-after-leader-loss: 6s
+
 # A member that was cut off gets the entries that it has missed, if the leader still has them.
 # Otherwise it needs all data again, which takes long on a slow network.
 snapshot-count: 50000

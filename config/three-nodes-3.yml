@@ -25,6 +25,10 @@ initial-cluster-token: kvorum-three
 heartbeat-interval: 100
 election-timeout: 1000
 
+# After this time without a leader, a member sends its clients to the others. Remove the key if a
+# client knows only one member: see docs/cluster.md.
+drain-after-leader-loss: 2s
+
 client-transport-security:
   cert-file: /etc/kvorum/server.crt
   key-file: /etc/kvorum/server.key

@@ -73,6 +73,11 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
             let engine = engine.clone();
             Box::new(move || engine.has_leader())
         },
+        role_changed_at: {
+            let engine = engine.clone();
+            Box::new(move || engine.shared().published.role_changed_at())
+        },
+        draining: engine.draining(),
         is_learner: {
             let engine = engine.clone();
             Box::new(move || engine.is_learner())
@@ -84,5 +89,5 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let grpc: listener::Grpc = Arc::new(move |request| {
         Box::pin(intercept.begin(request).map_ok(|response| response.map(axum::body::Body::new)))
     });
-    listener::Routes { router, grpc: Some(grpc) }
+    listener::Routes { router, grpc: Some(grpc), draining: engine.draining() }
 }

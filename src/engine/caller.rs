@@ -14,6 +14,7 @@ use super::Engine;
 use crate::auth::tokens::{SimpleTokens, Tokens};
 use crate::error::Error;
 use crate::pb::kvorumpb::Identity;
+use crate::runtime::drain::RefusableCall;
 use crate::state::{Access, AuthStore, StateMachine};
 use crate::trace::Trace;
 
@@ -33,7 +34,13 @@ pub(crate) struct Credentials {
 impl Engine {
     /// An engine that acts for a client that has proved nothing.
     pub(crate) fn for_anyone(&self) -> Engine {
-        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::default()), trace: None }
+        let parts = Arc::clone(&self.parts);
+        Engine { parts, client: Some(Arc::default()), trace: None, call: None }
+    }
+
+    /// The same engine, in a call that a drain can refuse.
+    pub(crate) fn in_call(&self, call: Arc<RefusableCall>) -> Engine {
+        Engine { call: Some(call), ..self.clone() }
     }
 
     /// Lets a stopped engine stand for a server in another process.
@@ -45,7 +52,8 @@ impl Engine {
     /// An engine that acts for the member itself: to undo what a client has done, whose token may have
     /// expired since.
     pub(crate) fn for_member(&self) -> Engine {
-        Engine { parts: Arc::clone(&self.parts), client: None, trace: self.trace.clone() }
+        let parts = Arc::clone(&self.parts);
+        Engine { parts, client: None, trace: self.trace.clone(), call: None }
     }
 
     /// An engine that acts for a client, in the call `trace` if that is sampled. Waits until this
@@ -65,7 +73,8 @@ impl Engine {
             // token with a higher index is forged, or from before a restore. Do not wait for it.
             let _ = self.linearizable_barrier().await;
         }
-        Engine { parts: Arc::clone(&self.parts), client: Some(Arc::new(credentials)), trace }
+        let parts = Arc::clone(&self.parts);
+        Engine { parts, client: Some(Arc::new(credentials)), trace, call: self.call.clone() }
     }
 
     /// The user that the client has proved to be. `None` for the program and the member itself.

@@ -45,7 +45,8 @@ impl Engine {
         let began = Instant::now();
         // A change of users can also fail because the user that it names does not exist.
         let names_user = matches!(request, Request::Auth(_));
-        let proposed = self.parts.proposer.propose_for(identity, trace, request).await;
+        let call = self.call.as_deref();
+        let proposed = self.parts.proposer.propose_for(call, identity, trace, request).await;
         let mut response = proposed.map_err(|error| {
             if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
                 // Determined again, because copying it for each write would cost more.
@@ -58,6 +59,18 @@ impl Engine {
             self.complete(header);
         }
         Ok(response)
+    }
+
+    /// Must precede a command that the leader or this member proposes for the client's call, instead of
+    /// [`Engine::commit`]. A drain cannot refuse the call afterwards.
+    ///
+    /// # Errors
+    /// [`Error::NoLeader`] if a drain refuses the call.
+    pub(super) fn begin_other_proposal(&self) -> Result<(), Error> {
+        match &self.call {
+            Some(call) => call.begin_proposal(),
+            None => Ok(()),
+        }
     }
 
     /// Returns `error`, or a more specific error if the request that began at `began` timed out

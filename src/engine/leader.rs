@@ -19,7 +19,23 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// streams do.
 const LEADERLESS_TIMEOUTS: u32 = 3;
 
+/// Time between two warnings while this member has no leader.
+const NO_LEADER_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 impl Engine {
+    /// Repeats a warning while this member has lost its leader, until the future is dropped.
+    pub(crate) async fn warn_without_leader(self) {
+        let mut role = self.parts.shared.published.role.subscribe();
+        // The start warns until the first leader. The sender lives as long as the engine.
+        let _ = role.wait_for(|role| role.leader != 0).await;
+        while role.wait_for(|role| role.leader == 0).await.is_ok() {
+            let found = role.wait_for(|role| role.leader != 0);
+            if tokio::time::timeout(NO_LEADER_WARNING_INTERVAL, found).await.is_err() {
+                self.log_who_is_missing();
+            }
+        }
+    }
+
     /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`].
     pub(crate) async fn leader_lost(self) {
         let patience = self.limits().election_timeout * LEADERLESS_TIMEOUTS;

@@ -111,7 +111,11 @@ impl Engine {
             refusal::answered(client.lease_time_to_live(request).await)
         };
         let here = || self.time_to_live_here(request);
-        let response = self.at_leader(identity.as_ref(), here, there).await?;
+        let asked = self.at_leader(identity.as_ref(), here, there);
+        let response = match &self.call {
+            None => asked.await?,
+            Some(call) => call.unless_refused(asked).await?,
+        };
         if identity.is_some() && !response.keys.is_empty() {
             // The leader may have known more keys, users and roles than this member.
             self.linearizable_barrier().await?;

@@ -70,6 +70,7 @@ use crate::metrics::Metrics;
 use crate::os::paused_clock;
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::peer::Peers;
+use crate::runtime::drain::RefusableCall;
 use crate::runtime::gauges::Gauges;
 use crate::runtime::messages::CheckpointTask;
 use crate::runtime::proposer::Proposer;
@@ -178,6 +179,8 @@ pub(crate) struct Parts {
     pub(crate) tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.
     pub(crate) stopping: watch::Receiver<bool>,
+    /// See [`Engine::draining`].
+    pub(crate) draining: Option<watch::Receiver<bool>>,
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
     /// Whether the data has reached half of the quota since the start. It causes at most one warning.
@@ -194,6 +197,8 @@ pub struct Engine {
     client: Option<Arc<Credentials>>,
     /// The call that the engine acts for, if it is sampled.
     trace: Option<Trace>,
+    /// The call that the engine acts for, if a drain can refuse it.
+    call: Option<Arc<RefusableCall>>,
 }
 
 impl std::fmt::Debug for Engine {
@@ -204,7 +209,7 @@ impl std::fmt::Debug for Engine {
 
 impl Engine {
     pub(crate) fn new(parts: Parts) -> Engine {
-        Engine { parts: Arc::new(parts), client: None, trace: None }
+        Engine { parts: Arc::new(parts), client: None, trace: None, call: None }
     }
 
     /// The state, for tests that modify it directly.
@@ -327,6 +332,11 @@ impl Engine {
     /// for them.
     pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
         self.parts.stopping.clone()
+    }
+
+    /// True while the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
+    pub(crate) fn draining(&self) -> Option<watch::Receiver<bool>> {
+        self.parts.draining.clone()
     }
 
     /// Whether the member has stopped or is about to, for any reason.

@@ -39,7 +39,12 @@ impl Engine {
     /// # Errors
     /// No response from the cluster.
     pub async fn linearizable_barrier(&self) -> Result<(), Error> {
-        self.parts.proposer.read_barrier().await
+        let proposer = &self.parts.proposer;
+        match &self.call {
+            None => proposer.read_barrier().await,
+            // Boxed, so that the usual call stays small.
+            Some(call) => Box::pin(call.unless_refused(proposer.read_barrier())).await,
+        }
     }
 
     /// Like [`Engine::linearizable_barrier`], but does not wait for one long write.

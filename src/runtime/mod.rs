@@ -31,6 +31,7 @@ pub(crate) mod apply_thread;
 pub(crate) mod assemble;
 pub(crate) mod auto_compact;
 pub(crate) mod checkpoint_thread;
+pub(crate) mod drain;
 pub(crate) mod fatal;
 pub(crate) mod file_watch;
 pub(crate) mod forwarder;

@@ -17,6 +17,7 @@ use tokio::task::coop::consume_budget;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
+use super::drain::RefusableCall;
 use super::mailbox::Mailbox;
 use super::messages::{Proposal, RaftInput, Traced};
 use super::published::Published;
@@ -62,9 +63,10 @@ pub(crate) trait Forwarder: Send + Sync {
 }
 
 /// Who has asked for a proposal.
-#[derive(Clone, Copy, PartialEq)]
-enum Origin {
-    Client,
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    /// A client, with its call if this member can drain.
+    Client(Option<&'a RefusableCall>),
     /// This member. No client would see etcd's errors for such a proposal. They would only delay the member's own work,
     /// such as its start or the expiry of leases.
     Member,
@@ -110,20 +112,21 @@ impl Proposer {
     /// permissions when it is applied. `trace` is the request's span, if it is sampled.
     ///
     /// # Errors
-    /// Those of [`Proposer::propose`].
+    /// Those of [`Proposer::propose`], and [`Error::NoLeader`] if `call` is refused.
     pub(crate) async fn propose_for(
         &self,
+        call: Option<&RefusableCall>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
         request: Request,
     ) -> Result<Response, Error> {
-        self.propose_timed(Origin::Client, identity, trace, request).await
+        self.propose_timed(Origin::Client(call), identity, trace, request).await
     }
 
     /// Proposes a command, and records its duration and its result in the metrics.
     async fn propose_timed(
         &self,
-        origin: Origin,
+        origin: Origin<'_>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
         request: Request,
@@ -145,7 +148,7 @@ impl Proposer {
     /// Returns the result of the command, or an error if it was not applied here.
     async fn propose_untimed(
         &self,
-        origin: Origin,
+        origin: Origin<'_>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
         request: Request,
@@ -158,13 +161,13 @@ impl Proposer {
             self.wait_for_level(level).await?;
         }
         let change = change_of(&request);
-        let has_etcd_errors = self.has_etcd_errors && origin == Origin::Client;
+        let has_etcd_errors = self.has_etcd_errors && matches!(origin, Origin::Client(_));
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
         let mut asked_in = None;
         loop {
             let queue = trace.map(|trace| trace.stage("queue"));
-            let role = match self.wait_for_leader(deadline).await {
+            let role = match self.admit(origin, deadline).await {
                 Err(Error::Timeout) if asked_in.is_some() => return Err(Error::Timeout),
                 // Without a leader, etcd's raft accepts no proposal, and etcd reports that its own
                 // deadline has passed.
@@ -398,6 +401,20 @@ impl Proposer {
         }
     }
 
+    /// Waits for a leader to propose to. A client's call can be refused until this returns.
+    async fn admit(&self, origin: Origin<'_>, deadline: Instant) -> Result<Role, Error> {
+        let Origin::Client(Some(call)) = origin else {
+            return self.wait_for_leader(deadline).await;
+        };
+        let mut role = *self.published.role.borrow();
+        if role.leader == 0 {
+            // Boxed, so that the usual call stays small.
+            role = Box::pin(call.unless_refused(self.wait_for_leader(deadline))).await?;
+        }
+        call.begin_proposal()?;
+        Ok(role)
+    }
+
     /// Holds proposals back until there is a leader, as etcd does.
     async fn wait_for_leader(&self, deadline: Instant) -> Result<Role, Error> {
         loop {
@@ -536,7 +553,7 @@ mod tests {
 
     #[tokio::test]
     async fn with_etcd_errors_only_the_members_own_requests_are_repeated_for_a_new_leader() {
-        for (origin, expected) in [(Origin::Member, vec![2, 3]), (Origin::Client, vec![2])] {
+        for (origin, expected) in [(Origin::Member, vec![2, 3]), (Origin::Client(None), vec![2])] {
             let shared = Shared::new(
                 StateMachine::of_new_member(),
                 1,
@@ -550,7 +567,9 @@ mod tests {
             let request = Request::Alarm(Default::default());
             let mut proposing = match origin {
                 Origin::Member => proposer.propose(request).boxed_local(),
-                Origin::Client => proposer.propose_for(None, None, request).boxed_local(),
+                Origin::Client(call) => {
+                    proposer.propose_for(call, None, None, request).boxed_local()
+                }
             };
             for term in [2, 3] {
                 shared.published.role.send_replace(Role { leader: term, is_leader: false, term });

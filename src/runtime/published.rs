@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -15,7 +15,7 @@ use crate::pb::kvorumpb::FollowerLag;
 use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
-/// See the module documentation. Each value has one writer: the raft thread writes `role`,
+/// See the module documentation. Each value has one writer: the raft thread writes `role`, `role_changed_at`,
 /// `committed`, `logged`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`, and `lag_watch` writes `lags`.
@@ -23,6 +23,8 @@ use crate::state::StateMachine;
 pub(crate) struct Published {
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
+    /// When `role` has last changed.
+    role_changed_at: Mutex<Option<Instant>>,
     /// The highest index whose entry is applied and visible.
     pub applied: watch::Sender<u64>,
     /// The highest compact revision up to which physical compaction is complete; -1 before the
@@ -64,6 +66,7 @@ impl Published {
         Published {
             boot_clock,
             role: watch::Sender::new(Role::default()),
+            role_changed_at: Mutex::default(),
             applied: watch::Sender::new(applied),
             removed_below: watch::Sender::new(-1),
             members: watch::Sender::new(0),
@@ -100,6 +103,17 @@ impl Published {
     pub(crate) fn leading_term(&self) -> Option<u64> {
         let role = *self.role.borrow();
         if role.is_leader { Some(role.term) } else { None }
+    }
+
+    /// When this member has last lost or found a leader.
+    pub(crate) fn role_changed_at(&self) -> Option<Instant> {
+        *self.role_changed_at.lock()
+    }
+
+    /// Called by the raft thread. Returns the previous role.
+    pub(super) fn set_role(&self, role: Role, now: Instant) -> Role {
+        *self.role_changed_at.lock() = Some(now);
+        self.role.send_replace(role)
     }
 
     /// The commit index.

@@ -70,7 +70,8 @@ impl Routers {
         };
         let mut routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));
         if let Some((layer, services)) = layer.zip(routes.grpc.clone()) {
-            routes = listener::Routes::of_grpc(layer(services));
+            let draining = routes.draining;
+            routes = listener::Routes { draining, ..listener::Routes::of_grpc(layer(services)) };
         }
         let grpc = routes.router;
         let http = http::client_router(source, Arc::clone(metrics), timeout);

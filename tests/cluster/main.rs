@@ -25,6 +25,7 @@ mod large;
 mod library;
 mod lost_directory;
 mod membership;
+mod no_leader;
 mod peer_log;
 mod peer_urls;
 mod ports;

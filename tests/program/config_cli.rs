@@ -232,6 +232,7 @@ fn every_sample_file_is_read_without_complaint() {
                 assert_eq!(config.validate_new_member(), Ok(()), "{name}");
                 let members = if name == "single-node.yml" { 1 } else { 3 };
                 assert_eq!(config.initial_cluster.len(), members, "{name}");
+                assert_eq!(config.drain_after_leader_loss.is_zero(), members == 1, "{name}");
             }
             other => panic!("{name}: {other:?}"),
         }

@@ -19,11 +19,15 @@ use tracing::Level;
 use super::messages::{Messages, Passed};
 use super::proof::Proof;
 use super::received::Received;
+use super::slow::Cause;
 use super::stops::Stops;
 use super::{Response, Shared, span};
+use crate::api::status::status;
+use crate::error::Error;
 use crate::metrics::GrpcMethod;
+use crate::runtime::drain::RefusableCall;
 use crate::trace::Span;
-use crate::transport::listener::Connection;
+use crate::transport::listener::{Connection, Redirect};
 
 /// The call of `kvorum top`, which waits on purpose.
 pub(super) const MEASURE: &str = "/kvorumpb.Usage/Measure";
@@ -86,6 +90,10 @@ impl Accounting {
             settings.traffic.count(client.remote, &user, key, [received.bytes, self.sent_bytes]);
         }
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let mut cause = None;
+        if is_slow {
+            cause = Cause::of(self.started, (settings.has_leader)(), (settings.role_changed_at)());
+        }
         macro_rules! log {
             ($level:expr, $text:literal) => {
                 tracing::event!(
@@ -98,13 +106,18 @@ impl Accounting {
                     took_ms = millis(took),
                     threshold_ms = is_slow.then(|| millis(settings.slow_unary)),
                     code = ?code,
+                    cause = cause.map(Cause::text),
                     request_size_bytes = received.bytes,
                     response_size_bytes = self.sent_bytes,
                     $text
                 )
             };
         }
-        if is_slow {
+        let is_warning = match cause {
+            None => is_slow,
+            Some(_) => self.shared.slow_calls.count(),
+        };
+        if is_warning {
             log!(Level::WARN, "request took too long");
         } else {
             log!(Level::DEBUG, "request stats");
@@ -130,14 +143,26 @@ impl Drop for Accounting {
 pub(in crate::api) struct Call {
     pub(super) answer: BoxFuture<Response, Infallible>,
     pub(super) stops: Stops,
+    /// `None` unless a drain can refuse the call.
+    pub(super) refusable: Option<Arc<RefusableCall>>,
     pub(super) accounting: Option<Accounting>,
 }
 
 impl Call {
     pub(super) fn refused(status: &Status, accounting: Option<Accounting>) -> Call {
-        let response = status.clone().into_http();
+        Call::answered(status.clone().into_http(), accounting)
+    }
+
+    /// A call that a draining member does not begin. Without HTTP/2, its client gets `no leader`.
+    pub(super) fn redirected(redirect: Redirect, accounting: Accounting) -> Call {
+        let mut response: Response = status(Error::NoLeader).into_http();
+        response.extensions_mut().insert(redirect);
+        Call::answered(response, Some(accounting))
+    }
+
+    fn answered(response: Response, accounting: Option<Accounting>) -> Call {
         let answer = Box::pin(std::future::ready(Ok(response)));
-        Call { answer, stops: Stops::default(), accounting }
+        Call { answer, stops: Stops::default(), refusable: None, accounting }
     }
 }
 
@@ -146,13 +171,17 @@ impl Future for Call {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let call = &mut *self;
-        let response = match call.answer.as_mut().poll(cx) {
+        let mut response = match call.answer.as_mut().poll(cx) {
             Poll::Ready(Ok(response)) => response,
             Poll::Ready(Err(never)) => match never {},
             Poll::Pending => ready!(call.stops.poll(cx)).into_http(),
         };
         // A response without a body has its status in the headers.
         let code = response.headers().get(Status::GRPC_STATUS).map(code);
+        // A call that has succeeded despite a refused wait keeps its response.
+        if code.is_some() && call.refusable.as_ref().is_some_and(|call| call.is_refused()) {
+            response.extensions_mut().insert(Redirect::ThisCall);
+        }
         let mut accounting = call.accounting.take();
         if let (Some(accounting), Some(code)) = (&mut accounting, code) {
             accounting.handled(code, || message(response.headers()));

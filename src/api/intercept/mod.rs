@@ -21,10 +21,12 @@
 //!   is logged, or while `kvorum top` runs.
 
 mod call;
+mod drain;
 pub(super) mod grpc_timeout;
 mod messages;
 mod proof;
 mod received;
+mod slow;
 mod span;
 pub(super) mod stops;
 #[cfg(test)]
@@ -97,6 +99,10 @@ pub(super) struct Settings {
     pub(super) user_of: Box<dyn Fn(&Credentials) -> String + Send + Sync>,
     /// Whether this member knows a leader.
     pub(super) has_leader: Box<dyn Fn() -> bool + Send + Sync>,
+    /// When this member has last lost or found a leader.
+    pub(super) role_changed_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
+    /// True while this member sends its clients to the others. `None` if it never does.
+    pub(super) draining: Option<watch::Receiver<bool>>,
     /// The tracer, if distributed tracing is enabled.
     pub(super) tracer: Option<Tracer>,
     /// Whether this member is a learner.
@@ -109,13 +115,14 @@ pub(super) struct Intercept<D> {
     shared: Arc<Shared>,
 }
 
-/// State that all calls share. Calls do not change it, except to start the leader check.
+/// State that all calls share. Calls do not change it, except to start the leader check and to count slow calls.
 struct Shared {
     settings: Settings,
     metrics: Arc<Metrics>,
     /// Sends a value each time the streams that require a leader must end.
     leader_lost: watch::Sender<()>,
     watching_leader: AtomicBool,
+    slow_calls: slow::Summary,
 }
 
 impl<D> Clone for Intercept<D> {
@@ -131,6 +138,7 @@ impl<D: Dispatch> Intercept<D> {
             metrics,
             leader_lost: watch::Sender::new(()),
             watching_leader: AtomicBool::new(false),
+            slow_calls: slow::Summary::default(),
         };
         Intercept { services: Arc::new(services), shared: Arc::new(shared) }
     }
@@ -163,16 +171,25 @@ impl<D: Dispatch> Intercept<D> {
             Ok(wishes) => wishes,
             Err(status) => return Call::refused(&status, Some(accounting)),
         };
-        let stops = Stops {
+        let draining = self.shared.settings.draining.as_ref();
+        if let Some(redirect) = drain::at_once(draining, path, needs_leader) {
+            return Call::redirected(redirect, accounting);
+        }
+        if needs_leader && !(self.shared.settings.has_leader)() {
+            return Call::refused(&status(Error::NoLeader), Some(accounting));
+        }
+        let mut stops = Stops {
             deadline: deadline.map(|after| Box::pin(tokio::time::sleep(after))),
             leader_lost: (needs_leader && streaming).then(|| watch_leader(&self.shared)),
+            drained: None,
         };
+        let refusable = drain::prepare(draining, &mut request, &mut stops);
         let shared = self.shared.clone();
         let (messages, peeked) = (Messages::default(), VecDeque::new());
         let request =
             request.map(|body| RequestBody { body, messages, shared, method, peeked, received });
         match self.services.dispatch(request) {
-            Some(answer) => Call { answer, stops, accounting: Some(accounting) },
+            Some(answer) => Call { answer, stops, refusable, accounting: Some(accounting) },
             None => Call::refused(&Status::unimplemented("unknown service"), Some(accounting)),
         }
     }
@@ -196,9 +213,6 @@ impl<D: Dispatch> Intercept<D> {
             .map_err(|_| status(Error::InvalidClientApiVersion))?;
         self.shared.metrics.count_client_request(streaming, version);
         let needs_leader = headers.get(&HAS_LEADER_KEY).is_some_and(|value| value == "true");
-        if needs_leader && !(self.shared.settings.has_leader)() {
-            return Err(status(Error::NoLeader));
-        }
         Ok((deadline, needs_leader))
     }
 

@@ -1,4 +1,4 @@
-//! Ends calls early: at their deadline, or when a stream requires a leader and there is none.
+//! Ends calls early: at their deadline, when a stream requires a leader and there is none, or when the member drains.
 
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
@@ -6,6 +6,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use http::{HeaderMap, HeaderName};
 use tokio::time::Sleep;
 use tokio_stream::Stream as _;
@@ -22,6 +24,9 @@ use crate::os::task;
 /// that require a leader are ended. New calls are refused immediately, but setting up a stream
 /// again is more expensive.
 pub(super) const LEADERLESS_CHECKS: u32 = 3;
+
+/// Ends a stream of a member that drains. Go's client would not resume a watch after etcd's `no leader`.
+const DRAINED: &str = "etcdserver: this member has lost its leader; connect to another member";
 
 static TIMEOUT_KEY: HeaderName = HeaderName::from_static("grpc-timeout");
 
@@ -62,6 +67,8 @@ async fn look_for_leader(shared: Weak<Shared>) {
 pub(super) struct Stops {
     pub(super) deadline: Option<Pin<Box<Sleep>>>,
     pub(super) leader_lost: Option<WatchStream<()>>,
+    /// Each poll of its one future takes a lock that all streams share, and the set polls it only after a change.
+    pub(super) drained: Option<FuturesUnordered<BoxFuture<'static, ()>>>,
 }
 
 impl Stops {
@@ -70,6 +77,11 @@ impl Stops {
             && deadline.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Status::deadline_exceeded("context deadline exceeded"));
+        }
+        if let Some(drained) = &mut self.drained
+            && let Poll::Ready(Some(())) = Pin::new(drained).poll_next(cx)
+        {
+            return Poll::Ready(Status::unavailable(DRAINED));
         }
         if let Some(lost) = &mut self.leader_lost
             && let Poll::Ready(Some(())) = Pin::new(lost).poll_next(cx)

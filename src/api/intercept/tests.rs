@@ -143,6 +143,8 @@ fn rig_with(slow_unary: Duration) -> Rig {
         traffic: Arc::default(),
         user_of: Box::new(|_| String::new()),
         tracer: None,
+        role_changed_at: Box::new(|| None),
+        draining: None,
         has_leader: {
             let (leader, checks) = (leader.clone(), leader_checks.clone());
             Box::new(move || {

@@ -22,6 +22,7 @@ use tonic_prost::ProstDecoder;
 use crate::api::intercept::{Proof, RequestBody, Response};
 use crate::api::max_message_bytes;
 use crate::engine::{Credentials, Engine};
+use crate::runtime::drain::RefusableCall;
 use crate::trace::Trace;
 use crate::transport::listener::Connection;
 
@@ -166,5 +167,12 @@ async fn acting_for(engine: &Engine, parts: &Parts) -> Engine {
     };
     // `intercept` adds the call's span. Looking for it takes time on every call.
     let trace = engine.tracer().and_then(|_| extensions.get::<Trace>().cloned());
-    engine.for_client(credentials, trace).await
+    match extensions.get::<Arc<RefusableCall>>() {
+        None => engine.for_client(credentials, trace).await,
+        // Boxed, so that the usual call stays small.
+        Some(call) => {
+            let engine = engine.in_call(Arc::clone(call));
+            Box::pin(engine.for_client(credentials, trace)).await
+        }
+    }
 }

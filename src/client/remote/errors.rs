@@ -13,9 +13,20 @@ pub(super) fn is_broken(status: &Status) -> bool {
     std::error::Error::source(status).is_some_and(|cause| !cause.is::<NotGrpc>())
 }
 
-/// Whether a request was not sent, because there was no connection.
+/// Whether no server has taken a request, because there was no connection, or because it was refused.
 pub(super) fn is_unsent(status: &Status) -> bool {
-    causes(status).any(|cause| cause.is::<ConnectError>())
+    causes(status).any(|cause| cause.is::<ConnectError>()) || is_refused(status)
+}
+
+/// Whether HTTP/2 guarantees that the server has not processed a request. A member that drains or stops refuses them.
+pub(super) fn is_refused(status: &Status) -> bool {
+    let mut errors = causes(status).filter_map(|cause| cause.downcast_ref::<h2::Error>());
+    errors.any(|error| match error.reason() {
+        Some(h2::Reason::REFUSED_STREAM) => error.is_remote(),
+        // Only the streams after the last one that a GOAWAY accepts get this error.
+        Some(h2::Reason::NO_ERROR) => error.is_remote() && error.is_go_away(),
+        _ => false,
+    })
 }
 
 /// Whether the endpoint does not know gRPC at all, as a peer port. The request has had no effect. Other HTTP

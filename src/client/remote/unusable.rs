@@ -4,7 +4,7 @@ use std::{fmt, io};
 
 use tonic::Status;
 
-use super::errors::is_broken;
+use super::errors::{is_broken, is_refused};
 use super::wire::NotGrpc;
 use crate::error::causes;
 use crate::tls::client::{Rejected, rejected};
@@ -56,6 +56,10 @@ impl Unusable {
 
     /// Explains a failed connection, or shows the error of a server as Go's client does.
     pub fn of(url: &str, status: &Status) -> Unusable {
+        if is_refused(status) {
+            let cause = format!("{url} refuses the request, because it has no leader or stops");
+            return Unusable::new(cause, Check::Leader);
+        }
         if is_broken(status)
             && let Some(origin) = causes(status).last()
         {

@@ -109,9 +109,10 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 11] = [
+const OWN_FLAGS: [&str; 12] = [
     "in-memory",
     "value-cache-bytes",
+    "drain-after-leader-loss",
     "listen-urls-file",
     "exit-with-parent",
     "listen-control-url",

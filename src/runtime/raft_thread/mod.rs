@@ -518,9 +518,8 @@ impl RaftThread {
             let Effects { role, messages, snapshots_wanted, install, mut append, committed, reads } =
                 effects;
             if let Some(role) = role {
-                self.publish_role(role);
-                self.reads.term_index = None;
-                self.reads.start_over();
+                self.publish_role(role, now);
+                self.reads.role_changed();
                 self.traces.lost();
             }
             for message in messages {
@@ -612,11 +611,11 @@ impl RaftThread {
         }
     }
 
-    fn publish_role(&self, role: Role) {
+    fn publish_role(&self, role: Role, now: Instant) {
         let Shared { published, metrics, .. } = &self.parts.shared;
         published.set_lone_leader(false);
         published.set_confirmed(None);
-        let before = published.role.send_replace(role);
+        let before = published.set_role(role, now);
         metrics.server_has_leader.set(i64::from(role.leader != 0));
         metrics.server_is_leader.set(i64::from(role.is_leader));
         if before.leader != role.leader && role.leader != 0 {
@@ -636,14 +635,22 @@ impl RaftThread {
                 // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
                 let term = role.term;
                 tracing::info!(member, term, "{member} became follower at term {term}");
+            } else if role.leader == 0 && self.parts.node.is_transfer(role.term) {
+                let leader = format!("{:x}", before.leader);
+                tracing::info!(
+                    member,
+                    term = role.term,
+                    leader,
+                    "lost leader, because it transfers its leadership"
+                );
             } else if role.leader == 0 {
                 let leader = format!("{:x}", before.leader);
                 tracing::warn!(
                     member,
                     term = role.term,
                     leader,
-                    "lost leader, electing another: unless the leader was stopped or has transferred \
-                     leadership, check its machine and the network"
+                    "lost leader, electing another: unless the leader was stopped, check its machine \
+                     and the network"
                 );
             } else {
                 tracing::info!(member, term = role.term, leader, "following leader");

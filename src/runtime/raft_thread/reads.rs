@@ -16,7 +16,7 @@ use crate::raft::Node;
 /// Pause before a ReadIndex round without an answer is repeated. etcd waits 500 ms. A new leader
 /// drops requests that arrive before its first commit, and reads need not wait half a second for
 /// that. Where members are far apart an answer takes longer, so each failed round doubles the
-/// pause, up to an election timeout.
+/// pause, up to an election timeout. The rounds of a new leader begin with the first pause again.
 const READ_INDEX_RETRY: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
@@ -50,6 +50,7 @@ pub(crate) struct Reads {
     boot: u64,
     /// A round that takes longer is repeated.
     patience: Duration,
+    first_patience: Duration,
     patience_max: Duration,
     /// Number of rounds so far. Together with member and boot it makes a context that is never
     /// reused.
@@ -58,13 +59,15 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(super) fn new(member: u64, boot: u64, patience_max: Duration) -> Reads {
+        // Until a round was measured, it gets the time for two round trips on a tuned network.
+        let first_patience = READ_INDEX_RETRY + Timeouts::of(patience_max).extra / 2;
         Reads {
             term_index: None,
             alone_index: None,
             queue: Vec::new(),
             round: None,
-            // Until a round was measured, it gets the time for two round trips on a tuned network.
-            patience: READ_INDEX_RETRY + Timeouts::of(patience_max).extra / 2,
+            patience: first_patience,
+            first_patience,
             patience_max: patience_max.max(READ_INDEX_RETRY),
             member,
             boot,
@@ -98,8 +101,15 @@ impl Reads {
         gave_up
     }
 
+    /// Forgets all that belongs to the previous leader or term.
+    pub(super) fn role_changed(&mut self) {
+        self.term_index = None;
+        self.patience = self.first_patience;
+        self.start_over();
+    }
+
     /// Discards the current round, so that a late answer to it is ignored.
-    pub(super) fn start_over(&mut self) {
+    fn start_over(&mut self) {
         if let Some(round) = self.round.take() {
             self.queue.extend(round.waiting);
             #[cfg(test)]

@@ -23,7 +23,7 @@ pub(super) use self::prepared::Prepared;
 use self::settings::{
     random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
-use self::workers::{Pipeline, spawn_checks};
+use self::workers::{Pipeline, spawn_checks, spawn_drain};
 use super::StartError;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::peer_timeouts;
@@ -125,6 +125,7 @@ impl Member {
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();
         let directories = place.directories();
+        let (drain, draining) = spawn_drain(config, &shared, &assembled.proposer).unzip();
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
@@ -149,6 +150,7 @@ impl Member {
             audit: Audit::default(),
             tracer,
             stopping: signal.subscribe(),
+            draining,
             is_absent: AtomicBool::new(false),
             has_reached_half_of_quota: AtomicBool::new(false),
             limits,
@@ -182,6 +184,7 @@ impl Member {
             peer_runtime.enter(|| task::spawn(membership.follow())),
         ];
         tasks.extend(spawn_checks(config, &engine));
+        tasks.extend(drain);
         if let Some(retention) = retention(config) {
             let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
             tasks.push(task::spawn(compaction));

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, Gate};
@@ -14,12 +15,13 @@ use crate::os::task;
 use crate::runtime::apply_thread::ApplyThread;
 use crate::runtime::checkpoint_thread::CheckpointThread;
 use crate::runtime::file_watch::FileWatch;
-use crate::runtime::lag_watch;
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
+use crate::runtime::proposer::Proposer;
 use crate::runtime::raft_thread::{RaftParts, RaftThread};
 use crate::runtime::shared::Shared;
+use crate::runtime::{drain, lag_watch};
 use crate::server::StartError;
 use crate::server::stop::{Threads, spawn};
 
@@ -69,12 +71,29 @@ impl Pipeline {
     }
 }
 
+/// Starts the task of `--drain-after-leader-loss`, if that is set. The receiver tells whether the member drains.
+pub(super) fn spawn_drain(
+    config: &Config,
+    shared: &Shared,
+    proposer: &Arc<Proposer>,
+) -> Option<(JoinHandle<()>, watch::Receiver<bool>)> {
+    let after = config.drain_after_leader_loss;
+    if after.is_zero() {
+        return None;
+    }
+    let (published, proposer) = (Arc::clone(&shared.published), Arc::clone(proposer));
+    let (sender, draining) = watch::channel(false);
+    let run = async move { drain::run(published, || proposer.read_barrier(), after, sender).await };
+    Some((task::spawn(run), draining))
+}
+
 /// Starts the periodic checks.
 pub(super) fn spawn_checks(config: &Config, engine: &Engine) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![
         task::spawn(engine.clone().compare_states()),
         task::spawn(engine.clone().follow_versions()),
         task::spawn(engine.clone().free_unread_values()),
+        task::spawn(engine.clone().warn_without_leader()),
         task::spawn(lag_watch::run(engine.shared().clone(), engine.limits().election_timeout)),
     ];
     if !config.downgrade_check_time.is_zero() {

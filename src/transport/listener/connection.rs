@@ -2,9 +2,9 @@
 //!
 //! - The client's first bytes select the protocol, not ALPN.
 //! - An error ends one connection and affects no other.
-//! - On a shutdown, a connection finishes its active requests and accepts no others.
+//! - On a shutdown or a [drain](super::drain), a connection finishes its active requests and accepts no others.
 
-use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::response::Response;
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -27,6 +27,7 @@ use tracing::field;
 use super::super::gather::Gather;
 use super::super::half_closed::{Answering, HalfClosed};
 use super::calls::Executor;
+use super::drain::Drain;
 use super::rejections::Rejections;
 use super::routes::{LaterRoutes, Routes, replaced};
 use super::sniffed::Sniffed;
@@ -261,6 +262,7 @@ impl Shared {
         };
         let pings = min_ping_interval.map(|interval| Pings::new(interval, connection.remote));
         let connection = Arc::new(connection);
+        let draining = routes.draining.clone();
         // Handlers find the connection in the extensions of their request.
         let answer = move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
@@ -269,11 +271,13 @@ impl Shared {
         if http2 {
             let stream = Gather::for_http2(Frames::new(stream, pings));
             let announced = executor.clone();
+            let (drain, must_close) = Drain::admit(draining).await;
             let service = service_fn(move |request: http::Request<Incoming>| {
                 announced.announce(request.uri().path());
-                answer(request)
+                let drain = drain.clone();
+                answer(request).map(move |Ok(response)| drain.redirect(response))
             });
-            executor.run(pin!(self.serve(builder.http2_only(), stream, service))).await;
+            executor.run(pin!(self.serve(builder.http2_only(), stream, service, must_close))).await;
         } else {
             let answering = Answering::default();
             let stream = Gather::new(HalfClosed::new(stream, answering.clone()));
@@ -287,29 +291,44 @@ impl Shared {
                     response.map(|response| begun.answer(response))
                 }
             });
-            self.serve(builder.http1_only(), stream, service).await;
+            self.serve(builder.http1_only(), stream, service, pending()).await;
             next.run().await;
         }
     }
 
-    async fn serve<S, R>(&self, builder: auto::Builder<Executor>, stream: S, service: R)
-    where
+    /// Accepts requests until the listener stops or `must_close` completes, and then finishes the active ones.
+    async fn serve<S, R>(
+        &self,
+        builder: auto::Builder<Executor>,
+        stream: S,
+        service: R,
+        must_close: impl Future<Output = ()>,
+    ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        R: Service<http::Request<Incoming>, Response = Response, Error = Infallible>,
+        R: Service<http::Request<Incoming>, Response = Response>,
         R: Send + 'static,
+        R::Error: std::error::Error + Send + Sync + 'static,
         R::Future: Send + 'static,
     {
         let mut serving =
             pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         let mut stopped = self.stopped.clone();
-        // Each poll of `raised` takes a lock that connections share. The set polls it only after a change.
-        let mut stop = FuturesUnordered::from_iter([raised(&mut stopped)]);
+        let closing = async {
+            tokio::select! {
+                () = raised(&mut stopped) => {}
+                () = must_close => {}
+            }
+        };
+        // Each poll of `closing` takes a lock that connections share. The set polls it only after a change.
+        let mut stop = FuturesUnordered::from_iter([closing]);
         let ended = tokio::select! {
-            ended = serving.as_mut() => ended,
+            // The GOAWAY must precede the refusal of a call, so that the retry does not use this connection.
+            biased;
             _ = stop.next() => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
             }
+            ended = serving.as_mut() => ended,
         };
         if let Err(error) = ended {
             tracing::debug!(%error, "connection ended");

@@ -21,6 +21,7 @@
 
 mod calls;
 mod connection;
+mod drain;
 mod grpc_headers;
 mod next_protocol;
 mod rejections;
@@ -51,6 +52,7 @@ use crate::faults::{Gate, Gated};
 use crate::os::task;
 
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
+pub(crate) use drain::Redirect;
 pub(crate) use next_protocol::NextProtocol;
 pub use routes::{Grpc, Routes};
 pub(crate) use routes::{LaterRoutes, is_grpc, replaced};

@@ -29,6 +29,8 @@ pub struct Routes {
     /// If set, gets the gRPC calls. Each router that a call passes matches its path again, and wraps the
     /// call and its bodies in new allocations.
     pub grpc: Option<Grpc>,
+    /// True while the member sends its clients to the others. `None` if it never does.
+    pub draining: Option<watch::Receiver<bool>>,
 }
 
 /// The routes that replace the first ones of a listener, once they are known.
@@ -41,7 +43,7 @@ pub(crate) async fn replaced(mut later: LaterRoutes) -> Option<Routes> {
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Routes {
-        Routes { router, grpc: None }
+        Routes { router, grpc: None, draining: None }
     }
 }
 
@@ -50,7 +52,8 @@ impl Routes {
     pub(crate) fn of_grpc(grpc: Grpc) -> Routes {
         let service = Arc::clone(&grpc);
         let service = tower::service_fn(move |request| service(request));
-        Routes { router: Router::new().fallback_service(service), grpc: Some(grpc) }
+        let router = Router::new().fallback_service(service);
+        Routes { router, grpc: Some(grpc), draining: None }
     }
 
     pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<Response, Infallible> {

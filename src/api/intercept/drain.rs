@@ -1,0 +1,62 @@
+//! What a member that drains does with each kind of call.
+//!
+//! | Call | If it begins during the drain | If it has begun before |
+//! |---|---|---|
+//! | One that needs no leader, such as `Status` | Served | Served |
+//! | A write or a linearizable read | Refused as unprocessed | The same, unless it has proposed a command |
+//! | A [lasting stream](LASTING_STREAMS) | Refused as unprocessed | Ended, so that the client resumes it |
+//! | A lasting stream with `hasleader` | `no leader`, as in etcd | Ended, so that the client resumes it |
+//!
+//! The engine tells the first two kinds apart, because that depends on the request.
+
+use std::sync::Arc;
+
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
+
+use super::stops::Stops;
+use crate::os::task;
+use crate::runtime::drain::{RefusableCall, drained};
+use crate::transport::listener::Redirect;
+
+/// The streams that stay open, and are useless without a leader.
+const LASTING_STREAMS: [&str; 3] = [
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3electionpb.Election/Observe",
+];
+
+/// The redirect of a call that is not passed to its service. `needs_leader` is its `hasleader`.
+pub(super) fn at_once(
+    draining: Option<&watch::Receiver<bool>>,
+    path: &str,
+    needs_leader: bool,
+) -> Option<Redirect> {
+    if !*draining?.borrow() {
+        return None;
+    }
+    if !LASTING_STREAMS.contains(&path) {
+        return needs_leader.then_some(Redirect::ThisCall);
+    }
+    if needs_leader {
+        // Clients open a refused stream again for ever. One without another endpoint must learn that it is stale.
+        return Some(Redirect::LaterCalls);
+    }
+    Some(Redirect::ThisCall)
+}
+
+/// Lets a drain end a lasting stream, or refuse another call. Returns the state of such another call.
+pub(super) fn prepare<B>(
+    draining: Option<&watch::Receiver<bool>>,
+    request: &mut http::Request<B>,
+    stops: &mut Stops,
+) -> Option<Arc<RefusableCall>> {
+    let draining = draining?.clone();
+    if LASTING_STREAMS.contains(&request.uri().path()) {
+        stops.drained = Some(FuturesUnordered::from_iter([task::boxed(drained(draining))]));
+        return None;
+    }
+    let call = Arc::new(RefusableCall::new(draining));
+    request.extensions_mut().insert(Arc::clone(&call));
+    Some(call)
+}
