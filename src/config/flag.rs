@@ -230,7 +230,7 @@ flags! {
         /// Number of applied entries after which the raft log is truncated.
         "snapshot-count" snapshot_count: u64 = 10_000, Same, Works;
         /// Number of entries kept in the raft log after it has been truncated, for followers
-        /// that lag. Fewer are kept if they take more than twice the data and 512 MiB.
+        /// that lag. Fewer are kept if they take more than twice the data plus 512 MiB.
         "snapshot-catchup-entries" snapshot_catchup_entries: u64 = 5_000, Same, Works;
         /// Time between two heartbeats of the leader, in milliseconds.
         "heartbeat-interval" heartbeat_interval: u64 = 100, Same, Works;

@@ -66,7 +66,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::NoLeader`] if a drain refuses the call.
-    pub(super) fn begin_other_proposal(&self) -> Result<(), Error> {
+    pub(super) fn begin_indirect_proposal(&self) -> Result<(), Error> {
         match &self.call {
             Some(call) => call.begin_proposal(),
             None => Ok(()),

@@ -184,7 +184,7 @@ impl Engine {
     ) -> Result<MemberPromoteResponse, Error> {
         consume_budget().await;
         let identity = self.authorize(Access::Root)?;
-        self.begin_other_proposal()?;
+        self.begin_indirect_proposal()?;
         let id = request.id;
         let promote = |engine: Engine, identity: Option<Identity>| async move {
             let unanswered = &AtomicUsize::new(0);

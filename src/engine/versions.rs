@@ -170,7 +170,7 @@ impl Engine {
             downgrade_target: String::new(),
             decided_at: 0,
         };
-        self.begin_other_proposal()?;
+        self.begin_indirect_proposal()?;
         // As in etcd, the trace of the client has one proposal.
         self.parts.proposer.propose(Request::ClusterVersionSet(unchanged)).await.map(drop)
     }

@@ -37,8 +37,13 @@ const APPLIED_BYTES_MAX_WITH_DISK: usize = 16 * 1024 * 1024;
 const GROUP_BYTES: u64 = 1024 * 1024;
 
 /// The limit for applied entries in a cluster with so many members, in bytes.
-pub fn applied_bytes_max(members: usize) -> usize {
+pub(super) fn applied_bytes_max(members: usize) -> usize {
     if members <= 1 { REPLICATED_BYTES_MAX } else { APPLIED_BYTES_MAX }
+}
+
+/// The same limit while older entries are kept only on disk, as after a start.
+pub fn applied_bytes_max_with_disk(members: usize) -> usize {
+    applied_bytes_max(members).min(APPLIED_BYTES_MAX_WITH_DISK)
 }
 
 /// The entries up to [`LogCache::start`] that can be read from the log on disk.
@@ -69,7 +74,9 @@ impl OnDisk {
             on_disk.push(before, span.last, span.bytes as u64);
             before = span.last;
         }
-        on_disk.bytes_max = on_disk.bytes;
+        if !spans.is_empty() {
+            on_disk.bytes_max = u64::MAX;
+        }
         on_disk
     }
 
@@ -210,9 +217,10 @@ impl LogCache {
     /// `needed_after`.
     pub(super) fn forget_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
-        let bytes_max = applied_bytes_max(voters.len() + learners.len());
+        let members = voters.len() + learners.len();
         // No member needs the entries up to this index.
         let unneeded = self.replicated.min(needed_after.unwrap_or(u64::MAX));
+        // Each entry that leaves the memory becomes one on disk. The next pass drops it there if it is not kept.
         loop {
             let disk = &mut self.on_disk;
             while let Some(Group { last, bytes, .. }) = disk.groups.front()
@@ -222,9 +230,9 @@ impl LogCache {
                 disk.groups.pop_front();
             }
             let is_full = if disk.groups.is_empty() {
-                self.bytes > bytes_max
+                self.bytes > applied_bytes_max(members)
             } else {
-                self.bytes > bytes_max.min(APPLIED_BYTES_MAX_WITH_DISK)
+                self.bytes > applied_bytes_max_with_disk(members)
             };
             let leaves = |first: &&eraftpb::Entry| {
                 let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;

@@ -58,8 +58,8 @@ impl Node {
         self.ask_next()
     }
 
-    /// Whether the election of this term is part of a leader transfer, and not caused by a timeout.
-    pub fn is_transfer(&self, term: u64) -> bool {
+    /// Whether a leader transfer, and not a timeout, has begun this term.
+    pub fn began_with_transfer(&self, term: u64) -> bool {
         self.hand_over.transfer_term == term
     }
 
@@ -129,7 +129,7 @@ impl Node {
         }
     }
 
-    fn is_handing_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.lead_transferee.is_some()
     }

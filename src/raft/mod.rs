@@ -59,7 +59,7 @@ use raft::{Config as RaftConfig, RawNode, StateRole};
 use crate::advice::re_add;
 use crate::log::{Entry, HardState, Mark};
 use cache::OnDisk;
-pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max};
+pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
 pub use change::{Change, change_entry, is_change};
 use committed::Committed;
 use election::ElectionTimeout;

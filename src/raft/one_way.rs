@@ -16,17 +16,20 @@
 
 use std::collections::BTreeMap;
 
-use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
 
 use super::Node;
 
-/// A follower asks for a transfer after it has been unheard for this number of election timeouts. That is longer than
-/// the difference between the reconnects of two directions after a partition.
+/// A follower asks for a transfer after it has been unheard for this number of election timeouts. After a partition,
+/// the two directions of a link reconnect up to a few seconds apart, which should cause none.
 const FIRST_WAIT_TIMEOUTS: u64 = 4;
 /// Each request doubles the wait, at most this often. No transfer helps if the follower's own link is the cause.
 const DOUBLINGS_MAX: u32 = 4;
-/// A follower forgets all this when it has been heard for this number of election timeouts.
+/// A blocked connection is replaced, and works until the next large message. A shorter gap than this number of
+/// election timeouts therefore does not restart the wait.
+const GAP_TIMEOUTS_MAX: u64 = 6;
+/// A follower forgets its requests when it has been heard for this number of election timeouts.
 const FORGET_TIMEOUTS: u64 = 20;
 
 /// What a leader knows about its followers' responses, and what a follower knows about its own.
@@ -62,10 +65,12 @@ impl Node {
         } else {
             silent_ticks.clear();
         }
-        let forget_ticks = FORGET_TIMEOUTS * self.election_ticks();
-        if self.one_way.unheard_at.is_some_and(|at| self.ticks - at > forget_ticks) {
-            self.one_way.unheard_at = None;
+        let Some(unheard_at) = self.one_way.unheard_at else { return };
+        let heard_timeouts = (self.ticks - unheard_at) / self.election_ticks();
+        if heard_timeouts >= GAP_TIMEOUTS_MAX {
             self.one_way.unheard_ticks = 0;
+        }
+        if heard_timeouts >= FORGET_TIMEOUTS {
             self.one_way.requests = 0;
         }
     }
@@ -96,31 +101,41 @@ impl Node {
         }
     }
 
-    /// Handles a follower's request to take over: asks the leader for a transfer to this member.
-    pub(super) fn ask_for_leadership(&mut self, request: &Message) {
+    /// Handles a `MsgTransferLeader`, on the third voter or on the leader.
+    pub(super) fn step_transfer_request(&mut self, request: &Message) {
         let raft = &self.raw.raft;
         if request.term != raft.term {
             return;
         }
         if raft.state == StateRole::Leader {
-            self.transfer_leader(request.from);
-        } else if raft.leader_id != 0 && raft.promotable() {
+            // The leader refuses proposals during a transfer, so it begins only one that will be quick.
+            if self.is_up_to_date(request.from) && !self.is_handing_over() {
+                self.transfer_leader(request.from);
+            }
+        } else if raft.leader_id != 0 {
             self.send_transfer_request(raft.leader_id);
         }
     }
 
+    fn is_up_to_date(&self, id: u64) -> bool {
+        let Some(progress) = self.raw.raft.prs().get(id) else { return false };
+        progress.state == ProgressState::Replicate && self.raw.store().is_near_end(progress.matched)
+    }
+
     fn note_unheard(&mut self, leader: u64) {
-        if self.one_way.is_off {
-            return;
-        }
-        // A member that was paused gets many old heartbeats at once, so only one counts in each tick.
-        if self.one_way.unheard_at.replace(self.ticks) == Some(self.ticks) {
+        // A learner takes no writes, so its link is no reason for another leader.
+        if self.one_way.is_off || !self.raw.raft.promotable() {
             return;
         }
         // This member sends no responses until its term is on disk.
         if !self.is_term_on_disk() {
             return;
         }
+        // A member that was paused gets many old heartbeats at once, so only one counts in each tick.
+        if self.one_way.unheard_at == Some(self.ticks) {
+            return;
+        }
+        self.one_way.unheard_at = Some(self.ticks);
         self.one_way.unheard_ticks += 1;
         let wait_timeouts = FIRST_WAIT_TIMEOUTS << self.one_way.requests.min(DOUBLINGS_MAX);
         if self.one_way.unheard_ticks < wait_timeouts * self.election_ticks() {

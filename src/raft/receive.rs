@@ -68,7 +68,7 @@ impl Node {
         self.note_silence(&message);
         match message.get_msg_type() {
             MessageType::MsgTransferLeader => {
-                self.ask_for_leadership(&message);
+                self.step_transfer_request(&message);
                 return Ok(());
             }
             MessageType::MsgAppend if self.has_backlog() => return Ok(()),

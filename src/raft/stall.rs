@@ -50,9 +50,13 @@ impl Node {
             self.stall.uncommitted_ticks = 0;
             self.stall.undelivered_ticks = 0;
             self.stall.backoff_timeouts = 0;
+            self.stall.backoff_until = 0;
         }
         if self.raw.raft.state != StateRole::Leader {
-            self.end_stall();
+            if self.stall.uncommitted_ticks > 0 {
+                self.end_leadership();
+            }
+            self.stall.received.clear();
             return;
         }
         if self.last_index() == committed {
@@ -70,7 +74,7 @@ impl Node {
                  the MTU and the firewall of this member's network"
             );
             self.step_down();
-            self.end_stall();
+            self.end_leadership();
         }
     }
 
@@ -80,18 +84,25 @@ impl Node {
         self.ticks < self.stall.backoff_until && self.raw.raft.leader_id == 0
     }
 
-    /// Begins the backoff if this member has just stopped leading, and could not commit before.
-    fn end_stall(&mut self) {
+    /// Called when this member has stopped leading with uncommitted entries. Begins the backoff.
+    fn end_leadership(&mut self) {
         let election_ticks = self.election_ticks();
-        let stall = &mut self.stall;
         // An entry that was proposed a moment ago shows nothing.
-        if 2 * stall.uncommitted_ticks > election_ticks {
-            stall.backoff_timeouts = (2 * stall.backoff_timeouts).clamp(1, BACKOFF_TIMEOUTS_MAX);
-            stall.backoff_until = self.ticks + stall.backoff_timeouts * election_ticks;
+        let has_stalled = self.stall.uncommitted_ticks > election_ticks / 2;
+        if has_stalled && self.others_are_a_majority() {
+            let timeouts = (2 * self.stall.backoff_timeouts).clamp(1, BACKOFF_TIMEOUTS_MAX);
+            self.stall.backoff_timeouts = timeouts;
+            self.stall.backoff_until = self.ticks + timeouts * election_ticks;
         }
-        stall.uncommitted_ticks = 0;
-        stall.undelivered_ticks = 0;
-        stall.received.clear();
+        self.stall.uncommitted_ticks = 0;
+        self.stall.undelivered_ticks = 0;
+    }
+
+    /// Whether the other voters can win an election without this one. With two voters, they cannot.
+    fn others_are_a_majority(&self) -> bool {
+        let raft = &self.raw.raft;
+        let others = raft.prs().iter().map(|(id, _)| *id).filter(|id| *id != raft.id);
+        raft.prs().has_quorum(&others.collect())
     }
 
     /// Whether other voters that respond, and have none of the uncommitted entries, are a majority. They could elect

@@ -253,7 +253,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Reads as many of the last entries as a running member keeps while another one is behind.
+/// Reads the last entries, for members that are behind. The earlier ones stay on disk until one is needed.
 fn read_for_followers(
     start: &mut Start,
     log: &dyn LogStore,
@@ -261,8 +261,9 @@ fn read_for_followers(
 ) -> Result<(), LogError> {
     let Start { unread, entries, configuration, hard_state, applied, .. } = start;
     let after = hard_state.commit.max(*applied).saturating_sub(catch_up_entries);
-    let bytes_max =
-        raft::applied_bytes_max(configuration.voters.len() + configuration.learners.len());
+    let bytes_max = raft::applied_bytes_max_with_disk(
+        configuration.voters.len() + configuration.learners.len(),
+    );
     let mut bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
     log::read_last(log, unread, entries, |span: &Span| {
         bytes += span.weight();

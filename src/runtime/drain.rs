@@ -4,10 +4,11 @@
 //!              no leader                 the flag's time has passed
 //!   serving ──────────────▶ waiting ─────────────────────────────────▶ draining
 //!      ▲                       │                                           │
-//!      └───────────────────────┴──────── a linearizable read succeeds ─────┘
+//!      └───────────────────────┴───── a leader has delivered its entries ──┘
 //! ```
 //!
-//! A leader that appears for a moment and delivers no entries does not end the wait, because the read needs them.
+//! A leader that appears for a moment and delivers no entries does not end the wait. A long apply does not prolong it,
+//! because all members would drain at once.
 //!
 //! Invariant: a call is refused only if it has proposed nothing, and a refused call proposes nothing afterwards. So its
 //! client may send it to another member, also if it is a write. `api` and `transport` tell the client that.
@@ -21,11 +22,11 @@ use tokio::sync::watch;
 use super::published::Published;
 use crate::error::Error;
 
-/// Sets `draining` while the member drains. `read_barrier` is that of a linearizable read. Returns when the member
-/// stops.
+/// Sets `draining` while the member drains, and returns when the member stops. See
+/// [`Proposer::delivery_barrier`](super::proposer::Proposer::delivery_barrier).
 pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     published: Arc<Published>,
-    read_barrier: impl Fn() -> Barrier,
+    delivery_barrier: impl Fn() -> Barrier,
     after: Duration,
     draining: watch::Sender<bool>,
 ) {
@@ -33,7 +34,7 @@ pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     // A member that starts serves no clients before it has a leader. The sender lives as long as `published`.
     let _ = role.wait_for(|role| role.leader != 0).await;
     while role.wait_for(|role| role.leader == 0).await.is_ok() {
-        let mut recovery = std::pin::pin!(recover(&published, &read_barrier));
+        let mut recovery = std::pin::pin!(recover(&published, &delivery_barrier));
         match tokio::time::timeout(after, &mut recovery).await {
             Ok(Ok(())) => continue,
             Ok(Err(_stopped)) => return,
@@ -53,16 +54,16 @@ pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     }
 }
 
-/// Waits until the member has a leader and has applied what that has committed. Fails only if the member stops.
+/// Waits until the member has a leader and has received what that has committed. Fails only if the member stops.
 async fn recover<Barrier: Future<Output = Result<(), Error>>>(
     published: &Published,
-    read_barrier: impl Fn() -> Barrier,
+    delivery_barrier: impl Fn() -> Barrier,
 ) -> Result<(), Error> {
     let mut role = published.role.subscribe();
     loop {
         // Without a leader the read would only time out, and count as a failure in the metrics.
         let _ = role.wait_for(|role| role.leader != 0).await;
-        match read_barrier().await {
+        match delivery_barrier().await {
             Err(Error::Timeout | Error::LeaderChanged) => {}
             ended => return ended,
         }
@@ -132,6 +133,7 @@ impl RefusableCall {
         };
         tokio::select! {
             biased;
+            // A call that has proposed a command does not match, and goes on waiting.
             CallState::Refused = refusal => Err(Error::NoLeader),
             ended = wait => ended,
         }
@@ -185,12 +187,12 @@ mod tests {
         let published = Arc::new(Published::new(0, 0, BootClock::System));
         let follow = |leader| published.role.send_replace(Role { leader, ..Role::default() });
         let (delivers, is_delivering) = watch::channel(true);
-        let read_barrier = move || {
+        let delivery_barrier = move || {
             let mut is_delivering = is_delivering.clone();
             async move { is_delivering.wait_for(|is| *is).await.map(drop).map_err(|_| Error::Stopped) }
         };
         let (sender, draining) = watch::channel(false);
-        tokio::spawn(run(Arc::clone(&published), read_barrier, Duration::from_secs(2), sender));
+        tokio::spawn(run(Arc::clone(&published), delivery_barrier, Duration::from_secs(2), sender));
         // The leader, whether it delivers entries, the time for which that lasts, and the result.
         for (step, (leader, is_delivering, millis, expected)) in [
             (0, true, 5000, false),

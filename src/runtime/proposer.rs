@@ -268,7 +268,7 @@ impl Proposer {
         }
     }
 
-    /// Pauses before a command is proposed again; ends early when the role meets the condition.
+    /// Pauses before the next attempt; ends early when the role meets the condition.
     async fn pause(
         &self,
         deadline: Instant,
@@ -320,6 +320,20 @@ impl Proposer {
                 return Ok(());
             }
         }
+    }
+
+    /// Waits until a leader has delivered all that was committed before the call. It need not be applied.
+    ///
+    /// # Errors
+    /// Those of [`Proposer::read_barrier`].
+    pub(crate) async fn delivery_barrier(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + self.request_timeout();
+        let index = self.read_index(deadline).await?;
+        // Nobody can wait for the commit index, because it changes with each write.
+        while self.published.committed() < index {
+            self.pause(deadline, |_| false).await?;
+        }
+        Ok(())
     }
 
     /// The commit index, which the leader has confirmed with a majority after the call began.

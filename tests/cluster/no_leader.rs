@@ -18,7 +18,8 @@ fn warnings(log: &str, beginning: &str) -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_a_quorum_repeats_the_cause_and_summarizes_its_slow_requests() {
     const WRITES: u64 = 20;
-    let mut cluster = Cluster::start(&[]).await;
+    // Only the writes take this long: they time out after seven seconds.
+    let mut cluster = Cluster::start(&["--warning-unary-request-duration=6s"]).await;
     cluster[0].kill();
     cluster[1].kill();
     until("the loss of the leader", || async {

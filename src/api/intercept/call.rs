@@ -115,7 +115,7 @@ impl Accounting {
         }
         let is_warning = match cause {
             None => is_slow,
-            Some(_) => self.shared.slow_calls.count(),
+            Some(_) => self.shared.slow_calls.should_warn(),
         };
         if is_warning {
             log!(Level::WARN, "request took too long");
@@ -179,7 +179,8 @@ impl Future for Call {
         // A response without a body has its status in the headers.
         let code = response.headers().get(Status::GRPC_STATUS).map(code);
         // A call that has succeeded despite a refused wait keeps its response.
-        if code.is_some() && call.refusable.as_ref().is_some_and(|call| call.is_refused()) {
+        let has_failed = code.is_some();
+        if has_failed && call.refusable.as_ref().is_some_and(|call| call.is_refused()) {
             response.extensions_mut().insert(Redirect::ThisCall);
         }
         let mut accounting = call.accounting.take();

@@ -26,27 +26,30 @@ const LASTING_STREAMS: [&str; 3] = [
     "/v3electionpb.Election/Observe",
 ];
 
-/// The redirect of a call that is not passed to its service. `needs_leader` is its `hasleader`.
-pub(super) fn at_once(
+/// The redirect of a call that is not even passed to its service. `needs_leader` is its `hasleader`.
+pub(super) fn early_redirect(
     draining: Option<&watch::Receiver<bool>>,
     path: &str,
     needs_leader: bool,
 ) -> Option<Redirect> {
-    if !*draining?.borrow() {
+    let is_draining = draining.is_some_and(|draining| *draining.borrow());
+    if !is_draining {
         return None;
     }
-    if !LASTING_STREAMS.contains(&path) {
-        return needs_leader.then_some(Redirect::ThisCall);
-    }
-    if needs_leader {
+    let is_lasting = LASTING_STREAMS.contains(&path);
+    if is_lasting && needs_leader {
         // Clients open a refused stream again for ever. One without another endpoint must learn that it is stale.
         return Some(Redirect::LaterCalls);
     }
-    Some(Redirect::ThisCall)
+    if is_lasting || needs_leader {
+        return Some(Redirect::ThisCall);
+    }
+    // The engine refuses the call if it turns out to need the leader.
+    None
 }
 
 /// Lets a drain end a lasting stream, or refuse another call. Returns the state of such another call.
-pub(super) fn prepare<B>(
+pub(super) fn make_interruptible<B>(
     draining: Option<&watch::Receiver<bool>>,
     request: &mut http::Request<B>,
     stops: &mut Stops,

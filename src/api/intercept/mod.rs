@@ -172,7 +172,7 @@ impl<D: Dispatch> Intercept<D> {
             Err(status) => return Call::refused(&status, Some(accounting)),
         };
         let draining = self.shared.settings.draining.as_ref();
-        if let Some(redirect) = drain::at_once(draining, path, needs_leader) {
+        if let Some(redirect) = drain::early_redirect(draining, path, needs_leader) {
             return Call::redirected(redirect, accounting);
         }
         if needs_leader && !(self.shared.settings.has_leader)() {
@@ -183,7 +183,7 @@ impl<D: Dispatch> Intercept<D> {
             leader_lost: (needs_leader && streaming).then(|| watch_leader(&self.shared)),
             drained: None,
         };
-        let refusable = drain::prepare(draining, &mut request, &mut stops);
+        let refusable = drain::make_interruptible(draining, &mut request, &mut stops);
         let shared = self.shared.clone();
         let (messages, peeked) = (Messages::default(), VecDeque::new());
         let request =

@@ -49,8 +49,8 @@ impl Cause {
 pub(super) struct Summary(Arc<Mutex<Option<u64>>>);
 
 impl Summary {
-    /// Counts a slow call with a [`Cause`]. Returns whether it gets a warning of its own.
-    pub(super) fn count(&self) -> bool {
+    /// Whether a slow call with a [`Cause`] gets a warning of its own. If so, a task logs the number of the next ones.
+    pub(super) fn should_warn(&self) -> bool {
         let mut omitted = self.0.lock();
         if let Some(omitted) = &mut *omitted {
             *omitted += 1;
@@ -95,7 +95,10 @@ mod tests {
     async fn one_call_of_each_interval_gets_a_warning() {
         let summary = Summary::default();
         for _ in 0..2 {
-            assert_eq!([summary.count(), summary.count(), summary.count()], [true, false, false]);
+            assert_eq!(
+                [summary.should_warn(), summary.should_warn(), summary.should_warn()],
+                [true, false, false]
+            );
             assert_eq!(*summary.0.lock(), Some(2));
             tokio::time::sleep(2 * SUMMARY_INTERVAL).await;
         }

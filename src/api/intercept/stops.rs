@@ -67,7 +67,8 @@ async fn look_for_leader(shared: Weak<Shared>) {
 pub(super) struct Stops {
     pub(super) deadline: Option<Pin<Box<Sleep>>>,
     pub(super) leader_lost: Option<WatchStream<()>>,
-    /// Each poll of its one future takes a lock that all streams share, and the set polls it only after a change.
+    /// Yields when the member begins to drain. Each poll of the future takes a lock that all streams share, so it is
+    /// in a set, which polls it only after a change.
     pub(super) drained: Option<FuturesUnordered<BoxFuture<'static, ()>>>,
 }
 

@@ -15,7 +15,11 @@ pub(super) fn is_broken(status: &Status) -> bool {
 
 /// Whether no server has taken a request, because there was no connection, or because it was refused.
 pub(super) fn is_unsent(status: &Status) -> bool {
-    causes(status).any(|cause| cause.is::<ConnectError>()) || is_refused(status)
+    // hyper cancels the requests that still wait in its queue when their connection closes.
+    let is_canceled = causes(status)
+        .filter_map(|cause| cause.downcast_ref::<hyper::Error>())
+        .any(hyper::Error::is_canceled);
+    is_canceled || is_refused(status) || causes(status).any(|cause| cause.is::<ConnectError>())
 }
 
 /// Whether HTTP/2 guarantees that the server has not processed a request. A member that drains or stops refuses them.

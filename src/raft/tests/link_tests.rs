@@ -74,7 +74,7 @@ fn a_leader_that_does_not_hear_a_follower_transfers_to_the_third_member() {
     assert_eq!(three.leaders(), [old], "a link may need this long to reconnect");
     three.ticks(2);
     assert_eq!(three.leaders(), [third]);
-    assert!(three.nodes.values().all(|node| node.is_transfer(node.term())));
+    assert!(three.nodes.values().all(|node| node.began_with_transfer(node.term())));
     three.ticks(100);
     assert_eq!(three.leaders(), [third]);
 }
@@ -121,7 +121,46 @@ fn a_new_leader_presumes_that_a_silent_member_has_the_earlier_entries() {
     let last_index = three.node(old).last_index();
     three.cut_off = vec![old];
     let new = three.elect();
-    assert!(!three.nodes[&new].is_transfer(three.nodes[&new].term()));
+    assert!(!three.nodes[&new].began_with_transfer(three.nodes[&new].term()));
     let progress = three.node(new).progress();
     assert!(progress.contains(&Progress { id: old, matched: 0, presumed: last_index }));
+}
+
+#[test]
+fn a_leader_of_two_voters_has_no_backoff() {
+    let configuration = Configuration { voters: vec![1, 2], learners: vec![] };
+    let mut two = Cluster::of([1, 2].map(|id| of_a_new_cluster(id, configuration.clone())));
+    let leader = two.elect();
+    two.cut_off = vec![3 - leader];
+    two.node(leader).propose(vec![0].into()).unwrap();
+    while two.node(leader).role.is_leader {
+        two.tick();
+    }
+    two.tick();
+    assert!(!two.node(leader).is_backing_off());
+}
+
+#[test]
+fn an_unheard_learner_and_separate_short_faults_cause_no_transfer() {
+    const LEARNER: u64 = 4;
+    let configuration = Configuration { voters: vec![1, 2, 3], learners: vec![LEARNER] };
+    let mut all = Cluster::of([1, 2, 3, 4].map(|id| of_a_new_cluster(id, configuration.clone())));
+    let leader = all.elect();
+    let (term, follower) = (all.node(leader).term(), leader % 3 + 1);
+    for _ in 0..5 {
+        for (unheard, timeouts) in [([LEARNER, follower], 3), ([LEARNER, LEARNER], 10)] {
+            all.loses = Box::new(move |from, sent| unheard.contains(&from) && sent.to == leader);
+            all.ticks(timeouts);
+        }
+    }
+    assert_eq!(all.node(leader).term(), term);
+}
+
+#[test]
+fn a_leader_does_not_stop_writes_for_a_transfer_to_a_member_that_needs_a_snapshot() {
+    let mut all = OneBehind::new();
+    all.ask_for_snapshot();
+    let (behind, leader, term) = (all.behind, all.leader, all.leader().term());
+    all.leader().step(&bare(MessageType::MsgTransferLeader, behind, leader, term)).unwrap();
+    assert_eq!(all.leader().propose(vec![0].into()), Ok(()));
 }

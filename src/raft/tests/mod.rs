@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::MessageType;
 
+use super::cache::applied_bytes_max;
 use super::*;
 use crate::log::Mark;
 

@@ -624,6 +624,9 @@ impl RaftThread {
         if before.leader != role.leader || before.is_leader != role.is_leader {
             let member = format!("{:x}", self.parts.shared.identity.member_id);
             let leader = format!("{:x}", role.leader);
+            // The new leader can also be lost later in the term of its transfer.
+            let is_transfer =
+                role.term > before.term && self.parts.node.began_with_transfer(role.term);
             if role.is_leader {
                 tracing::info!(
                     member,
@@ -635,7 +638,7 @@ impl RaftThread {
                 // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
                 let term = role.term;
                 tracing::info!(member, term, "{member} became follower at term {term}");
-            } else if role.leader == 0 && self.parts.node.is_transfer(role.term) {
+            } else if role.leader == 0 && is_transfer {
                 let leader = format!("{:x}", before.leader);
                 tracing::info!(
                     member,

@@ -83,7 +83,8 @@ pub(super) fn spawn_drain(
     }
     let (published, proposer) = (Arc::clone(&shared.published), Arc::clone(proposer));
     let (sender, draining) = watch::channel(false);
-    let run = async move { drain::run(published, || proposer.read_barrier(), after, sender).await };
+    let run =
+        async move { drain::run(published, || proposer.delivery_barrier(), after, sender).await };
     Some((task::spawn(run), draining))
 }
 

@@ -23,9 +23,9 @@ const HANDSHAKE_DELAY: Duration = Duration::from_millis(750);
 /// An extension of a response, by which a service sends the client to another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Redirect {
-    /// The call has had no effect. The client gets `REFUSED_STREAM` instead of the response.
+    /// The call has had no effect. The client gets a GOAWAY, and `REFUSED_STREAM` instead of the response.
     ThisCall,
-    /// The client gets the response.
+    /// The client gets a GOAWAY and the response.
     LaterCalls,
 }
 
@@ -43,6 +43,7 @@ impl Drain {
         mut draining: Option<watch::Receiver<bool>>,
     ) -> (Drain, impl Future<Output = ()>) {
         if let Some(draining) = &mut draining {
+            // This also marks the current value as seen, so that only a later drain closes the connection.
             let ended = draining.wait_for(|is_draining| !*is_draining);
             let _ = tokio::time::timeout(HANDSHAKE_DELAY, ended).await;
         }
