@@ -36,10 +36,10 @@
 mod cache;
 mod change;
 mod committed;
-mod drain;
 mod election;
 mod from_disk;
 mod hand_over;
+mod logger;
 mod message;
 mod one_way;
 mod receipt;
@@ -197,7 +197,7 @@ impl Node {
             ..RaftConfig::default()
         };
         config.validate()?;
-        let raw = RawNode::new(&config, cache, &drain::logger())?;
+        let raw = RawNode::new(&config, cache, &logger::logger())?;
         let mut node = Node {
             raw,
             role: Role::default(),
