@@ -21,8 +21,8 @@ impl Mutex {
     /// Waits for the lock. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// [`Error::SessionLost`], and those of a put. If the put of the key times out, the key may appear later.
-    /// The session is then lost, with its other locks.
+    /// [`Error::SessionLost`], and those of a put. After a timeout, the session lasts, and deletes the key if
+    /// that appears later.
     pub async fn lock(&self, session: &Session) -> Result<Guard, Error> {
         self.0.acquire(session, Bytes::new()).await
     }

@@ -99,6 +99,7 @@ mod connect;
 mod connection;
 mod data;
 mod kv;
+mod late_put;
 mod lease;
 mod queue;
 #[doc(hidden)]

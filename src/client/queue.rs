@@ -5,7 +5,7 @@
 //!
 //! A task puts and deletes the key, so that a caller that is dropped at any point leaves none. A key that
 //! nobody uses must not have a lease that is renewed, because it would block the queue for ever. So if
-//! the task cannot be sure that its key is gone, it ends the session.
+//! the task cannot delete its key, it ends the session. `late_put` handles a put whose outcome is unknown.
 
 use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
@@ -219,19 +219,31 @@ impl Place {
         let put = self.client.put(&self.key, value).lease(self.session.lease_id());
         let created = match self.session.usage {
             Use::Once => self.put_if_missing(put).await,
-            Use::Repeated => {
-                // The key exists already if the program has also given this lease to the Lock service.
-                let put = put.prev_kv().await;
-                put.map(|put| put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision))
-            }
+            Use::Repeated => self.put_or_resolve(put).await,
         };
-        match created {
-            // The put may still happen, also after a delete.
-            Err(error) if error.is_ambiguous() || error == Error::LeaseNotFound => {
-                self.session.end();
-                Err(Error::SessionLost)
+        let is_lost = match &created {
+            Err(Error::LeaseNotFound) => true,
+            // The put may still happen. The revocation of the lease then removes its key.
+            Err(error) => error.is_ambiguous() && self.session.usage == Use::Once,
+            Ok(_) => false,
+        };
+        if is_lost {
+            self.session.end();
+            return Err(Error::SessionLost);
+        }
+        created
+    }
+
+    /// Puts the key. If the outcome is unknown, the key itself tells it.
+    async fn put_or_resolve(&self, put: Put) -> Result<i64, Error> {
+        // The key exists already if the program has also given this lease to the Lock service.
+        match put.clone().prev_kv().await {
+            Ok(put) => Ok(put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision)),
+            Err(error) if error.is_ambiguous() => {
+                self.session.expect_late_put(&self.client, &self.key);
+                self.put_if_missing(put).await
             }
-            created => created,
+            Err(error) => Err(error),
         }
     }
 

@@ -4,7 +4,7 @@
 //! less. A session counts from the moment at which it *sent* that renewal, so its time ends earlier. To
 //! notice this, it needs no answer from anyone. A session that is lost stays lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,8 +13,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::late_put::remove_orphans;
 use super::lease::Lease;
 use super::{Client, RETRY_PAUSE};
 use crate::error::Error;
@@ -42,9 +44,18 @@ pub struct Session {
     /// The task renews the lease while there is a receiver.
     _in_use: watch::Receiver<Duration>,
     turns: Arc<Mutex<BTreeMap<Bytes, Weak<AsyncMutex<()>>>>>,
+    late_puts: Arc<Mutex<LatePuts>>,
     /// Runs the renewals. The tasks that delete its keys must run for as long.
     pub(super) runtime: Handle,
     pub(super) usage: Use,
+}
+
+/// The keys whose put has timed out, each with a task of [`remove_orphans`]. The tasks end with the last clone of the
+/// session.
+#[derive(Debug, Default)]
+struct LatePuts {
+    keys: BTreeSet<Bytes>,
+    tasks: JoinSet<()>,
 }
 
 /// How often a session enters the queue of a lock.
@@ -79,7 +90,9 @@ impl Session {
         let deadline = Deadline(deadline);
         task::spawn(keep(lease.clone(), deadline.clone(), sent));
         let (turns, runtime) = (Arc::default(), Handle::current());
-        let session = Session { lease, deadline, _in_use: in_use, turns, runtime, usage };
+        let late_puts = Arc::default();
+        let session =
+            Session { lease, deadline, _in_use: in_use, turns, late_puts, runtime, usage };
         if session.is_lost() { Err(Error::SessionLost) } else { Ok(session) }
     }
 
@@ -127,6 +140,22 @@ impl Session {
 
     pub(super) fn ttl(&self) -> Duration {
         ttl(&self.lease)
+    }
+
+    /// Notes that a put of this key of a queue may still be applied.
+    pub(super) fn expect_late_put(&self, client: &Client, key: &Bytes) {
+        let mut late_puts = self.late_puts.lock();
+        if !late_puts.keys.insert(key.clone()) {
+            return;
+        }
+        let removal = remove_orphans(client.clone(), key.clone(), self.turn(key));
+        let deadline = self.deadline.clone();
+        let guard = async move {
+            let error = removal.await;
+            tracing::warn!(%error, "cannot remove an unused key of a lock, so its session ends; check the user's permissions");
+            deadline.end();
+        };
+        late_puts.tasks.spawn_on(task::boxed(guard), &self.runtime);
     }
 
     /// A session has one key in each queue. Its tasks use that key one after the other, in the order of

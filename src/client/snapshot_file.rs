@@ -69,6 +69,12 @@ pub struct Part {
     last: Vec<u8>,
 }
 
+impl std::fmt::Debug for Part {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Part").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
 /// Creates or opens a file, locks it and truncates it. Returns `None` if another process has locked
 /// it.
 fn open_alone(path: &Path) -> io::Result<Option<File>> {

@@ -13,6 +13,7 @@ use super::connection::{Connection, Responses};
 use super::kv::GetPrefix;
 use super::remote::error_in;
 use super::revision;
+use super::servers::UNREAD_TOO_LONG;
 use crate::error::Error;
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -102,7 +103,8 @@ impl Watch {
 /// A running watch. Use it as a [`Stream`] or call [`Watcher::recv`]. Dropping it ends the watch.
 ///
 /// It gets every change of its keys exactly once and in order. A watcher that is read slowly, or not at all,
-/// delays nothing else. It has a bounded queue, and reads the events that do not fit from the history later.
+/// delays nothing else. It has a bounded queue, and reads the events that do not fit from the history later. With
+/// [`Client::connect`](super::Client::connect), the limit is 256 MiB for all watchers together.
 #[derive(Debug)]
 pub struct Watcher {
     responses: Responses,
@@ -201,6 +203,10 @@ impl Watcher {
     /// Splits a response, which can contain the events of several revisions.
     fn take(&mut self, response: WatchResponse) -> Result<(), Error> {
         if response.compact_revision > 0 {
+            // Programs decide by this error to read their keys again, so only the log has the cause.
+            if response.cancel_reason == UNREAD_TOO_LONG {
+                tracing::warn!("{UNREAD_TOO_LONG}");
+            }
             return Err(Error::Compacted);
         }
         if response.canceled {

@@ -41,6 +41,10 @@ pub const CLIENT_PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Time to wait for the response to a ping before the connection is closed.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// h2 counts each late response to a dropped call as an error of the server, and by default closes the connection
+/// after 1,024 of them, with all other calls. So there is no limit: each such reset needs a call of this client.
+pub(super) const CLIENT_ERROR_RESETS_MAX: Option<usize> = None;
+
 /// Limit of the answer to [`get`].
 const BODY_BYTES_MAX: usize = 16 << 20;
 
@@ -117,6 +121,11 @@ pub fn lazy_connector(
 ) -> Connector {
     let made = OnceLock::new();
     Arc::new(move |url| channel_to(url, dial, wire.clone(), || made.get_or_init(&tls).clone()))
+}
+
+/// Whether this is the error of a request that still waited in a channel's queue when its connection was closed.
+pub(crate) fn is_dequeued(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_canceled)
 }
 
 /// Sends a request in HTTP/1.1, on a connection of its own.
@@ -217,6 +226,7 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
         .http2_keep_alive_interval(dial.ping_interval)
         .keep_alive_timeout(dial.ping_timeout)
         .keep_alive_while_idle(dial.pings_while_idle)
+        .http2_max_local_error_reset_streams(CLIENT_ERROR_RESETS_MAX)
         .connect_with_connector_lazy(connect)
 }
 

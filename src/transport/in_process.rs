@@ -40,6 +40,7 @@ pub(crate) fn in_process_channel(router: axum::Router) -> Channel {
 // This name is never resolved, because the connectors ignore it.
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://in-process.kvorum.invalid")
+        .http2_max_local_error_reset_streams(super::connector::CLIENT_ERROR_RESETS_MAX)
 }
 
 /// Returns the client's end of a new connection.

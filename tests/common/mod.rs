@@ -16,6 +16,7 @@
 //! * [`scrape`]: reads `/metrics`.
 //! * [`scratch`]: a temporary directory in memory.
 //! * [`disk`], [`slow_link`]: a file system that can be filled or frozen, and a proxy with a limited rate.
+//! * [`balancer`]: a proxy that gives each connection to another server.
 //! * [`again`], [`namespaces`]: run a test in a process, or a network, of its own.
 //!
 //! The benchmarks include [`member`], [`ports`], [`process`] and [`wait`], so these use no other module.
@@ -30,6 +31,7 @@
 
 pub(crate) mod accepted;
 pub(crate) mod again;
+pub(crate) mod balancer;
 pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod disk;

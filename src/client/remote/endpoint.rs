@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::errors::{error_of, is_broken, is_other_protocol};
+use super::link::Purpose;
 use super::methods::{MEMBER_LIST, RANGE};
 use super::server::{Remote, Repeats, Session};
 use super::single_flight::SingleFlight;
@@ -22,8 +23,8 @@ use crate::error::Error;
 use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
 
-/// The header that marks a health check. A test cluster must not take one for a request of the program.
-pub(crate) const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
+/// Pause before a failed request is repeated.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,6 +64,8 @@ pub struct Endpoint {
     pub url: String,
     /// The connection to it.
     pub remote: Remote,
+    /// The connection of the health checks. That of a stream must stay the same while the stream lasts.
+    checked: Purpose,
     health: Mutex<Health>,
     answer_check: SingleFlight<CheckResult>,
     leader_check: SingleFlight<CheckResult>,
@@ -81,11 +84,24 @@ impl Endpoint {
         Endpoint {
             url,
             remote,
+            checked: Purpose::Calls,
             health: Mutex::new(Health::Unknown),
             answer_check: SingleFlight::default(),
             leader_check: SingleFlight::default(),
             work_check: SingleFlight::default(),
         }
+    }
+
+    /// The same server as its connection for watches reaches it, with a health of its own.
+    pub(in crate::client) fn of_watches(&self) -> Endpoint {
+        let link = self.remote.link.only(Purpose::Watches);
+        let endpoint = Endpoint::new(self.url.clone(), self.remote.sibling(link));
+        Endpoint { checked: Purpose::Watches, ..endpoint }
+    }
+
+    /// See [`Link::redial`](super::Link::redial).
+    pub(in crate::client) fn redial(&self, purpose: Purpose) {
+        self.remote.link.redial(purpose);
     }
 
     /// Makes a health check, or joins one that is in progress. Returns whether it has passed.
@@ -112,7 +128,17 @@ impl Endpoint {
             Some(Err(status)) => self.note_failure(&status),
             None => self.note_silence(need),
         }
+        if self.is_stalled() && self.checked == Purpose::Calls {
+            self.redial(Purpose::Calls);
+        }
         false
+    }
+
+    /// Repeats the health check until it passes.
+    pub(in crate::client) async fn passed(&self, need: Need) {
+        while !self.check(need).await {
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Returns when a health check that begins now is overdue. It has `patience`, and more on a slow link.
@@ -208,7 +234,7 @@ impl Endpoint {
 
 /// Fails only if the server does not meet the need. Other errors are left to the user's request.
 async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
-    let marked = remote.clone().with_header(HEALTH_CHECK_KEY, "1");
+    let marked = remote.for_health_checks();
     let session = match need {
         Need::Answer => marked.anonymous(),
         Need::Leader => marked.anonymous().needing_leader(true),

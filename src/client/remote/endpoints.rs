@@ -14,10 +14,10 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::endpoint::{Endpoint, Need};
+use super::endpoint::{Endpoint, Need, RETRY_PAUSE};
 use super::errors::{error_of, is_broken, is_lost, is_other_protocol, is_unsent};
-use super::link::Link;
-use super::search::{RETRY_PAUSE, Search};
+use super::link::{Link, Purpose};
+use super::search::Search;
 use super::server::{Credentials, Remote, Repeats, Session};
 use super::unusable::{Check, Unusable};
 use super::url::has_tls;
@@ -49,8 +49,10 @@ pub struct Endpoints {
 }
 
 /// How to send one request.
-#[derive(Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 pub struct Policy {
+    /// The connection that it uses.
+    pub purpose: Purpose,
     /// Whether a server may get it twice.
     pub is_repeatable: bool,
     /// What its server must be able to do.
@@ -167,6 +169,47 @@ impl Endpoints {
                 }
             }
         })
+    }
+
+    /// Like [`Endpoints::replaced`], for a stream whose connection has its `own` health. Also returns if that fails
+    /// while the same endpoint works for calls, because a load balancer has chosen different members.
+    pub(in crate::client) async fn connection_replaced(
+        &self,
+        own: &Endpoint,
+        index: usize,
+        need: Need,
+    ) {
+        loop {
+            sleep(STREAM_CHECK_INTERVAL).await;
+            let other_works = async {
+                own.overdue(STREAM_CHECK_PATIENCE).await;
+                own.note_silence(need);
+                self.search_after(index, need).await
+            };
+            let found = tokio::select! {
+                biased;
+                () = own.passed(need) => continue,
+                found = other_works => found,
+            };
+            if found != index {
+                self.switch(index, found);
+                return;
+            }
+            // After an election, both connections to one member recover at about the same time.
+            tokio::select! {
+                biased;
+                () = own.passed(need) => {}
+                () = own.overdue(STREAM_CHECK_PATIENCE) => return own.redial(Purpose::Watches),
+            }
+        }
+    }
+
+    /// Returns the index of an endpoint that passes a health check. The one with this index is checked last.
+    async fn search_after(&self, index: usize, need: Need) -> usize {
+        let first = (index + 1) % self.all.len();
+        Search { endpoints: &self.all, first, need, patience: STREAM_CHECK_PATIENCE }
+            .run(|_| ())
+            .await
     }
 
     /// Checks an endpoint that is in use. Returns `true` if another one has passed before it, and is now current.
@@ -328,14 +371,23 @@ impl<'a> Attempts<'a> {
     /// Leaves an endpoint that has failed the request. Pauses after each round of all endpoints.
     async fn fail_over(&mut self, index: usize, status: &Status) {
         self.stage = Stage::Endpoint;
-        let endpoint = self.endpoints.get(index);
-        endpoint.note_failure(status);
-        self.endpoints.leave(index);
-        self.tell(endpoint);
+        self.leave_failed(index, status);
+        self.tell(self.endpoints.get(index));
         self.failures += 1;
         if self.failures.is_multiple_of(self.endpoints.all.len()) {
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Lets later requests use another endpoint or, behind a load balancer, another member.
+    fn leave_failed(&self, index: usize, status: &Status) {
+        let endpoint = self.endpoints.get(index);
+        endpoint.note_failure(status);
+        // A broken connection is dialed again anyway.
+        if !is_broken(status) {
+            endpoint.redial(self.policy.purpose);
+        }
+        self.endpoints.leave(index);
     }
 
     fn tell(&mut self, skipped: &Endpoint) {
@@ -350,8 +402,7 @@ impl<'a> Attempts<'a> {
     fn give_up(&self, index: usize, status: Status) -> Failed {
         let endpoint = self.endpoints.get(index);
         if error_of(&status).is_temporary() {
-            endpoint.note_failure(&status);
-            self.endpoints.leave(index);
+            self.leave_failed(index, &status);
         }
         if is_broken(&status) {
             Failed::Lost(endpoint.url.clone())
@@ -378,6 +429,7 @@ impl<'a> Attempts<'a> {
                     return Failed::Unsent(self.endpoints.problem());
                 }
                 endpoint.note_silence(self.policy.need);
+                endpoint.redial(self.policy.purpose);
                 self.endpoints.leave(index);
                 Failed::Unanswered
             }

@@ -4,6 +4,7 @@ use tonic::{Code, ConnectError, Status};
 
 use super::wire::NotGrpc;
 use crate::error::{Error, causes};
+use crate::transport::connector::is_dequeued;
 
 /// How the gRPC layer of etcd and kvorum begins its refusal of a request, before it has read it.
 const MESSAGE_TOO_LARGE: &str = "grpc: received message larger than max";
@@ -15,11 +16,8 @@ pub(super) fn is_broken(status: &Status) -> bool {
 
 /// Whether no server has taken a request, because there was no connection, or because it was refused.
 pub(super) fn is_unsent(status: &Status) -> bool {
-    // hyper cancels the requests that still wait in its queue when their connection closes.
-    let is_canceled = causes(status)
-        .filter_map(|cause| cause.downcast_ref::<hyper::Error>())
-        .any(hyper::Error::is_canceled);
-    is_canceled || is_refused(status) || causes(status).any(|cause| cause.is::<ConnectError>())
+    is_refused(status)
+        || causes(status).any(|cause| cause.is::<ConnectError>() || is_dequeued(cause))
 }
 
 /// Whether HTTP/2 guarantees that the server has not processed a request. A member that drains or stops refuses them.

@@ -16,6 +16,7 @@ pub struct Paging {
 }
 
 /// A decoded response.
+#[derive(Debug)]
 pub struct Page {
     /// Its revision is the one at which the keys were read.
     pub header: ResponseHeader,

@@ -10,11 +10,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
 
-use super::endpoint::{Endpoint, Need};
+use super::endpoint::{Endpoint, Need, RETRY_PAUSE};
 use crate::invariant::Must as _;
-
-/// Pause before a failed request is repeated.
-pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The settings of one search.
 pub(super) struct Search<'a> {

@@ -22,6 +22,8 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+/// The header that marks a health check.
+pub(crate) const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
 /// Requests of a stream that wait for the connection.
 const STREAM_REQUESTS_MAX: usize = 16;
 /// How often a request is sent again because users or roles have changed, as in Go's client.
@@ -31,7 +33,7 @@ static HAS_LEADER_KEY: HeaderName = HeaderName::from_static("hasleader");
 static TOKEN_KEY: HeaderName = HeaderName::from_static("token");
 
 /// Who a client is for the server.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub enum Credentials {
     /// Nobody, or the user in its certificate.
     #[default]
@@ -42,9 +44,25 @@ pub enum Credentials {
     Token(String),
 }
 
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Credentials::None => f.write_str("None"),
+            Credentials::Password(user, _) => write!(f, "Password({user:?}, (hidden))"),
+            Credentials::Token(_) => f.write_str("Token((hidden))"),
+        }
+    }
+}
+
 /// The result of a login. It is empty if the server needs none.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Token(Option<HeaderValue>);
+
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Token").finish_non_exhaustive()
+    }
+}
 
 /// A connection to one server. Clones share the token.
 #[derive(Clone)]
@@ -60,7 +78,7 @@ pub struct Remote {
 }
 
 /// A [`Remote`] that has logged in. It sends each request once.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Session<'a> {
     remote: &'a Remote,
     token: Token,
@@ -111,6 +129,11 @@ impl Remote {
     /// which may hang.
     pub(super) fn sibling(&self, link: Link) -> Remote {
         Remote { link, login: Arc::default(), ..self.clone() }
+    }
+
+    /// The same for the client's own requests. A test cluster must not take them for requests of the program.
+    pub(in crate::client) fn for_health_checks(&self) -> Remote {
+        self.clone().with_header(HEALTH_CHECK_KEY, "1")
     }
 
     /// Logs in only after a call was refused. A login needs a leader, and some calls do not.
@@ -186,7 +209,7 @@ impl Remote {
     }
 
     /// Does not ask the server for a token. Before the login, the session is anonymous.
-    pub(super) fn with_current_token(&self) -> Session<'_> {
+    pub(in crate::client) fn with_current_token(&self) -> Session<'_> {
         match &self.credentials {
             // The user's request reports an invalid token.
             Credentials::Token(token) => self.with_token(Token::parse(token).unwrap_or_default()),
@@ -322,7 +345,7 @@ impl Session<'_> {
         if let Token(Some(token)) = &self.token {
             headers.insert(&TOKEN_KEY, token.clone());
         }
-        let channel = self.remote.link.channel_for(method).clone();
+        let channel = self.remote.link.channel_for(method);
         Outgoing { channel, method, headers, response_bytes_max: self.response_bytes_max }
     }
 }

@@ -8,7 +8,7 @@ use prost::Message;
 use tonic::{Status, Streaming};
 
 use crate::client::remote::{
-    Call, Endpoints, Failed, Need, Policy, Unusable, error_of, is_other_protocol,
+    Call, Endpoints, Failed, Need, Policy, Purpose, Unusable, error_of, is_other_protocol,
 };
 use crate::error::Error;
 use crate::os::paused_clock;
@@ -90,15 +90,23 @@ impl Calls {
         let need = if effect == Effect::LocalRead { Need::Answer } else { Need::Work };
         let Settings { timeout, tell, .. } = self.settings;
         let is_repeatable = effect != Effect::Write;
-        let policy = Policy { is_repeatable, need, proves: need, limit: timeout, tell };
+        let policy = Policy {
+            purpose: Purpose::Calls,
+            is_repeatable,
+            need,
+            proves: need,
+            limit: timeout,
+            tell,
+        };
         Ok(self.endpoints.send(policy, call).await?.1)
     }
 
     /// How the stream of watches or renewals is opened.
-    pub(super) fn stream_policy(&self) -> Policy {
+    pub(super) fn stream_policy(&self, purpose: Purpose) -> Policy {
         let Settings { timeout, stream_need, tell, .. } = self.settings;
         // A member that applies nothing still opens these streams.
         Policy {
+            purpose,
             is_repeatable: true,
             need: stream_need,
             proves: Need::Answer,

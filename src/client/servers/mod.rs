@@ -22,7 +22,7 @@ pub use self::calls::Settings;
 pub(super) use self::calls::{Effect, error_of_failed};
 use self::renewals::Renewals;
 use self::watches::Watches;
-pub use self::watches::{OnLeaderLoss, Subscription, WatchEnd};
+pub use self::watches::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use super::remote::{Call, Endpoints, Failed, Need, SNAPSHOT};
 use crate::error::Error;
 use crate::os::paused_clock;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Status, Streaming};
 
 use super::calls::{Calls, next};
-use crate::client::remote::{Call, Failed, KEEP_ALIVE, Policy, Unusable};
+use crate::client::remote::{Call, Failed, KEEP_ALIVE, Policy, Purpose, Unusable};
 use crate::invariant::Must as _;
 use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -164,10 +164,13 @@ impl Task {
             self.stream = None;
             return self.end_attempts();
         };
-        let mut policy = Policy { limit: ATTEMPT_TIMEOUT, ..self.calls.stream_policy() };
+        let mut policy =
+            Policy { limit: ATTEMPT_TIMEOUT, ..self.calls.stream_policy(Purpose::Renewals) };
         if self.attempted == Some(number) {
             // The first attempt has told why this renewal waits.
             policy.tell = None;
+            // Behind a load balancer, another connection can reach a member that answers.
+            self.calls.endpoints.current().redial(Purpose::Renewals);
         } else {
             self.attempts.clear();
             self.attempted = Some(number);

@@ -190,3 +190,18 @@ async fn a_peer_port_among_the_endpoints_is_skipped() {
     let error = Client::connect(peer_url).await.unwrap().put("key", "").await.unwrap_err();
     assert!(!error.is_ambiguous() && error.to_string().contains("not a peer port"), "{error}");
 }
+
+#[tokio::test]
+async fn debug_output_has_no_password() {
+    let builder = Cluster::builder().members(1).kvorum_errors().root_password("hunter2");
+    let mut shown = format!("{builder:?}");
+    let cluster = builder.start().await.unwrap();
+    let connect = Client::connect(cluster.endpoints()).user("root", "hunter2");
+    shown += &format!("{cluster:?} {connect:?}");
+    let client = connect.await.unwrap();
+    let (session, watcher) =
+        (client.session(60).await.unwrap(), client.watch("key").await.unwrap());
+    let config = Config { join_user: "root:hunter2".to_owned(), ..Config::in_memory() };
+    shown += &format!("{client:?} {session:?} {watcher:?} {config:?}");
+    assert!(shown.contains(&cluster.endpoints()[0]) && !shown.contains("hunter2"), "{shown}");
+}

@@ -196,3 +196,25 @@ async fn observers_get_each_leader_and_its_values() {
         assert_eq!(leader.map(|leader| leader.value), expected.map(Into::into));
     }
 }
+
+#[tokio::test]
+async fn a_put_with_a_lost_response_ends_neither_the_lock_nor_the_session() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).await.unwrap();
+    let session = client.session(600).await.unwrap();
+    let elected = client.election("leader").campaign(&session, "a").await.unwrap();
+    cluster.apply(&"lose-response".parse().unwrap()).await.unwrap();
+    let guard = client.mutex("job").lock(&session).await.unwrap();
+    assert!(holds(&client, &guard).await && !elected.is_lost());
+
+    // The first put could still be applied now. Its key must not block the queue.
+    let key = guard.key().clone();
+    guard.release().await.unwrap();
+    for _ in 0..2 {
+        cluster.client(0).put(&key, "").lease(session.lease_id()).await.unwrap();
+        queued(&client, "job", 0).await;
+    }
+    let guard = client.mutex("job").lock(&session).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(holds(&client, &guard).await && !elected.is_lost());
+}

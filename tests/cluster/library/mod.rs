@@ -1,5 +1,6 @@
 //! What a service uses that embeds a member: `kvorum::Client`, and the start and status of its server.
 
+mod balanced;
 mod connect;
 mod host;
 mod join;

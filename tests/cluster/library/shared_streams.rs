@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use kvorum::client::Watcher;
 use kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest;
 use kvorum::testing::{Cluster, Selector};
@@ -71,26 +71,92 @@ async fn watches_renewals_and_calls_work_with_a_limit_of_one_stream() {
 }
 
 #[tokio::test]
-async fn an_unread_watcher_stops_receiving_and_later_gets_every_event() {
+async fn an_unread_watcher_keeps_its_events_across_a_compaction() {
     let server = Server::start(Config::in_memory()).await.unwrap();
     let client = Client::connect(server.client_urls()).await.unwrap();
     let mut unread = client.watch("key").await.unwrap();
-    let mut compacted = client.watch("key").await.unwrap();
     let mut read = client.watch("key").await.unwrap();
     for _ in 0..40 {
         let put = client.put("key", vec![b'x'; 200_000]).await.unwrap();
         assert_eq!(next_revision(&mut read).await, put.revision);
     }
-    until_watchers(&server, 1).await;
+    client.compact(41).await.unwrap();
     for revision in 2..=41 {
         assert_eq!(next_revision(&mut unread).await, revision);
     }
-    // Only what is queued outlasts a compaction: 1 MiB, and the response that has filled it.
-    client.compact(41).await.unwrap();
-    for revision in 2..=7 {
-        assert_eq!(next_revision(&mut compacted).await, revision);
+}
+
+#[tokio::test]
+async fn unread_watchers_stop_receiving_at_the_limit_of_the_client_and_later_get_every_event() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let client = Client::connect(server.client_urls()).await.unwrap();
+    let mut unread = try_join_all((0..8).map(|_| client.watch("key").into_future())).await.unwrap();
+    let mut read = client.watch("key").await.unwrap();
+    for _ in 0..40 {
+        let put = client.put("key", vec![b'x'; 1 << 20]).await.unwrap();
+        assert_eq!(next_revision(&mut read).await, put.revision);
     }
-    assert_eq!(soon("the end", compacted.recv()).await, Err(Error::Compacted));
+    until_watchers(&server, 1).await;
+    for revision in 2..=41 {
+        assert_eq!(next_revision(&mut unread[0]).await, revision);
+    }
+    // Only what is queued outlasts a compaction: about an eighth of 256 MiB.
+    client.compact(41).await.unwrap();
+    let mut queued = 0;
+    let end = loop {
+        match soon("the next event", unread[1].recv()).await {
+            Ok(changes) => assert_eq!(changes.revision, 2 + queued),
+            Err(end) => break end,
+        }
+        queued += 1;
+    };
+    assert_eq!(end, Error::Compacted);
+    assert!((16..40).contains(&queued), "{queued}");
+}
+
+// etcd-io/etcd#20262 asks for this in Go's client.
+#[tokio::test]
+async fn a_quiet_watch_outlasts_a_compaction_and_a_restart() {
+    let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).await.unwrap();
+    let mut quiet = client.watch("quiet").await.unwrap();
+    for _ in 0..3 {
+        client.put("other", "").await.unwrap();
+    }
+    cluster.compact().await.unwrap();
+    // Each request for progress is a message on the stream. The client has taken the answer to the first of these two.
+    let received = started("Watch", "Watch", "bidi_stream").replace("started", "msg_received");
+    let messages = async || {
+        let address = address(&cluster, 0);
+        tokio::task::spawn_blocking(move || Scrape::of(&address)).await.unwrap().value(&received)
+    };
+    let before = messages().await;
+    until("two requests", || async { (messages().await >= before + 2.0).then_some(()) }).await;
+    cluster.kill(0).await.unwrap();
+    cluster.restart(0).await.unwrap();
+    let put = cluster.client(0).put("quiet", "").await.unwrap();
+    assert_eq!(next_revision(&mut quiet).await, put.revision);
+}
+
+#[tokio::test]
+async fn dropped_reads_do_not_end_the_connection_of_other_calls() {
+    const READS: usize = 2000;
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    server.client().put("key", vec![b'x'; 200]).await.unwrap();
+    // The responses are sent at once, and arrive after their reads were dropped.
+    let mut link = SlowLink::new(200_000);
+    let endpoint = link.to(server.client_urls()[0].authority().to_owned()).await;
+    let client = Client::connect(endpoint).timeout(Duration::from_secs(60)).await.unwrap();
+    let ranges = started("KV", "Range", "unary");
+    let answered = until("the reads", || async {
+        (metric(&server, &ranges).await >= READS as f64).then_some(())
+    });
+    tokio::select! {
+        _ = join_all((0..READS).map(|_| client.get("key").into_future())) => panic!("the link is too fast"),
+        () = answered => {}
+    }
+    // Its response follows all of those.
+    client.put("other", "").await.unwrap();
 }
 
 #[tokio::test]

@@ -7,17 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use kvorum::Client;
 use kvorum::client::Watcher;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Fault, Outcome, PASSWORD, Plan, USER};
 
 const SESSION_TTL_SECS: i64 = 10;
 const BULK_WATCHERS: i64 = 3;
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
+/// This number of reads begins in each interval. Each is dropped after its timeout.
+const DROPPED_READS: usize = 200;
+const DROPPED_READ_INTERVAL: Duration = Duration::from_millis(500);
+const DROPPED_READ_TIMEOUT: Duration = Duration::from_millis(30);
 const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 
 /// The longest time between two calls of `note`.
@@ -72,6 +77,9 @@ pub(super) async fn work(
     let guard = client.mutex("lock").lock(&sessions[0]).await.unwrap();
     let writer = tokio::spawn(write(client.clone(), plan.watches, is_stopped));
     tasks.spawn(watch_shortly(client.clone()));
+    if plan.has(Fault::GivingUp) {
+        tasks.spawn(give_up(client.clone()));
+    }
 
     disturb.await;
     stop.send_replace(true);
@@ -130,6 +138,14 @@ async fn watch_shortly(client: Client) {
     loop {
         let _watcher = client.watch("short").await;
         sleep(Duration::from_secs(1)).await;
+    }
+}
+
+async fn give_up(client: Client) {
+    loop {
+        let read = || timeout(DROPPED_READ_TIMEOUT, client.get("item/0").into_future());
+        join_all((0..DROPPED_READS).map(|_| read())).await;
+        sleep(DROPPED_READ_INTERVAL).await;
     }
 }
 

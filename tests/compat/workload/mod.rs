@@ -2,7 +2,7 @@
 //!
 //! `library.rs` describes the workload, and `tests/judge/client/workload.go` is the same in Go. By default, the
 //! library runs a smaller one on etcd, with several faults at once. `KVORUM_WORKLOAD=full` compares both clients,
-//! and prints a table.
+//! and prints a table. The names of faults, as in `KVORUM_WORKLOAD=LoadBalancer,GivingUp`, select rows of it.
 
 mod library;
 
@@ -17,6 +17,7 @@ use kvorum::pb::etcdserverpb as pb;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
+use crate::common::balancer::Balancer;
 use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::disk::{Disk, Frozen};
 use crate::common::process::Process;
@@ -43,6 +44,10 @@ enum Fault {
     ExpiredTokens,
     /// The first endpoint leads, and is killed.
     LostLeader,
+    /// The only endpoint is a load balancer. The first three connections reach a follower, which is then paused.
+    LoadBalancer,
+    /// Other tasks of the client drop their reads before the responses arrive over 2 Mbit/s.
+    GivingUp,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -118,7 +123,8 @@ impl Rig {
         for fault in &plan.faults {
             match fault {
                 Fault::SlowLink => self.write_bulk(100).await,
-                Fault::StreamLimit => {}
+                Fault::StreamLimit | Fault::GivingUp => {}
+                Fault::LoadBalancer => self.cluster[0].freeze(),
                 Fault::UnreadWatchers => self.write_bulk(300).await,
                 Fault::HangingDisk => self.frozen = self.disk.as_ref().map(Disk::freeze),
                 Fault::ExpiredTokens => {
@@ -174,7 +180,11 @@ async fn run(program: &Path, kind: ClientKind, plan: &Plan) -> (Outcome, i64) {
     let mut rig = Rig::start(program, plan).await;
     let mut endpoints: Vec<String> = (0..3).map(|at| rig.cluster[at].client_address()).collect();
     let mut link = SlowLink::new(2_000_000 / 8);
-    if plan.has(Fault::SlowLink) {
+    let balancer = Balancer::start(vec![endpoints[0].clone(); 3], endpoints.clone()).await;
+    if plan.has(Fault::LoadBalancer) {
+        endpoints = vec![balancer.address.clone()];
+    }
+    if plan.has(Fault::SlowLink) || plan.has(Fault::GivingUp) {
         for endpoint in &mut endpoints {
             *endpoint = link.to(endpoint.clone()).await;
         }
@@ -185,6 +195,9 @@ async fn run(program: &Path, kind: ClientKind, plan: &Plan) -> (Outcome, i64) {
     let disturb = async {
         rig.disturb(plan).await;
         rig.frozen = None;
+        if plan.has(Fault::LoadBalancer) {
+            rig.cluster[0].signal(rustix::process::Signal::CONT);
+        }
     };
     let outcome = match kind {
         ClientKind::Library => library::work(&endpoints, plan, disturb).await,
@@ -198,6 +211,7 @@ async fn work_in_go(endpoints: &str, plan: &Plan, disturb: impl Future<Output = 
     command.args(["-endpoints", endpoints, "-user", USER, "-password", PASSWORD]);
     command.args([format!("-watches={}", plan.watches), format!("-sessions={}", plan.sessions)]);
     command.arg(format!("-read-bulk={}", !plan.has(Fault::UnreadWatchers)));
+    command.arg(format!("-give-up={}", plan.has(Fault::GivingUp)));
     let mut go = Process::of(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
     let mut lines = BufReader::new(go.take_output()).lines();
     let mut line = || block_in_place(|| lines.next().expect("a line of the Go client").unwrap());
@@ -225,8 +239,8 @@ impl Outcome {
 #[ignore = "needs root and etcd: just test-root"]
 async fn the_library_keeps_its_watches_sessions_and_lock() {
     let etcd = judge::find().etcd;
-    if std::env::var("KVORUM_WORKLOAD").is_ok_and(|size| size == "full") {
-        return compare(&etcd).await;
+    if let Ok(selection) = std::env::var("KVORUM_WORKLOAD") {
+        return compare(&etcd, &selection).await;
     }
     let faults =
         vec![Fault::StreamLimit, Fault::UnreadWatchers, Fault::ExpiredTokens, Fault::HangingDisk];
@@ -238,22 +252,28 @@ async fn the_library_keeps_its_watches_sessions_and_lock() {
     assert!(outcome.event_gap_ms < plan.duration.as_millis() as i64, "{outcome:?}");
 }
 
-async fn compare(etcd: &Path) {
+async fn compare(etcd: &Path, selection: &str) {
     println!(
         "| Server | Fault | Client | Logins | Lost sessions | Lock | Missing events | Failed writes | Longest gap of writes | of events |"
     );
     println!("|---|---|---|---|---|---|---|---|---|---|");
-    let faults = [
+    let mut faults = vec![
         Fault::SlowLink,
         Fault::StreamLimit,
         Fault::UnreadWatchers,
         Fault::HangingDisk,
         Fault::ExpiredTokens,
         Fault::LostLeader,
+        Fault::LoadBalancer,
+        Fault::GivingUp,
     ];
+    if selection != "full" {
+        faults.retain(|fault| selection.split(',').any(|name| name == format!("{fault:?}")));
+        assert_eq!(faults.len(), selection.split(',').count(), "unknown fault in {selection}");
+    }
     let mut worse = Vec::new();
     for (name, program) in [("etcd", etcd), ("kvorum", &server::kvorum())] {
-        for fault in faults {
+        for &fault in &faults {
             let duration = Duration::from_secs(25);
             let plan = Plan { watches: 1000, sessions: 500, faults: vec![fault], duration };
             let row = async |kind| {

@@ -54,6 +54,7 @@ func main() {
 	watches := flag.Int("watches", 0, "the watches of the workload")
 	sessions := flag.Int("sessions", 1, "the sessions of the workload")
 	readsBulk := flag.Bool("read-bulk", true, "whether the workload reads its large events before its end")
+	givesUp := flag.Bool("give-up", false, "whether the workload has reads that end before their responses")
 	flag.Parse()
 
 	client, err := clientv3.New(clientv3.Config{
@@ -67,7 +68,7 @@ func main() {
 	}
 	defer client.Close()
 	if *watches > 0 {
-		work(client, *watches, *sessions, *readsBulk)
+		work(client, *watches, *sessions, *readsBulk, *givesUp)
 		return
 	}
 	if *lock != "" {

@@ -19,6 +19,10 @@ const (
 	writePause   = 20 * time.Millisecond
 	callTimeout  = 10 * time.Second
 	catchUpTime  = 60 * time.Second
+
+	droppedReads        = 200
+	droppedReadInterval = 500 * time.Millisecond
+	droppedReadTimeout  = 30 * time.Millisecond
 )
 
 // gaps keeps the longest time between two calls of note. Only one goroutine may call note.
@@ -45,7 +49,7 @@ func must[T any](value T, err error) T {
 // work prints "ready", and runs the workload until its input ends. It then prints one line with the lost
 // sessions, whether the lock was lost, the missing events, the failed writes, and the longest gaps between
 // writes and between events, in milliseconds.
-func work(client *clientv3.Client, watches, sessionCount int, readsBulk bool) {
+func work(client *clientv3.Client, watches, sessionCount int, readsBulk, givesUp bool) {
 	ctx := context.Background()
 	var events, failedWrites atomic.Int64
 	var writeGaps, eventGaps gaps
@@ -100,6 +104,9 @@ func work(client *clientv3.Client, watches, sessionCount int, readsBulk bool) {
 			cancel()
 		}
 	}()
+	if givesUp {
+		go giveUp(running, client)
+	}
 	fmt.Println("ready")
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	stop()
@@ -119,6 +126,18 @@ func work(client *clientv3.Client, watches, sessionCount int, readsBulk bool) {
 		lostLock = 1
 	}
 	fmt.Println(lostSessions, lostLock, missing, failedWrites.Load(), writeGaps.longest.Load(), eventGaps.longest.Load())
+}
+
+func giveUp(running context.Context, client *clientv3.Client) {
+	for running.Err() == nil {
+		reads, cancel := context.WithTimeout(running, droppedReadTimeout)
+		for range droppedReads {
+			go func() { _, _ = client.Get(reads, "item/0") }()
+		}
+		<-reads.Done()
+		cancel()
+		time.Sleep(droppedReadInterval)
+	}
 }
 
 func expectedEvents(client *clientv3.Client) int64 {

@@ -5,16 +5,18 @@
 //! Subscription ◀── its queue ── task ◀──── responses ──── server
 //! ```
 //!
-//! The task always reads the stream, so a watcher that nobody reads delays nothing else. When the queue of such a
-//! watcher is full, the task cancels its watch at the server. It creates the watch again, after the last queued
+//! The task always reads the stream, so a watcher that nobody reads delays nothing else. If all unread responses reach
+//! the client's limit, the task cancels such a watch at the server. It creates the watch again, after the last queued
 //! event, when the queue has been read. After a failure, it does the same for all watches on a new stream.
 //!
 //! | Module | Job |
 //! |---|---|
 //! | `task` | opens the stream, reads and writes it, and decides when to replace it |
+//! | `monitor` | checks the health of the stream's connection, and whether its server reports progress |
 //! | `table` | the state of each watch, and the requests that follow from it |
 //! | `queue` | the responses of one watch that have not been read |
 
+mod monitor;
 mod queue;
 mod table;
 mod task;
@@ -27,10 +29,10 @@ use std::task::{Context, Poll, ready};
 
 use tokio::sync::mpsc::{self, UnboundedSender};
 
-use self::queue::Item;
 pub use self::queue::WatchEnd;
-pub use self::table::OnLeaderLoss;
+use self::queue::{Budget, Item};
 use self::table::{Command, Key, Watch};
+pub use self::table::{OnLeaderLoss, UNREAD_TOO_LONG};
 use super::calls::Calls;
 use crate::error::Error;
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -41,18 +43,19 @@ pub(super) struct Watches {
     /// It needs no limit: a watch has at most three commands in it, and the task always reads it.
     commands: UnboundedSender<Command>,
     next_key: AtomicU64,
+    budget: Budget,
 }
 
 impl Watches {
     pub(super) fn start(calls: Calls) -> Watches {
         let (commands, received) = mpsc::unbounded_channel();
         task::start(calls, received);
-        Watches { commands, next_key: AtomicU64::new(0) }
+        Watches { commands, next_key: AtomicU64::new(0), budget: Budget::default() }
     }
 
     pub(super) fn add(&self, create: WatchCreateRequest, on_loss: OnLeaderLoss) -> Subscription {
         let key = Key(self.next_key.fetch_add(1, Ordering::Relaxed));
-        let (sender, queue) = queue::new();
+        let (sender, queue) = queue::new(&self.budget);
         // If the task has ended, this closes the queue.
         let _ =
             self.commands.send(Command::Add(key, Box::new(Watch::new(create, on_loss, sender))));

@@ -13,9 +13,12 @@ use crate::client::servers::calls::error_of_failed;
 use crate::error::Error;
 use crate::pb::etcdserverpb::WatchResponse;
 
-/// A queue with this many bytes is full. It takes a response of any size before that, because a revision
-/// cannot be split.
-pub(super) const UNREAD_BYTES_MAX: usize = 1 << 20;
+/// The limit for the unread responses of all watches of a client, in bytes. A paused watch can lose its place to a
+/// compaction, so ordinary programs must not reach it.
+const CLIENT_UNREAD_BYTES_MAX: usize = 256 << 20;
+/// A queue with fewer bytes is never full, so that a watcher which is read does not depend on the others. It takes a
+/// response of any size, because a revision cannot be split.
+pub(super) const OWN_UNREAD_BYTES: usize = 1 << 20;
 /// The memory of a response beside its events.
 const RESPONSE_OVERHEAD_BYTES: usize = 256;
 
@@ -59,52 +62,97 @@ impl Item {
     }
 }
 
+/// The unread bytes of all queues of a client, and their limit.
+#[derive(Debug, Clone)]
+pub(super) struct Budget {
+    unread_bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
+}
+
+impl Budget {
+    pub(super) fn of_bytes(bytes_max: usize) -> Budget {
+        Budget { unread_bytes: Arc::default(), bytes_max }
+    }
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget::of_bytes(CLIENT_UNREAD_BYTES_MAX)
+    }
+}
+
+/// The unread bytes of one queue, and those of its client.
+#[derive(Debug)]
+struct Unread {
+    own_bytes: AtomicUsize,
+    budget: Budget,
+}
+
+/// Counts an item as unread until it is taken from its queue, or dropped with it.
+#[derive(Debug)]
+struct Charge {
+    bytes: usize,
+    unread: Arc<Unread>,
+}
+
+impl Charge {
+    fn new(bytes: usize, unread: &Arc<Unread>) -> Charge {
+        unread.own_bytes.fetch_add(bytes, Ordering::Relaxed);
+        unread.budget.unread_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charge { bytes, unread: Arc::clone(unread) }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.unread.own_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.unread.budget.unread_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Sender {
-    items: UnboundedSender<Item>,
-    unread_bytes: Arc<AtomicUsize>,
+    items: UnboundedSender<(Item, Charge)>,
+    unread: Arc<Unread>,
 }
 
 #[derive(Debug)]
 pub(super) struct Receiver {
-    items: UnboundedReceiver<Item>,
-    unread_bytes: Arc<AtomicUsize>,
+    items: UnboundedReceiver<(Item, Charge)>,
 }
 
-pub(super) fn new() -> (Sender, Receiver) {
+pub(super) fn new(budget: &Budget) -> (Sender, Receiver) {
     let (sender, receiver) = mpsc::unbounded_channel();
-    let unread_bytes = Arc::new(AtomicUsize::new(0));
-    let sender = Sender { items: sender, unread_bytes: Arc::clone(&unread_bytes) };
-    (sender, Receiver { items: receiver, unread_bytes })
+    let unread = Arc::new(Unread { own_bytes: AtomicUsize::new(0), budget: budget.clone() });
+    (Sender { items: sender, unread }, Receiver { items: receiver })
 }
 
 impl Sender {
     pub(super) fn is_full(&self) -> bool {
-        self.unread_bytes.load(Ordering::Relaxed) >= UNREAD_BYTES_MAX
+        let Unread { own_bytes, budget } = &*self.unread;
+        own_bytes.load(Ordering::Relaxed) >= OWN_UNREAD_BYTES
+            && budget.unread_bytes.load(Ordering::Relaxed) >= budget.bytes_max
     }
 
     pub(super) fn push(&self, mut item: Item) {
-        let unread_before = self.unread_bytes.fetch_add(item.size_bytes(), Ordering::Relaxed);
         // Events are slices of the stream's buffers, which also have the events of other watches. A queue
         // that grows must not keep all of these in memory.
-        if unread_before > 0
+        if self.unread.own_bytes.load(Ordering::Relaxed) > 0
             && let Item::Response(response) = &mut item
         {
             for event in &mut response.events {
                 *event = Bytes::copy_from_slice(event);
             }
         }
+        let charge = Charge::new(item.size_bytes(), &self.unread);
         // A reader that was dropped has asked to remove its watch.
-        let _ = self.items.send(item);
+        let _ = self.items.send((item, charge));
     }
 }
 
 impl Receiver {
     pub(super) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<Item>> {
-        let item = ready!(self.items.poll_recv(context));
-        if let Some(item) = &item {
-            self.unread_bytes.fetch_sub(item.size_bytes(), Ordering::Relaxed);
-        }
-        Poll::Ready(item)
+        let received = ready!(self.items.poll_recv(context));
+        Poll::Ready(received.map(|(item, _charge)| item))
     }
 }

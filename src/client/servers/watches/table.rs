@@ -32,8 +32,16 @@ use crate::pb::mvccpb::Event;
 
 /// The ID in a response that is for all watches, and in a refusal.
 const NO_ID: i64 = -1;
-/// Requests for progress that wait for the stream. Further ones are dropped.
+/// The ID in a request that lets the server choose one.
+const AUTO_ID: i64 = 0;
+/// The first ID that the client chooses. A server that ignores it answers with 1, the ID after that of the first watch.
+const FIRST_OWN_ID: i64 = 2;
+/// Requests for progress that wait for the stream, and for their answers. Further ones are dropped.
 const PROGRESS_REQUESTS_MAX: usize = 16;
+
+/// The `cancel_reason` of a compacted watch if the client's limit is the cause.
+pub const UNREAD_TOO_LONG: &str = "the watch was paused, because 256 MiB of events were unread, and its next events \
+    were compacted meanwhile; read the events sooner, or keep more history";
 
 /// What a watch does when its servers have no leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,13 +71,26 @@ enum State {
     Waiting,
     Creating,
     Refused,
-    Running {
-        id: i64,
-        /// Whether progress was requested since the confirmation. The answer to an earlier request says
-        /// nothing about this watch.
-        gets_progress: bool,
-    },
+    Running { id: i64, confirmed: Confirmed },
     Paused,
+}
+
+/// When a watch was confirmed. The answer to an earlier request for progress says nothing about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Confirmed {
+    /// The number of requests for progress that the stream had sent before.
+    after_requests: u64,
+    /// The revision of the server; 0 if that has not told it.
+    revision: i64,
+}
+
+impl Confirmed {
+    /// Whether the answer with this number and this revision is certainly for a later request. An answer does not name
+    /// its request, and etcd leaves some out.
+    fn precedes(self, answer: u64, revision: i64) -> bool {
+        let has_later_revision = self.revision != 0 && revision > self.revision;
+        answer > self.after_requests || has_later_revision
+    }
 }
 
 #[derive(Debug)]
@@ -79,6 +100,8 @@ pub(super) struct Watch {
     pub(super) on_loss: OnLeaderLoss,
     /// Whether its reader has got a confirmation. It gets only the first one.
     pub(super) is_confirmed: bool,
+    /// Whether it was paused, and has got no response since.
+    has_been_paused: bool,
     /// The highest revision that one of its servers has had.
     pub(super) newest: i64,
     /// The cluster that has confirmed it last, or 0 if that is not known.
@@ -100,6 +123,7 @@ impl Watch {
             state,
             on_loss,
             is_confirmed: false,
+            has_been_paused: false,
             newest: 0,
             cluster_id: 0,
             repeats,
@@ -132,16 +156,17 @@ impl Watch {
     }
 }
 
-/// Who chooses the IDs of the watches on a stream.
+/// Who chooses the IDs of the watches on a stream. Only with its own IDs can the client create several watches at
+/// once, because some servers confirm them out of order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Ids {
-    /// The server has not confirmed a watch yet.
+    /// The server has not confirmed a watch yet. It chooses the first ID, because kine refuses that of a client.
     #[default]
     Unknown,
-    /// The server uses the client's IDs, so the client can create several watches at once.
+    /// The server counts from 0, as etcd does and kine does not. The next watch tries an ID of the client.
+    Probing,
     OfClient,
-    /// etcd's gRPC proxy ignores the client's IDs, and can confirm watches out of order. So they are created
-    /// one at a time.
+    /// kine needs that, and etcd's gRPC proxy ignores the client's IDs.
     OfServer,
 }
 
@@ -158,8 +183,13 @@ struct Creation {
 #[derive(Debug, Default)]
 struct OnStream {
     ids: Ids,
-    /// No ID is used twice: etcd would deliver the late events of a cancelled watch to the new one.
-    last_id: i64,
+    /// The number of IDs that the client has chosen. None is used twice: etcd would deliver the late events of a
+    /// cancelled watch to the new one.
+    own_ids: i64,
+    progress_requests: u64,
+    progress_answers: u64,
+    /// The answers that the readers of the watches have asked for, and have not got yet.
+    awaited_progress: usize,
     creations: VecDeque<Creation>,
     running: HashMap<i64, Key>,
     /// The IDs to cancel.
@@ -180,7 +210,10 @@ pub(super) struct Table {
     watches: BTreeMap<Key, Watch>,
     /// The watches in the state `Waiting`.
     waiting: BTreeSet<Key>,
+    /// The unsent requests for progress whose answers the readers get.
     progress_requests: usize,
+    /// Whether to request progress only to keep the start revisions current.
+    wants_progress: bool,
     stream: OnStream,
 }
 
@@ -215,6 +248,12 @@ impl Table {
         }
     }
 
+    /// Requests progress without telling the readers. A watch whose keys have not changed since the last compaction
+    /// could otherwise not continue on the next stream.
+    pub(super) fn refresh_revisions(&mut self) {
+        self.wants_progress = true;
+    }
+
     /// Whether [`Table::next_request`] has one.
     pub(super) fn has_request(&self) -> bool {
         !self.stream.cancels.is_empty() || self.may_create() || self.may_request_progress()
@@ -231,12 +270,13 @@ impl Table {
         if !self.may_request_progress() {
             return None;
         }
-        self.progress_requests -= 1;
-        for watch in self.watches.values_mut() {
-            if let State::Running { gets_progress, .. } = &mut watch.state {
-                *gets_progress = true;
-            }
+        if self.progress_requests > 0 {
+            self.progress_requests -= 1;
+            self.stream.awaited_progress =
+                (self.stream.awaited_progress + 1).min(PROGRESS_REQUESTS_MAX);
         }
+        self.wants_progress = false;
+        self.stream.progress_requests += 1;
         Some(RequestUnion::ProgressRequest(WatchProgressRequest {}))
     }
 
@@ -247,15 +287,22 @@ impl Table {
 
     /// The request waits for earlier watches, so that it covers them.
     fn may_request_progress(&self) -> bool {
-        self.progress_requests > 0 && self.has_running() && self.stream.creations.is_empty()
+        let is_wanted = self.progress_requests > 0 || self.wants_progress;
+        is_wanted && self.has_running() && self.stream.creations.is_empty()
     }
 
     fn create_next(&mut self) -> WatchCreateRequest {
         let key = self.waiting.pop_first().must("a watch is waiting");
         let watch = self.watches.get_mut(&key).must("a waiting watch exists");
         watch.state = State::Creating;
-        self.stream.last_id += 1;
-        let create = WatchCreateRequest { watch_id: self.stream.last_id, ..watch.create.clone() };
+        let watch_id = match self.stream.ids {
+            Ids::Unknown | Ids::OfServer => AUTO_ID,
+            Ids::Probing | Ids::OfClient => {
+                self.stream.own_ids += 1;
+                FIRST_OWN_ID + self.stream.own_ids - 1
+            }
+        };
+        let create = WatchCreateRequest { watch_id, ..watch.create.clone() };
         self.stream.creations.push_back(Creation {
             key,
             id: create.watch_id,
@@ -305,26 +352,32 @@ impl Table {
     fn take_confirmation(&mut self, response: WatchResponse) {
         let Some(creation) = self.answered_creation(&response) else { return };
         let id = response.watch_id;
-        if self.stream.ids == Ids::Unknown {
-            // The client counts from 1, and a server from 0.
-            self.stream.ids = if id == creation.id { Ids::OfClient } else { Ids::OfServer };
-        }
+        self.stream.ids = match self.stream.ids {
+            Ids::Unknown if id == 0 => Ids::Probing,
+            Ids::Probing if id == creation.id => Ids::OfClient,
+            Ids::Unknown | Ids::Probing | Ids::OfServer => Ids::OfServer,
+            Ids::OfClient => Ids::OfClient,
+        };
         let Some(watch) = self.watches.get_mut(&creation.key) else {
             // Its reader was dropped meanwhile.
             return self.stream.cancels.push_back(id);
         };
         self.stream.running.insert(id, creation.key);
-        watch.state = State::Running { id, gets_progress: false };
+        let confirmed = Confirmed {
+            after_requests: self.stream.progress_requests,
+            revision: revision(response.header),
+        };
+        watch.state = State::Running { id, confirmed };
         // The revisions of another cluster say nothing about the events so far, so the program must read its
         // keys again.
         if watch.has_moved_to(response.header.unwrap_or_default().cluster_id) {
             return self.finish(creation.key, Item::End(WatchEnd::Error(Error::Compacted)));
         }
         watch.repeats = Repeats::default();
-        watch.newest = watch.newest.max(revision(response.header));
-        // A watch from the past gets its events after the confirmation.
-        if watch.create.start_revision == 0 {
-            watch.reach(revision(response.header));
+        watch.newest = watch.newest.max(confirmed.revision);
+        // A watch from the past gets its events after the confirmation. kine confirms without a revision.
+        if watch.create.start_revision == 0 && confirmed.revision != 0 {
+            watch.reach(confirmed.revision);
         }
         if !watch.is_confirmed {
             watch.is_confirmed = true;
@@ -340,16 +393,32 @@ impl Table {
     }
 
     fn take_progress_of_all(&mut self, response: &WatchResponse) {
-        let covered =
-            self.keys_of(|watch| matches!(watch.state, State::Running { gets_progress: true, .. }));
-        for key in covered {
-            self.take_for(key, response.clone());
+        self.stream.progress_answers += 1;
+        let (answer, reached) = (self.stream.progress_answers, revision(response.header));
+        let is_covered = |watch: &Watch| match watch.state {
+            State::Running { confirmed, .. } => confirmed.precedes(answer, reached),
+            _ => false,
+        };
+        if self.stream.awaited_progress > 0 {
+            self.stream.awaited_progress -= 1;
+            for key in self.keys_of(is_covered) {
+                self.take_for(key, response.clone());
+            }
+            return;
+        }
+        for watch in self.watches.values_mut().filter(|watch| is_covered(watch)) {
+            watch.newest = watch.newest.max(reached);
+            watch.reach(reached);
         }
     }
 
     /// Takes events, progress or the cancellation of a running watch.
-    fn take_for(&mut self, key: Key, response: WatchResponse) {
+    fn take_for(&mut self, key: Key, mut response: WatchResponse) {
         if response.canceled {
+            let has_been_paused = self.watches.get(&key).is_some_and(|watch| watch.has_been_paused);
+            if has_been_paused && response.compact_revision > 0 {
+                UNREAD_TOO_LONG.clone_into(&mut response.cancel_reason);
+            }
             return self.finish(key, Item::Response(response));
         }
         let reached = match last_revision(&response) {
@@ -360,11 +429,13 @@ impl Table {
         if watch.queue.is_full() {
             // The server sends this response again when the watch is resumed.
             watch.queue.push(Item::Paused);
+            watch.has_been_paused = true;
             let state = std::mem::replace(&mut watch.state, State::Paused);
             return self.cancel(state);
         }
         watch.newest = watch.newest.max(revision(response.header));
         watch.reach(reached);
+        watch.has_been_paused = false;
         watch.queue.push(Item::Response(response));
     }
 
@@ -380,17 +451,18 @@ impl Table {
         }
     }
 
-    /// Takes the requests that cancel watches.
-    pub(super) fn take_cancels(&mut self) -> Vec<RequestUnion> {
-        self.stream.cancels.drain(..).map(cancel_request).collect()
+    /// Takes the requests that cancel watches, and one for progress.
+    pub(super) fn take_last_requests(&mut self) -> Vec<RequestUnion> {
+        let mut requests: Vec<_> = self.stream.cancels.drain(..).map(cancel_request).collect();
+        requests.push(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        self.stream.progress_requests += 1;
+        requests
     }
 
-    /// Notes that all running watches have their events up to this revision. Their readers are not told.
-    pub(super) fn advance_running(&mut self, revision: i64) {
-        for watch in self.watches.values_mut().filter(|watch| watch.is_running()) {
-            watch.newest = watch.newest.max(revision);
-            watch.reach(revision);
-        }
+    /// Whether a running watch may lack events up to this revision.
+    pub(super) fn has_running_before(&self, revision: i64) -> bool {
+        let is_before = |watch: &Watch| watch.create.start_revision <= revision;
+        self.watches.values().any(|watch| watch.is_running() && is_before(watch))
     }
 
     /// Whether a watch has seen a later revision than this one.
@@ -461,7 +533,7 @@ fn cancel_request(watch_id: i64) -> RequestUnion {
 }
 
 /// Whether this is the answer to a request for progress.
-pub(super) fn is_progress_of_all(response: &WatchResponse) -> bool {
+fn is_progress_of_all(response: &WatchResponse) -> bool {
     response.watch_id == NO_ID && !response.created && !response.canceled
 }
 

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -14,10 +13,12 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
 
+use super::monitor::{Monitor, has_ordered_progress};
 use super::queue::WatchEnd;
-use super::table::{Command, Next, OnLeaderLoss, Table, Watch, is_progress_of_all};
+use super::table::{Command, Next, OnLeaderLoss, Table, Watch};
 use crate::client::remote::{
-    Call, Endpoint, Failed, RANGE, RETRY_PAUSE, STATUS, Token, WATCH, error_of, is_lost,
+    Call, Endpoint, Failed, Purpose, RANGE, RETRY_PAUSE, STATUS, Token, Unusable, WATCH, error_of,
+    is_lost,
 };
 use crate::client::servers::calls::{Calls, Effect, next};
 use crate::client::{ZERO, revision};
@@ -25,8 +26,7 @@ use crate::error::Error;
 use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchProgressRequest, WatchRequest,
-    WatchResponse,
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
 
 /// Time between two looks at the state of the endpoint.
@@ -34,6 +34,8 @@ const TICK: Duration = Duration::from_millis(500);
 /// A watch that requires a leader ends when no endpoint has worked for this many ticks. Unlike a deadline, ticks
 /// do not pass while the program blocks its runtime.
 const FAILED_TICKS_MAX: u32 = 6;
+/// The revisions of quiet watches are refreshed once in this number of ticks.
+const REFRESH_TICKS: u32 = 2;
 /// The time that a working stream gets to report its progress before it is replaced.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two requests for that progress. etcd ignores one while a watch catches up.
@@ -42,7 +44,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) fn start(calls: Calls, commands: UnboundedReceiver<Command>) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    task::spawn(Task { calls, commands, table: Table::default(), ticks, failed_ticks: 0 }.run());
+    let table = Table::default();
+    task::spawn(Task { calls, commands, table, ticks, failed_ticks: 0, lost_leader: None }.run());
 }
 
 struct Task {
@@ -52,6 +55,9 @@ struct Task {
     ticks: Interval,
     /// For how many ticks in a row the endpoint of the watches has been unusable.
     failed_ticks: u32,
+    /// Set from the end of a stream whose member has no leader until the next stream. Calls may work meanwhile,
+    /// because their connection can reach another member.
+    lost_leader: Option<Unusable>,
 }
 
 struct Stream {
@@ -71,6 +77,7 @@ impl Task {
                     break first;
                 }
                 self.failed_ticks = 0;
+                self.lost_leader = None;
                 let Some(command) = self.commands.recv().await else { return };
                 self.table.execute(command);
             };
@@ -93,7 +100,10 @@ impl Task {
             tokio::select! {
                 done = &mut work => return Some(done),
                 Some(command) = self.commands.recv() => self.execute(command),
-                _ = self.ticks.tick() => self.tick(None),
+                _ = self.ticks.tick() => {
+                    let problem = self.calls.endpoints.current().problem();
+                    self.tick(problem.or_else(|| self.lost_leader.clone()));
+                }
             }
         }
         None
@@ -101,8 +111,10 @@ impl Task {
 
     /// Returns when the stream is no longer of use.
     async fn follow(&mut self, mut stream: Stream) {
-        let endpoints = Arc::clone(&self.calls.endpoints);
-        let mut replaced = endpoints.replaced(stream.index, self.calls.settings.stream_need);
+        self.lost_leader = None;
+        let monitor = Monitor::new(&self.calls.endpoints, stream.index);
+        let mut replaced = pin!(monitor.run(self.calls.settings.stream_need));
+        let mut ticks: u32 = 0;
         let mut is_revision_checked = false;
         // The login for the next stream, after a watch was refused. This stream is read meanwhile.
         let mut login = FuturesUnordered::new();
@@ -118,7 +130,11 @@ impl Task {
                     continue;
                 }
                 _ = self.ticks.tick() => {
-                    self.tick(Some(stream.index));
+                    self.tick(monitor.problem());
+                    ticks = ticks.wrapping_add(1);
+                    if ticks.is_multiple_of(REFRESH_TICKS) && monitor.reports_progress() {
+                        self.table.refresh_revisions();
+                    }
                     continue;
                 }
                 () = &mut replaced => return,
@@ -131,7 +147,7 @@ impl Task {
             };
             let response = match received {
                 Ok(response) => response,
-                Err(status) => return self.take_stream_failure(status),
+                Err(status) => return self.take_stream_failure(stream.index, status),
             };
             if response.created && !response.canceled && !is_revision_checked {
                 is_revision_checked = true;
@@ -168,11 +184,9 @@ impl Task {
         }
     }
 
-    /// `index` is that of the stream's endpoint, if there is a stream.
-    fn tick(&mut self, index: Option<usize>) {
-        let endpoints = &self.calls.endpoints;
-        let endpoint = index.map_or_else(|| endpoints.current(), |index| endpoints.get(index));
-        let Some(problem) = endpoint.problem() else {
+    /// `problem` is that of the watches' server.
+    fn tick(&mut self, problem: Option<Unusable>) {
+        let Some(problem) = problem else {
             self.failed_ticks = 0;
             return;
         };
@@ -206,12 +220,17 @@ impl Task {
     }
 
     /// Ends the watches that a new stream cannot help.
-    fn take_stream_failure(&mut self, status: Status) {
+    fn take_stream_failure(&mut self, index: usize, status: Status) {
         let error = error_of(&status);
         tracing::debug!(%error, "the watch stream has ended");
         // These are the codes of a connection or a stream that has broken.
         let is_interrupted =
             is_lost(&status) || matches!(status.code(), Code::Internal | Code::Cancelled);
+        if error == Error::NoLeader {
+            let endpoint = self.calls.endpoints.get(index);
+            endpoint.redial(Purpose::Watches);
+            self.lost_leader = Some(Unusable::of(&endpoint.url, &status));
+        }
         let end = WatchEnd::Broken(status);
         match error {
             Error::RequestTooLarge => self.table.end_largest_creation(end),
@@ -255,25 +274,20 @@ impl Task {
             return Ok(());
         }
         // A server does not answer while a watch starts in the future, as that of a new view does.
-        self.table.stop_those_after(revision(status.header));
+        let current = revision(status.header);
+        self.table.stop_those_after(current);
         let mut questions = interval(PROGRESS_INTERVAL);
         let mut unsent = VecDeque::new();
-        while self.table.has_running() {
+        while self.table.has_running_before(current) {
             tokio::select! {
                 _ = questions.tick(), if unsent.is_empty() => {
-                    unsent.extend(self.table.take_cancels());
-                    unsent.push_back(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                    unsent.extend(self.table.take_last_requests());
                 }
                 Ok(permit) = stream.requests.reserve(), if !unsent.is_empty() => {
                     permit.send(WatchRequest { request_union: unsent.pop_front() });
                 }
                 response = next(&mut stream.responses) => {
-                    let response = response?;
-                    if is_progress_of_all(&response) {
-                        self.table.advance_running(revision(response.header));
-                        break;
-                    }
-                    self.receive(stream.index, &stream.token, response);
+                    self.receive(stream.index, &stream.token, response?);
                 }
             }
         }
@@ -296,7 +310,7 @@ async fn refusal_of_login(calls: Calls, index: usize) -> Option<Failed> {
 
 async fn open(calls: Calls, first: RequestUnion) -> Result<Stream, Failed> {
     let _slow = paused_clock::slow_down();
-    let policy = calls.stream_policy();
+    let policy = calls.stream_policy(Purpose::Watches);
     // Even the only endpoint must pass a check then. It would confirm the watches, and leave them behind.
     if calls.endpoints.current().is_stalled() {
         calls.endpoints.reach(policy.need, policy.limit).await?;
@@ -310,31 +324,4 @@ async fn open(calls: Calls, first: RequestUnion) -> Result<Stream, Failed> {
     };
     let (index, (token, (requests, responses))) = calls.endpoints.send(policy, open).await?;
     Ok(Stream { index, token, requests, responses })
-}
-
-/// Whether this version of etcd answers a request for progress only after all earlier events. Kubernetes trusts
-/// the same versions.
-fn has_ordered_progress(version: &str) -> bool {
-    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-    match numbers[..] {
-        [3, 4, patch] => patch >= 31,
-        [3, 5, patch] => patch >= 13,
-        [major, minor, _] => (major, minor) >= (3, 6),
-        _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_is_trusted_only_if_it_cannot_overtake_events() {
-        for version in ["3.4.31", "3.5.13", "3.6.0-rc.1", "3.7.5", "4.0.0"] {
-            assert!(has_ordered_progress(version), "{version}");
-        }
-        for version in ["3.3.27", "3.4.23", "3.5.12", "3.7", ""] {
-            assert!(!has_ordered_progress(version), "{version}");
-        }
-    }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use kvorum::client::remote::{Call, Failed, Need, Policy};
+use kvorum::client::remote::{Call, Failed, Need, Policy, Purpose};
 
 use super::{Client, failure};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};
@@ -40,7 +40,8 @@ impl Client {
         self.wait_for_server().await?;
         let tell: Option<fn(&str)> = if limit == Duration::MAX { Some(tell_waiting) } else { None };
         let need = self.settings.need();
-        let policy = Policy { is_repeatable, need, proves: need, limit, tell };
+        let policy =
+            Policy { purpose: Purpose::Calls, is_repeatable, need, proves: need, limit, tell };
         let sent = self.endpoints.send(policy, call).await;
         let (index, answer) = sent.map_err(|failed| self.explain(failed))?;
         self.answered.set(index);
