@@ -3,8 +3,10 @@
 //! An endpoint without a scheme is an `https` URL if a TLS flag is set, else an `http` URL. Without
 //! `--cacert`, the CAs that the system trusts verify the server's certificate.
 
+use std::cell::OnceCell;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum::client::remote::{Credentials, Link, Need, endpoint_url, has_tls};
@@ -94,6 +96,8 @@ pub(crate) struct Settings {
     /// `--insecure-transport=false`.
     needs_tls: bool,
     tls: TlsSettings,
+    /// The files are read once for all clones, because a pipe such as `<(…)` has no data the second time.
+    loaded_tls: Rc<OnceCell<Result<ClientTls, String>>>,
 }
 
 impl Settings {
@@ -148,6 +152,7 @@ impl Settings {
                 server_name: discovered.map(str::to_owned),
                 ..TlsSettings::default()
             },
+            loaded_tls: Rc::default(),
         })
     }
 
@@ -172,8 +177,11 @@ impl Settings {
     }
 
     pub(crate) fn tls_for(&self, url: &str) -> Result<Option<ClientTls>, String> {
-        let tls = has_tls(url).then(|| ClientTls::load(self.tls.clone()));
-        tls.transpose().map_err(|error| error.to_string())
+        if !has_tls(url) {
+            return Ok(None);
+        }
+        let load = || ClientTls::load(self.tls.clone()).map_err(|error| error.to_string());
+        self.loaded_tls.get_or_init(load).clone().map(Some)
     }
 }
 

@@ -21,6 +21,7 @@ use super::json::Json;
 use super::notation::{int, quote};
 use super::output::{Format, Reply, unsupported, write};
 use super::text::Text;
+use super::words::are_empty;
 use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields, simple};
 use crate::program::cli::arguments::{string, switch};
 
@@ -137,7 +138,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure
                 "get command needs one argument as key and an optional argument as range_end",
             ));
         }
-        [_, _, _, ..] => return Err(too_many("get")),
+        [_, _, rest @ ..] if !are_empty(rest) => return Err(too_many("get")),
         [key, rest @ ..] => selected(arguments, key, rest.first())?,
     };
     if keys_only && count_only {
@@ -263,7 +264,7 @@ pub(super) fn put_request(
         }
         [key] if ignore_value => (key, Bytes::new()),
         [key] => (key, read().ok_or_else(missing)?.into()),
-        [key, value] => (key, bytes(value)),
+        [key, value, rest @ ..] if are_empty(rest) => (key, bytes(value)),
         _ => return Err(too_many("put")),
     };
     let lease = int(arguments.get("lease"), 16);

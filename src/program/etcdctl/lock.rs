@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::Error;
 use kvorum::client::remote::{RANGE, RETRY_PAUSE, error_of};
-use kvorum::client::{Guard, Session};
+use kvorum::client::{Guard, Session, prefix_range};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
@@ -107,6 +107,24 @@ impl Contender {
         self.client.send(RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() }).await
     }
 
+    /// Reads the key, because the guard learns of a deletion only a moment later. Waits for a server while the lease
+    /// lasts, so that the lock can also be released. After a signal, it waits only for the command's timeout.
+    async fn is_held(&self, guard: &Guard, signals: &mut Signals) -> Result<bool, Failure> {
+        let given_up = async {
+            tokio::select! {
+                () = self.lost(guard) => {}
+                _ = signals.next() => {}
+            }
+            tokio::time::sleep(self.limit).await;
+        };
+        tokio::select! {
+            found = self.read(guard.key()) => Ok(!found?.kvs.is_empty()),
+            () = given_up => {
+                Err(Failure::new("context deadline exceeded: the lock may have been lost"))
+            }
+        }
+    }
+
     async fn lost(&self, guard: &Guard) {
         guard.lost().await;
         self.is_lost.set(true);
@@ -154,7 +172,7 @@ fn lock(call: &Call) -> Result<(), Failure> {
             let (guard, own) = contender.acquire(name.as_bytes(), b"", &mut signals).await?;
             if let [program, arguments @ ..] = command {
                 let running = execute(program, arguments, guard.key(), &own);
-                return hold_during(&contender, &guard, program, running).await;
+                return hold_during(&contender, &guard, program, running, &mut signals).await;
             }
             call.print(&own)?;
             tokio::select! {
@@ -172,16 +190,14 @@ async fn hold_during(
     guard: &Guard,
     program: &OsString,
     running: impl Future<Output = Result<(), Failure>>,
+    signals: &mut Signals,
 ) -> Result<(), Failure> {
     let mut running = pin!(running);
     tokio::select! {
         ended = &mut running => {
+            let is_held = contender.is_held(guard, signals).await;
             ended?;
-            // The guard learns of a deletion only a moment later.
-            let Ok(found) = timeout(contender.limit, contender.read(guard.key())).await else {
-                return Err(Failure::new("context deadline exceeded: the lock may have been lost"));
-            };
-            if !found?.kvs.is_empty() {
+            if is_held? {
                 return Ok(());
             }
         }
@@ -258,6 +274,13 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
     })
 }
 
+/// etcd ends a refused `Observe` without an error. A read of the election's keys gets that error.
+async fn explain_refusal(client: &Client, name: &[u8]) -> Result<(), Failure> {
+    let (key, range_end) = prefix_range([name, b"/"].concat().into());
+    let read = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    client.send::<_, RangeResponse>(RANGE, read).await.map(drop)
+}
+
 /// Prints each leader until a signal.
 fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
     let mut client = call.connect()?;
@@ -272,11 +295,13 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
             loop {
                 let mut leaders = client.download(method, request.clone()).await?;
                 let mut replaced = pin!(client.replaced());
+                let mut has_answered = false;
                 let status = loop {
                     let message = tokio::select! {
                         message = leaders.message() => message,
                         () = &mut replaced => break None,
                     };
+                    has_answered |= matches!(message, Ok(Some(_)));
                     match message {
                         // A new stream begins with the current leader.
                         Ok(Some(LeaderResponse { kv, .. })) if kv == last => {}
@@ -289,7 +314,12 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
                             })?;
                             last = kv;
                         }
-                        Ok(None) => break None,
+                        Ok(None) => {
+                            if !has_answered {
+                                explain_refusal(&client, &request.name).await?;
+                            }
+                            break None;
+                        }
                         Err(status) => break Some(status),
                     }
                 };

@@ -95,6 +95,11 @@ impl Call {
         Client::new(&self.arguments).map_err(with_etcdctls_code)
     }
 
+    /// See [`Client::with_own_thread`].
+    fn connect_with_own_thread(&self) -> Result<Client, Failure> {
+        Client::with_own_thread(&self.arguments).map_err(with_etcdctls_code)
+    }
+
     /// Prints a response in the format of `--write-out`.
     fn print(&self, reply: &impl Reply) -> Result<(), Failure> {
         output::write(self.output.render(reply)?)

@@ -7,13 +7,14 @@ use std::ffi::OsString;
 use std::future::poll_fn;
 use std::io::{self, BufRead as _, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
-use std::process::Command as Process;
+use std::process::{Command as Process, Stdio};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum::Error;
 use kvorum::client::prefix_range;
-use kvorum::client::servers::{OnLeaderLoss, Subscription, WatchEnd};
+use kvorum::client::servers::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
@@ -128,7 +129,7 @@ fn watch(call: &Call) -> Result<(), Failure> {
         true => None,
         false => Some(parse(&call.arguments, split_arguments(&call.arguments, &variables)?)?),
     };
-    let client = call.connect()?;
+    let client = call.connect_with_own_thread()?;
     let lines = is_interactive.then(read_lines);
     let mut session = Session { call, client: &client, variables, watches: VecDeque::new(), lines };
     client.block_on(async {
@@ -164,14 +165,19 @@ struct Session<'a> {
 
 impl Session<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
+        // The watches whose commands run. Each prints its next response after that, and the others do not wait.
+        let mut executing = FuturesUnordered::new();
         loop {
             tokio::select! {
+                Some(watch) = executing.next() => self.watches.push_back(watch?),
                 (watch, received) = poll_fn(|context| poll_next(&mut self.watches, context)) => {
                     match received {
                         Ok(response) if response.canceled => self.show_cancellation(&response)?,
                         Ok(response) => {
-                            self.show(&response, &watch.command).await?;
-                            self.watches.push_back(watch);
+                            self.show(&response)?;
+                            executing.push(async move {
+                                execute_for(&watch.command, &response).await.map(|()| watch)
+                            });
                         }
                         Err(WatchEnd::Unopened(failed)) => return Err(self.client.explain(failed)),
                         Err(end) => self.show_end(&self.client.watch_failure(end).message)?,
@@ -225,8 +231,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Prints events or progress, and runs the command of their watch.
-    async fn show(&self, response: &WatchResponse, command: &[OsString]) -> Result<(), Failure> {
+    /// Prints events or progress.
+    fn show(&self, response: &WatchResponse) -> Result<(), Failure> {
         if response.created {
             return Ok(());
         }
@@ -234,8 +240,7 @@ impl Session<'_> {
         if response.events.is_empty() {
             write(format!("progress notify: {revision}\n"))?;
         }
-        self.call.print_next(response)?;
-        execute_for(command, revision, events(response)).await
+        self.call.print_next(response)
     }
 
     fn show_cancellation(&self, response: &WatchResponse) -> Result<(), Failure> {
@@ -243,6 +248,9 @@ impl Session<'_> {
             return self.show_end(&response.cancel_reason);
         }
         let _ = writeln!(io::stderr(), "watch was canceled ({})", Error::Compacted);
+        if response.cancel_reason == UNREAD_TOO_LONG {
+            let _ = writeln!(io::stderr(), "{UNREAD_TOO_LONG}");
+        }
         self.call.print(response)?;
         self.show_end("")
     }
@@ -285,23 +293,21 @@ async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Result<String,
 }
 
 /// Runs a command once for each event.
-async fn execute_for(
-    command: &[OsString],
-    revision: i64,
-    events: impl Iterator<Item = Event>,
-) -> Result<(), Failure> {
+async fn execute_for(command: &[OsString], response: &WatchResponse) -> Result<(), Failure> {
     let Some((program, arguments)) = command.split_first() else { return Ok(()) };
-    for event in events {
+    let revision = response.header.map_or(0, |header| header.revision);
+    for event in events(response) {
         let kind = event.r#type().as_str_name();
         let kv = event.kv.unwrap_or_default();
         let mut process = Process::new(program);
         process
             .args(arguments)
+            .stdin(Stdio::null())
             .env("ETCD_WATCH_REVISION", revision.to_string())
             .env("ETCD_WATCH_EVENT_TYPE", quote(kind.as_bytes()))
             .env("ETCD_WATCH_KEY", quote(&kv.key))
             .env("ETCD_WATCH_VALUE", quote(&kv.value));
-        // The connection must answer pings meanwhile.
+        // The other watches go on meanwhile.
         let ended = tokio::task::spawn_blocking(move || process.status()).await;
         let problem = match ended {
             Ok(Ok(status)) if status.success() => continue,

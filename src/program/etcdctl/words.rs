@@ -14,14 +14,21 @@ impl Call {
 
     /// The original ignores them, so `defrag HOST` would run on the default endpoint.
     pub(super) fn no_arguments(&self) -> Result<(), Failure> {
-        self.exactly("this command has no arguments; to name a server, use --endpoints")
-            .map(|[]| ())
+        if are_empty(&self.arguments.positional) {
+            return Ok(());
+        }
+        Err(bad_arguments("this command has no arguments; to name a server, use --endpoints"))
     }
 
     /// Returns the arguments. Fails with `message` if their number is not `N`.
     pub(super) fn exactly<const N: usize>(&self, message: &str) -> Result<[&str; N], Failure> {
         self.words()?.try_into().map_err(|_| bad_arguments(message))
     }
+}
+
+/// Scripts pass an empty argument for an option that they leave out, as in `"$lease_option"`.
+pub(super) fn are_empty(arguments: &[OsString]) -> bool {
+    arguments.iter().all(|argument| argument.is_empty())
 }
 
 /// Returns an argument as text.

@@ -8,6 +8,7 @@ use crate::common::ca::Ca;
 use crate::common::cluster::Cluster;
 use crate::common::judge;
 use crate::common::ports::free_port;
+use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until_blocking;
 use crate::shell::Shell;
@@ -63,6 +64,8 @@ fn input_is_read_as_scripts_give_it() {
             "ETCDCTL_ENDPOINT has no effect; did you mean ETCDCTL_ENDPOINTS?",
         ),
         ("etcdctl --dial-timeout=0 --keepalive-time=0 put k v", "OK"),
+        ("etcdctl put k empty '' && etcdctl get k l ''", "OK\nk\nempty\n"),
+        ("etcdctl member list ''", "started"),
         (r"printf '\nput k w\n\nget k\n' | etcdctl txn", "SUCCESS"),
         (r"printf 'secret\r\nsecret\r\n' | etcdctl user add root; etcdctl auth enable", "Enabled"),
         ("ETCDCTL_USER=\"'root:secret'\" etcdctl get k", "k\nw\n"),
@@ -183,6 +186,54 @@ fn a_lock_outlasts_an_outage_that_is_longer_than_the_dial_timeout() {
 }
 
 #[test]
+fn a_job_that_ends_while_the_server_is_away_succeeds_and_frees_its_lock() {
+    let (mut server, shell) = single(&[]);
+    let job = "sh -c 'echo begun; until [ -e done ]; do sleep 0.1; done'";
+    let mut lock =
+        shell.start(&format!("exec etcdctl --command-timeout=2s lock --ttl=600 job -- {job}"));
+    lock.wait_for_log("begun");
+    server.kill();
+    shell.ok("touch done");
+    // Longer than the timeouts of the read and of the revocation together.
+    std::thread::sleep(Duration::from_secs(5));
+    server.serve();
+    assert!(lock.ended().success(), "{}", lock.log());
+    assert_eq!(shell.ok("etcdctl get --prefix job/"), "");
+}
+
+#[test]
+fn the_command_of_a_watch_takes_no_input_and_delays_no_other_watch() {
+    let (_server, shell) = single(&[]);
+    shell.ok("etcdctl put release 1; echo 'cat; echo begun; until [ -e done ]; do sleep 0.1; done' > job");
+    let lines = "watch --rev=1 release -- sh job\\nwatch --rev=1 alarm\\n";
+    let mut watch = shell.start(&format!(
+        "{{ printf '{lines}'; until [ -e done ]; do sleep 0.1; done; }} | etcdctl watch -i"
+    ));
+    watch.wait_for_log("begun");
+    shell.ok("etcdctl put alarm fire");
+    watch.wait_for_log("fire");
+    shell.ok("touch done");
+    watch.ended();
+}
+
+#[test]
+fn a_watch_with_a_full_pipe_keeps_its_events_across_a_compaction() {
+    let (server, shell) = single(&[]);
+    let reader = "{ until [ -e go ]; do sleep 0.1; done; grep -c -m 20 '^PUT'; }";
+    let mut watch = shell.start(&format!("etcdctl watch --rev=1 k | {reader}"));
+    shell.ok("for n in $(seq 20); do head -c 1000000 /dev/zero | etcdctl put k; done");
+    until_blocking("the events to be sent", || {
+        let sent = Scrape::of(&server.client_address());
+        (sent.value("etcd_network_client_grpc_sent_bytes_total") > 20e6).then_some(())
+    });
+    shell.ok("etcdctl compact --physical 21; touch go");
+    watch.wait_for_log("20\n");
+    // The watch ends when it finds that its reader has left.
+    shell.ok("etcdctl put k last");
+    watch.ended();
+}
+
+#[test]
 fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
     let (port, ca, stranger) = (free_port(), Ca::new("ca"), Ca::new("stranger"));
     let mut shell = Shell::new(&format!("https://127.0.0.1:{port}"));
@@ -211,6 +262,9 @@ fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
         assert!(!said.contains("may have been executed"), "{said}");
     }
     shell.set("ETCDCTL_CERT", "root.crt").set("ETCDCTL_KEY", "root.key");
+    let from_pipes = "unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY; \
+        etcdctl --cacert <(cat ca.crt) --cert <(cat root.crt) --key <(cat root.key)";
+    shell.expect(&format!("{from_pipes} endpoint health"), 0, "is healthy");
     shell.ok("etcdctl user add root:secret; etcdctl auth enable");
     // Each new role makes the identity of the requests in progress old.
     shell.ok("for n in $(seq 25); do etcdctl role add r$n & etcdctl put k $n; wait $!; done");
@@ -324,4 +378,20 @@ fn a_mirror_copies_keys_and_changes_across_a_restart() {
     shell.ok("etcdctl del --prefix a/1; etcdctl put a/2 new; etcdctl compaction 3");
     is_equal();
     shell.expect(&format!("etcdctl make-mirror --rev=2 {to}"), 1, "has been compacted");
+}
+
+/// etcd ends the stream of such a user without an error.
+#[test]
+#[ignore = "needs etcd: just test-etcd"]
+fn an_observer_without_permission_is_told_so_by_etcd_too() {
+    for program in [kvorum(), judge::find().etcd] {
+        let server = TestServer::start(&program, &["--bcrypt-cost=4"]);
+        let shell = Shell::new(&server.client_url());
+        shell.ok("etcdctl user add root:secret; etcdctl user add app:secret; etcdctl auth enable");
+        shell.expect(
+            "timeout 60 etcdctl --user=app:secret elect --listen name",
+            1,
+            "permission denied",
+        );
+    }
 }

@@ -23,7 +23,7 @@ use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::server::client_urls;
 use kvorum::transport::connector;
 use prost::Message;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, Streaming};
@@ -75,13 +75,24 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(arguments: &Arguments) -> Result<Client, Failure> {
+        Client::in_runtime(arguments, Builder::new_current_thread())
+    }
+
+    /// A client whose watches and connections go on while the command blocks, for example on a full pipe.
+    pub(crate) fn with_own_thread(arguments: &Arguments) -> Result<Client, Failure> {
+        let mut builder = Builder::new_multi_thread();
+        builder.worker_threads(1);
+        Client::in_runtime(arguments, builder)
+    }
+
+    /// Only the first client of a command uses its `builder`.
+    fn in_runtime(arguments: &Arguments, mut builder: Builder) -> Result<Client, Failure> {
         let no_connection = |message: String| Failure::with_code(message, EXIT_BAD_CONNECTION);
         let runtime = match RUNTIME.with_borrow(Weak::upgrade) {
             Some(runtime) => runtime,
             None => {
                 connection::check_variables(arguments);
-                let new = tokio::runtime::Builder::new_current_thread().enable_all().build();
-                let new = new.map_err(|error| {
+                let new = builder.enable_all().build().map_err(|error| {
                     no_connection(format!("cannot start the async runtime: {error}"))
                 })?;
                 let new = Rc::new(new);
