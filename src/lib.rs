@@ -136,70 +136,127 @@
 
 #![forbid(unsafe_code)]
 
+// Each item below has `cfg(unix)`. Otherwise hundreds of other errors would follow this one.
+#[cfg(not(unix))]
+compile_error!(
+    "kvorum needs Linux, macOS or another Unix, and does not support Windows. List it under \
+     [target.'cfg(unix)'.dependencies] or [target.'cfg(unix)'.dev-dependencies] in Cargo.toml, and put \
+     #[cfg(unix)] on the code that uses it"
+);
+
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod client;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod config;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod engine;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod error;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod pb;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod saved_state;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod server;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod testing;
+#[warn(missing_debug_implementations)]
+#[cfg(unix)]
 pub mod version;
 
+#[cfg(unix)]
 mod advice;
+#[cfg(unix)]
 mod faults;
+#[cfg(unix)]
 mod invariant;
+#[cfg(unix)]
 mod lease;
+#[cfg(unix)]
 mod os;
+#[cfg(unix)]
 mod runtime;
 #[cfg(test)]
+#[cfg(unix)]
 mod simulation;
+#[cfg(unix)]
 mod trace;
 
 // Public only for this repository's binary, tests and tools, which use single modules. Programs
 // must not use them: they may change in any release.
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod api;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod auth;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod etcd_files;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod log;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod metrics;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod mvcc;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod peer;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod raft;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod random;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod shell;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod snapshot;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod startup;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod state;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod storage;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod tls;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod transport;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod usage;
 #[doc(hidden)]
+#[cfg(unix)]
 pub mod values;
 
+#[cfg(unix)]
 pub use client::Client;
+#[cfg(unix)]
 pub use config::Config;
+#[cfg(unix)]
 pub use engine::Engine;
+#[cfg(unix)]
 pub use error::Error;
+#[cfg(unix)]
 pub use server::{Fatal, Server, StartError};
 
 /// Compiles and runs the examples in README.md.

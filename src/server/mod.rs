@@ -198,6 +198,16 @@ pub struct Server {
     is_leaving: AtomicBool,
 }
 
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let client_urls: Vec<&str> = self.client_urls.iter().map(url::Url::as_str).collect();
+        f.debug_struct("Server")
+            .field("member_id", &format_args!("{:x}", self.engine.member_id()))
+            .field("client_urls", &client_urls)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Server {
     /// Starts a server and waits until it is ready: it has loaded its data, has a leader and
     /// accepts connections.

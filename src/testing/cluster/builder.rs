@@ -51,6 +51,16 @@ pub struct Builder {
     traces: Option<PathBuf>,
 }
 
+/// Leaves out the password of root, and the flags, which can have secrets too.
+impl std::fmt::Debug for Builder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Builder")
+            .field("members", &self.members)
+            .field("program", &self.program)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Default for Builder {
     fn default() -> Builder {
         Builder {

@@ -72,6 +72,12 @@ pub struct Cluster {
     directory: Arc<Directory>,
 }
 
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Cluster").field("endpoints", &self.endpoints()).finish_non_exhaustive()
+    }
+}
+
 impl Cluster {
     /// Starts so many members, and waits until they have a leader.
     ///

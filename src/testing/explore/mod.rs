@@ -89,6 +89,15 @@ pub struct Explorer {
     progress: Arc<dyn Fn(Line) + Send + Sync>,
 }
 
+impl std::fmt::Debug for Explorer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Explorer")
+            .field("builder", &self.builder)
+            .field("faults", &self.faults)
+            .finish_non_exhaustive()
+    }
+}
+
 impl Default for Explorer {
     fn default() -> Explorer {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);

@@ -59,6 +59,12 @@ pub struct Failover {
     pub say: fn(Line),
 }
 
+impl std::fmt::Debug for Failover {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Failover").field("builder", &self.builder).finish_non_exhaustive()
+    }
+}
+
 /// The processes of a service on one cluster. They end when this is dropped.
 pub trait Service {
     /// Starts those that do not run.
@@ -79,6 +85,7 @@ pub trait Service {
 }
 
 /// How a command has failed.
+#[derive(Debug)]
 pub struct Exit {
     /// `None` if it has not ended.
     pub code: Option<u8>,

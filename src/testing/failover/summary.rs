@@ -29,6 +29,12 @@ pub struct Summary {
     pub repeat: String,
 }
 
+impl std::fmt::Debug for Summary {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Summary").field("program", &self.program).finish_non_exhaustive()
+    }
+}
+
 /// The result of one scenario.
 pub(super) struct Outcome {
     pub(super) scenario: Scenario,

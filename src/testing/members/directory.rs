@@ -30,6 +30,12 @@ pub struct Directory {
     cleaner: Option<Cleaner>,
 }
 
+impl std::fmt::Debug for Directory {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Directory").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
 impl Directory {
     /// A new directory that is removed when this value is dropped, or when the process ends.
     pub(crate) fn temporary() -> io::Result<Directory> {

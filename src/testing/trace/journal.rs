@@ -12,6 +12,12 @@ use super::{Event, Exception, Reader, Situation};
 #[derive(Clone, Default)]
 pub struct Journal(Arc<Shared>);
 
+impl std::fmt::Debug for Journal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Journal").finish_non_exhaustive()
+    }
+}
+
 #[derive(Default)]
 struct Shared {
     readers: Mutex<Readers>,

@@ -72,7 +72,14 @@ pub struct Run<'a> {
     held: Option<HeldRequests>,
 }
 
+impl std::fmt::Debug for Run<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Run").field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}
+
 /// The requests of clients wait until this is dropped. See [`Run::releasing`].
+#[derive(Debug)]
 pub struct HeldRequests(
     #[expect(dead_code, reason = "it holds the lock")] OwnedRwLockWriteGuard<()>,
 );
