@@ -550,6 +550,9 @@ pub struct Responder {
     pub last_term: u64,
     #[prost(uint64, tag = "7")]
     pub last_index: u64,
+    /// The member of the last removal in its log, which need not be committed yet; 0 if it knows of none.
+    #[prost(fixed64, tag = "8")]
+    pub last_removed: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

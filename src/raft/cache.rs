@@ -21,6 +21,7 @@ use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::Configuration;
+use super::change::{Removal, last_removal};
 use crate::invariant::{Must as _, invariant};
 use crate::log::{Entry, HardState, Mark, Span};
 
@@ -106,6 +107,8 @@ pub struct LogCache {
     pub(super) on_disk: OnDisk,
     /// All members have the committed entries up to this index, as far as this one knows.
     pub(super) replicated: u64,
+    /// The last removal among the entries that the cache has had, unless another entry has replaced it.
+    pub(super) last_removal: Option<Removal>,
     pub(super) hard_state: HardState,
     pub(super) configuration: ConfState,
     /// Snapshots that are ready to send, by receiving member.
@@ -122,6 +125,7 @@ impl LogCache {
         hard_state: HardState,
         configuration: &Configuration,
     ) -> LogCache {
+        let last_removal = last_removal(&entries);
         let entries: VecDeque<_> = entries.iter().map(to_raft).collect();
         let bytes = entries.iter().map(size).sum();
         let configuration = conf_state(configuration);
@@ -131,6 +135,7 @@ impl LogCache {
             entries,
             on_disk: OnDisk::default(),
             replicated: 0,
+            last_removal,
             hard_state,
             configuration,
             offers: BTreeMap::new(),
@@ -144,6 +149,7 @@ impl LogCache {
         self.bytes = 0;
         self.entries.clear();
         self.on_disk.clear();
+        self.last_removal = None;
         self.configuration = configuration;
         self.offers.clear();
     }
@@ -185,6 +191,8 @@ impl LogCache {
         let kept = self.position(first.index).filter(|kept| *kept <= self.entries.len());
         let kept = kept.must("new entries begin in the log or at its end");
         self.bytes -= self.entries.drain(kept..).map(|entry| size(&entry)).sum::<usize>();
+        let kept_removal = self.last_removal.filter(|removal| removal.index < first.index);
+        self.last_removal = last_removal(entries).or(kept_removal);
         for entry in entries.iter().map(to_raft) {
             let (last, next) = (self.last(), Mark { index: entry.index, term: entry.term });
             invariant!(

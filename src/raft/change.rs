@@ -65,3 +65,23 @@ pub fn change_entry(place: Mark, change: Change, command: Vec<u8>) -> Result<Ent
 pub fn is_change(entry: &Entry) -> bool {
     entry.kind == EntryType::EntryConfChangeV2 as u8
 }
+
+/// An entry that removes a member.
+#[derive(Debug, Clone, Copy)]
+pub struct Removal {
+    /// The index of the entry.
+    pub index: u64,
+    /// The ID of the member.
+    pub member: u64,
+}
+
+/// The last one of these entries that removes a member.
+pub fn last_removal(entries: &[Entry]) -> Option<Removal> {
+    entries.iter().rev().filter(|entry| is_change(entry)).find_map(|entry| {
+        // An invalid change stops the member when it is committed.
+        let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
+        let mut singles = change.changes.iter();
+        let removal = singles.find(|one| one.change_type == ConfChangeType::RemoveNode)?;
+        Some(Removal { index: entry.index, member: removal.node_id })
+    })
+}

@@ -60,7 +60,7 @@ use crate::advice::re_add;
 use crate::log::{Entry, HardState, Mark};
 use cache::OnDisk;
 pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
-pub use change::{Change, change_entry, is_change};
+pub use change::{Change, Removal, change_entry, is_change, last_removal};
 use committed::Committed;
 use election::ElectionTimeout;
 use hand_over::HandOver;
@@ -382,6 +382,11 @@ impl Node {
     /// The index of the last entry in the log.
     pub fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
+    }
+
+    /// The member of the last removal in the log, which need not be committed yet.
+    pub fn last_removed(&self) -> Option<u64> {
+        self.raw.store().last_removal.map(|removal| removal.member)
     }
 
     /// The newest committed index.

@@ -16,7 +16,7 @@ use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
 /// See the module documentation. Each value has one writer: the raft thread writes `role`, `role_changed_at`,
-/// `committed`, `logged`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
+/// `committed`, `logged`, `last_removed`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`, and `lag_watch` writes `lags`.
 #[derive(Debug)]
@@ -47,6 +47,7 @@ pub(crate) struct Published {
     committed: AtomicU64,
     logged: AtomicU64,
     size_bytes: AtomicU64,
+    last_removed: AtomicU64,
     lone_leader: AtomicBool,
     boot_clock: BootClock,
     /// When leadership was last confirmed, by `boot_clock`.
@@ -74,6 +75,7 @@ impl Published {
             applied_term: AtomicU64::new(applied_term),
             committed: AtomicU64::new(applied),
             logged: AtomicU64::new(u64::MAX),
+            last_removed: AtomicU64::new(0),
             lone_leader: AtomicBool::new(false),
             confirmed: Mutex::default(),
             progress: watch::Sender::default(),
@@ -129,6 +131,15 @@ impl Published {
     /// Called by the raft thread before it passes entries to the apply thread.
     pub(super) fn set_logged(&self, index: u64) {
         self.logged.store(index, Ordering::Release);
+    }
+
+    /// The member of the last removal in the log, which need not be committed yet; 0 if there is none.
+    pub(crate) fn last_removed(&self) -> u64 {
+        self.last_removed.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_last_removed(&self, member: Option<u64>) {
+        self.last_removed.store(member.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Total size of all records in the state; the quota applies to it.

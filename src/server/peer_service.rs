@@ -309,7 +309,8 @@ impl Receiver for PeerService {
         // If a cluster of one has added a voter, it has no majority until that voter has
         // joined. Answer with this member's own list then.
         let has_leader = linearizable && self.is_up_to_date().await;
-        let responder = Some(Responder { has_leader, ..self.responder.clone() });
+        let last_removed = self.engine.shared().published.last_removed();
+        let responder = Some(Responder { has_leader, last_removed, ..self.responder.clone() });
         Ok(MembersResponse { responder, ..self.engine.members_response() })
     }
 

@@ -163,6 +163,7 @@ pub(crate) enum RaftFailure {
 impl RaftThread {
     /// A thread that has not run yet; its clock starts at `now`.
     pub(crate) fn new(parts: RaftParts, now: Instant) -> RaftThread {
+        parts.shared.published.set_last_removed(parts.node.last_removed());
         let next_tick = now + parts.tick;
         let reads = Reads::new(
             parts.shared.identity.member_id,
@@ -522,6 +523,7 @@ impl RaftThread {
                 self.reads.role_changed();
                 self.traces.lost();
             }
+            self.parts.shared.published.set_last_removed(self.parts.node.last_removed());
             for message in messages {
                 self.send(message);
             }

@@ -4,6 +4,7 @@ use crate::config::{ClusterState, Config, Url};
 use crate::log::{BOOTSTRAP, HardState};
 use crate::peer::directories::{Age, Directories, Usage};
 use crate::raft::Start;
+use crate::raft::last_removal;
 use crate::server::blocking::blocking;
 use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
@@ -72,6 +73,7 @@ pub(super) async fn read(
         let applied_index = recovery.state.applied().index;
         let begins_with_restore = recovery.start.start == RESTORED;
         let last_entry = recovery.start.last_entry();
+        let last_removed = last_removal(&recovery.start.entries).map(|removal| removal.member);
         let member_dir = prepared.place.member_dir();
         let peek =
             move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
@@ -82,6 +84,7 @@ pub(super) async fn read(
             directories: blocking(peek).await?,
             begins_with_restore,
             last_entry,
+            last_removed,
         });
     }
     Ok(found)

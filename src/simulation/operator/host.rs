@@ -128,6 +128,7 @@ impl Host {
             directories: Known::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
             last_entry: log.last(),
+            last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
         }))
     }
 

@@ -138,6 +138,7 @@ impl Site {
             name: format!("m{host}"),
             peer_urls: urls(host),
             has_leader: has_leader(&self.hosts, host),
+            last_removed: run.life.shared.published.last_removed(),
             ..Responder::default()
         });
         let cluster = MembersResponse { responder, ..self.answer(host)? };

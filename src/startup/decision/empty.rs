@@ -86,6 +86,11 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     if answer.is_empty() {
         return if has_same_start { None } else { Some(Objection::OtherFlags) };
     }
+    // An interrupted join of this node has asked for that removal. A member created now could help to commit it.
+    let last_removed = answer.cluster.responder.as_ref().map(|responder| responder.last_removed);
+    if last_removed == Some(founder.identity.member_id) {
+        return Some(Objection::HasData);
+    }
     let is_just_created = has_same_start && !members.iter().any(|member| answer.is_used(member));
     if is_just_created {
         return None;

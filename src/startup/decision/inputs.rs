@@ -102,6 +102,7 @@ impl Flags {
                 responder.may_force = self.force == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
+                responder.last_removed = own.last_removed.unwrap_or(0);
             }
             (Directory::Empty, Some(founder)) if self.mode == Mode::Auto => {
                 answer.cluster_id = founder.identity.cluster_id;
@@ -142,6 +143,8 @@ pub(crate) struct OwnMember {
     /// Whether its log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
     pub(crate) last_entry: Mark,
+    /// The member of the last removal in its log, which the checkpoint may lack.
+    pub(crate) last_removed: Option<u64>,
 }
 
 impl OwnMember {

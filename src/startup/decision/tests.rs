@@ -40,6 +40,7 @@ fn records(ids: &[u64]) -> Vec<MemberRecord> {
 fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
     let stored = Stored { ids: DirectoryIds::parse(directories).unwrap(), usage };
     OwnMember {
+        last_removed: None,
         identity: IDENTITY,
         members: records(members),
         applied_index: 9,
@@ -133,6 +134,16 @@ fn with_etcds_flags_an_empty_node_is_refused_only_if_a_peer_knows_its_id() {
     }
     let unlisted = Flags { founder: None, ..flags(Mode::New, &THREE) };
     assert_eq!(decided(&unlisted, &Directory::Empty, vec![]), Refuse(Refusal::NotListed));
+}
+
+#[test]
+fn with_auto_a_member_whose_removal_is_in_a_log_is_not_created() {
+    let late = |id| member(id, &THREE, "2=b,3=c");
+    for (removed, expected) in [(1, joins(&[2, 3], IDENTITY.cluster_id)), (3, Decision::Create)] {
+        let removing = with_responder(late(2), |responder| responder.last_removed = removed);
+        let answers = vec![removing, late(3)];
+        assert_eq!(decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers), expected);
+    }
 }
 
 #[test]
