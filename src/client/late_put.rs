@@ -24,7 +24,8 @@ const TURN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) async fn remove_orphans(client: Client, key: Bytes, turn: Arc<Mutex<()>>) -> Error {
     loop {
         let Err(error) = follow(&client, &key, &turn).await;
-        if error != Error::Compacted && !error.is_temporary() {
+        let may_pass = error == Error::Compacted || error.is_temporary() || error.is_ambiguous();
+        if !may_pass {
             return error;
         }
         sleep(RETRY_PAUSE).await;
@@ -33,6 +34,7 @@ pub(super) async fn remove_orphans(client: Client, key: Bytes, turn: Arc<Mutex<(
 
 async fn follow(client: &Client, key: &Bytes, turn: &Mutex<()>) -> Result<Infallible, Error> {
     loop {
+        // Only waits. The turn stays free during the read and the watch.
         while turn.try_lock().is_err() {
             sleep(TURN_POLL_INTERVAL).await;
         }
@@ -41,11 +43,10 @@ async fn follow(client: &Client, key: &Bytes, turn: &Mutex<()>) -> Result<Infall
             client.watch(key).start_revision(read.revision + 1).no_delete().await?.recv().await?;
             continue;
         };
-        // Otherwise a new lock has taken the key over, and deletes it at its release.
-        if let Ok(_turn) = turn.try_lock() {
-            // This delete can be late too. It must not hit the key of a later lock.
-            let is_same = Compare::mod_revision(key).equal(found.mod_revision);
-            client.txn().when(is_same).then(client.delete(key)).await?;
-        }
+        // A new lock takes the key over, and deletes it at its release.
+        let Ok(_turn) = turn.try_lock() else { continue };
+        // This delete can be late too. A later lock writes the key, so that the condition fails.
+        let is_unchanged = Compare::mod_revision(key).equal(found.mod_revision);
+        client.txn().when(is_unchanged).then(client.delete(key)).await?;
     }
 }

@@ -21,6 +21,9 @@ use crate::error::Error;
 use crate::os::task;
 use crate::pb::mvccpb::KeyValue;
 
+/// How often a session tries to take over its own key, which late requests can change meanwhile.
+const ADOPTIONS_MAX: usize = 8;
+
 /// The keys with one name.
 #[derive(Debug, Clone)]
 pub(super) struct Queue {
@@ -234,17 +237,34 @@ impl Place {
         created
     }
 
-    /// Puts the key. If the outcome is unknown, the key itself tells it.
+    /// Puts the key. If the outcome is unknown, a second attempt finds out whether the key exists.
     async fn put_or_resolve(&self, put: Put) -> Result<i64, Error> {
-        // The key exists already if the program has also given this lease to the Lock service.
-        match put.clone().prev_kv().await {
-            Ok(put) => Ok(put.prev_kv.map_or(put.revision, |earlier| earlier.create_revision)),
+        match self.create_or_adopt(&put).await {
             Err(error) if error.is_ambiguous() => {
                 self.session.expect_late_put(&self.client, &self.key);
-                self.put_if_missing(put).await
+                self.create_or_adopt(&put).await
             }
-            Err(error) => Err(error),
+            created => created,
         }
+    }
+
+    /// The key can exist already: from an attempt with an unknown outcome, or from the Lock service. Each write has a
+    /// condition, so a late one can create the key again, but cannot change the key of a guard.
+    async fn create_or_adopt(&self, put: &Put) -> Result<i64, Error> {
+        for _ in 0..ADOPTIONS_MAX {
+            let create = self.client.txn().when(self.created_at(0)).then(put.clone());
+            let mut done = create.otherwise(self.client.get(&self.key)).await?;
+            let Some(OpResponse::Get(mut found)) = done.responses.pop() else {
+                return Ok(done.revision);
+            };
+            let existing = found.kvs.pop().ok_or(Error::Corrupt)?;
+            // The write also makes a late delete of `late_put` miss the key.
+            let is_unchanged = Compare::mod_revision(&self.key).equal(existing.mod_revision);
+            if self.client.txn().when(is_unchanged).then(put.clone()).await?.succeeded {
+                return Ok(existing.create_revision);
+            }
+        }
+        Err(Error::TooManyConflicts)
     }
 
     /// This request can be repeated after a failure of its server, because it creates the key only once.

@@ -150,12 +150,12 @@ impl Session {
         }
         let removal = remove_orphans(client.clone(), key.clone(), self.turn(key));
         let deadline = self.deadline.clone();
-        let guard = async move {
+        let task = async move {
             let error = removal.await;
             tracing::warn!(%error, "cannot remove an unused key of a lock, so its session ends; check the user's permissions");
             deadline.end();
         };
-        late_puts.tasks.spawn_on(task::boxed(guard), &self.runtime);
+        late_puts.tasks.spawn_on(task::boxed(task), &self.runtime);
     }
 
     /// A session has one key in each queue. Its tasks use that key one after the other, in the order of

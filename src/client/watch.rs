@@ -104,7 +104,7 @@ impl Watch {
 ///
 /// It gets every change of its keys exactly once and in order. A watcher that is read slowly, or not at all,
 /// delays nothing else. It has a bounded queue, and reads the events that do not fit from the history later. With
-/// [`Client::connect`](super::Client::connect), the limit is 256 MiB for all watchers together.
+/// [`Client::connect`](super::Client::connect), all watchers share 256 MiB, of which one gets at most half.
 #[derive(Debug)]
 pub struct Watcher {
     responses: Responses,

@@ -64,7 +64,8 @@ pub struct Endpoint {
     pub url: String,
     /// The connection to it.
     pub remote: Remote,
-    /// The connection of the health checks. That of a stream must stay the same while the stream lasts.
+    /// The connection of the health checks. A failed check dials only that of the calls again, because the checks
+    /// of a stream must stay on the stream's connection.
     checked: Purpose,
     health: Mutex<Health>,
     answer_check: SingleFlight<CheckResult>,

@@ -182,7 +182,12 @@ impl Endpoints {
         loop {
             sleep(STREAM_CHECK_INTERVAL).await;
             let other_works = async {
-                own.overdue(STREAM_CHECK_PATIENCE).await;
+                // On a slow link, the answer can also wait behind the bytes of the other connections.
+                let shared = self.get(index);
+                tokio::join!(
+                    own.overdue(STREAM_CHECK_PATIENCE),
+                    shared.overdue(STREAM_CHECK_PATIENCE)
+                );
                 own.note_silence(need);
                 self.search_after(index, need).await
             };
@@ -199,7 +204,10 @@ impl Endpoints {
             tokio::select! {
                 biased;
                 () = own.passed(need) => {}
-                () = own.overdue(STREAM_CHECK_PATIENCE) => return own.redial(Purpose::Watches),
+                () = own.overdue(STREAM_CHECK_PATIENCE) => {
+                    own.redial(Purpose::Watches);
+                    return;
+                }
             }
         }
     }
@@ -383,8 +391,12 @@ impl<'a> Attempts<'a> {
     fn leave_failed(&self, index: usize, status: &Status) {
         let endpoint = self.endpoints.get(index);
         endpoint.note_failure(status);
-        // A broken connection is dialed again anyway.
-        if !is_broken(status) {
+        // A broken connection is dialed again anyway. These errors are those of a cluster that works.
+        let is_of_cluster = matches!(
+            error_of(status),
+            Error::TooManyRequests | Error::LeaderChanged | Error::ProposalDropped
+        );
+        if !is_broken(status) && !is_of_cluster {
             endpoint.redial(self.policy.purpose);
         }
         self.endpoints.leave(index);

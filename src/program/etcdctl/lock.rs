@@ -195,6 +195,7 @@ async fn hold_during(
     let mut running = pin!(running);
     tokio::select! {
         ended = &mut running => {
+            // Also after a failure, this waits for the server that must release the lock.
             let is_held = contender.is_held(guard, signals).await;
             ended?;
             if is_held? {

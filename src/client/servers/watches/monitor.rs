@@ -3,6 +3,7 @@
 //! Behind a load balancer, calls can reach another member than the stream. So the health checks use the stream's own
 //! connection, unless the server allows only one stream on it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use crate::client::remote::{
-    Endpoint, Endpoints, MEMBER_LIST, Need, Remote, STATUS, Unusable, error_of, is_lost,
+    Endpoint, Endpoints, MEMBER_LIST, Need, Remote, STATUS, Unusable, error_of,
 };
 use crate::error::Error;
 use crate::os::paused_clock;
@@ -30,8 +31,8 @@ pub(super) struct Monitor {
     index: usize,
     /// That endpoint, as the stream's connection reaches it.
     own: Endpoint,
-    /// Whether the connection has answered a call beside the stream.
-    has_room: AtomicBool,
+    /// Whether the connection has answered a call beside the stream. With a limit of one stream, it never does.
+    allows_calls: AtomicBool,
     reports_progress: AtomicBool,
 }
 
@@ -41,26 +42,30 @@ impl Monitor {
             endpoints: Arc::clone(endpoints),
             index,
             own: endpoints.get(index).of_watches(),
-            has_room: AtomicBool::new(false),
+            allows_calls: AtomicBool::new(false),
             reports_progress: AtomicBool::new(false),
         }
     }
 
     /// Returns when the stream should be replaced.
     pub(super) async fn run(&self, need: Need) {
-        let versions = async {
-            self.ask_for_version().await;
-            std::future::pending().await
+        let call_beside_stream = async {
+            sleep(FIRST_CHECK_DELAY).await;
+            self.own.passed(Need::Answer).await;
         };
         tokio::select! {
-            () = self.replaced(need) => {}
-            () = versions => {}
+            () = call_beside_stream => self.allows_calls.store(true, Ordering::Relaxed),
+            () = Arc::clone(&self.endpoints).replaced(self.index, need) => return,
+        }
+        tokio::select! {
+            () = self.endpoints.connection_replaced(&self.own, self.index, need) => {}
+            never = self.learn_version() => match never {},
         }
     }
 
     /// Why the member of the stream cannot be used, if its last health check has failed.
     pub(super) fn problem(&self) -> Option<Unusable> {
-        if self.has_room.load(Ordering::Relaxed) {
+        if self.allows_calls.load(Ordering::Relaxed) {
             self.own.problem()
         } else {
             self.endpoints.get(self.index).problem()
@@ -72,46 +77,31 @@ impl Monitor {
         self.reports_progress.load(Ordering::Relaxed)
     }
 
-    async fn replaced(&self, need: Need) {
-        let finds_room = async {
-            sleep(FIRST_CHECK_DELAY).await;
-            self.own.passed(Need::Answer).await;
-        };
-        tokio::select! {
-            () = finds_room => {}
-            () = Arc::clone(&self.endpoints).replaced(self.index, need) => return,
-        }
-        self.has_room.store(true, Ordering::Relaxed);
-        self.endpoints.connection_replaced(&self.own, self.index, need).await;
-    }
-
-    async fn ask_for_version(&self) {
-        sleep(FIRST_CHECK_DELAY).await;
-        let remote = self.endpoints.get(self.index).remote.for_health_checks();
+    async fn learn_version(&self) -> Infallible {
+        let remote = self.own.remote.for_health_checks();
         loop {
-            match reports_progress(&remote).await {
-                Ok(reports) => return self.reports_progress.store(reports, Ordering::Relaxed),
-                Err(status) if is_lost(&status) || error_of(&status) == Error::InvalidAuthToken => {
-                    sleep(VERSION_RETRY_PAUSE).await;
-                }
-                Err(_) => return,
+            if let Ok(is_trusted) = ask_about_progress(&remote).await {
+                self.reports_progress.store(is_trusted, Ordering::Relaxed);
+                return std::future::pending().await;
             }
+            sleep(VERSION_RETRY_PAUSE).await;
         }
     }
 }
 
-async fn reports_progress(remote: &Remote) -> Result<bool, Status> {
+/// Finds out the value of [`Monitor::reports_progress`].
+async fn ask_about_progress(remote: &Remote) -> Result<bool, Status> {
     let _slow = paused_clock::slow_down();
     let is_ordered = match ask::<StatusResponse>(remote, STATUS).await {
         Ok(status) => has_ordered_progress(&status.version),
-        // Only versions with ordered progress keep their status from some users.
+        // Some versions of etcd tell their status only to root. All of these have ordered progress.
         Err(status) if error_of(&status) == Error::PermissionDenied => true,
         Err(status) => return Err(status),
     };
     // etcd's gRPC proxy tells the version of its server, but logs an error for each request for progress. Only its own
-    // list of members has no cluster ID.
+    // list of members has no peer URLs.
     let list: MemberListResponse = ask(remote, MEMBER_LIST).await?;
-    let is_proxy = list.header.unwrap_or_default().cluster_id == 0;
+    let is_proxy = list.members.iter().all(|member| member.peer_ur_ls.is_empty());
     Ok(is_ordered && !is_proxy)
 }
 

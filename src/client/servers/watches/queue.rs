@@ -13,7 +13,7 @@ use crate::client::servers::calls::error_of_failed;
 use crate::error::Error;
 use crate::pb::etcdserverpb::WatchResponse;
 
-/// The limit for the unread responses of all watches of a client, in bytes. A paused watch can lose its place to a
+/// The budget for the unread responses of all watches of a client, in bytes. A paused watch can lose its place to a
 /// compaction, so ordinary programs must not reach it.
 const CLIENT_UNREAD_BYTES_MAX: usize = 256 << 20;
 /// A queue with fewer bytes is never full, so that a watcher which is read does not depend on the others. It takes a
@@ -130,8 +130,10 @@ pub(super) fn new(budget: &Budget) -> (Sender, Receiver) {
 impl Sender {
     pub(super) fn is_full(&self) -> bool {
         let Unread { own_bytes, budget } = &*self.unread;
-        own_bytes.load(Ordering::Relaxed) >= OWN_UNREAD_BYTES
-            && budget.unread_bytes.load(Ordering::Relaxed) >= budget.bytes_max
+        let free_bytes =
+            budget.bytes_max.saturating_sub(budget.unread_bytes.load(Ordering::Relaxed));
+        // A queue leaves as much free as it takes, so a forgotten watcher cannot use up the budget of the others.
+        own_bytes.load(Ordering::Relaxed) >= free_bytes.max(OWN_UNREAD_BYTES)
     }
 
     pub(super) fn push(&self, mut item: Item) {

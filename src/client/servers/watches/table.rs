@@ -34,13 +34,13 @@ use crate::pb::mvccpb::Event;
 const NO_ID: i64 = -1;
 /// The ID in a request that lets the server choose one.
 const AUTO_ID: i64 = 0;
-/// The first ID that the client chooses. A server that ignores it answers with 1, the ID after that of the first watch.
+/// The first ID that the client chooses, for the second watch. A server that ignores it answers with 1, so it must differ.
 const FIRST_OWN_ID: i64 = 2;
 /// Requests for progress that wait for the stream, and for their answers. Further ones are dropped.
 const PROGRESS_REQUESTS_MAX: usize = 16;
 
 /// The `cancel_reason` of a compacted watch if the client's limit is the cause.
-pub const UNREAD_TOO_LONG: &str = "the watch was paused, because 256 MiB of events were unread, and its next events \
+pub const UNREAD_TOO_LONG: &str = "the watch was paused, because too many events were unread, and its next events \
     were compacted meanwhile; read the events sooner, or keep more history";
 
 /// What a watch does when its servers have no leader.
@@ -85,11 +85,15 @@ struct Confirmed {
 }
 
 impl Confirmed {
-    /// Whether the answer with this number and this revision is certainly for a later request. An answer does not name
-    /// its request, and etcd leaves some out.
-    fn precedes(self, answer: u64, revision: i64) -> bool {
-        let has_later_revision = self.revision != 0 && revision > self.revision;
-        answer > self.after_requests || has_later_revision
+    /// Whether the last of this number of answers, which has this revision, is certainly for a later request. An
+    /// answer does not name its request, and etcd leaves some out.
+    fn precedes(self, answers: u64, revision: i64) -> bool {
+        // The earlier requests cannot have had more answers.
+        if answers > self.after_requests {
+            return true;
+        }
+        // The server cannot have known a later revision before the confirmation.
+        self.revision != 0 && revision > self.revision
     }
 }
 
@@ -186,7 +190,8 @@ struct OnStream {
     /// The number of IDs that the client has chosen. None is used twice: etcd would deliver the late events of a
     /// cancelled watch to the new one.
     own_ids: i64,
-    progress_requests: u64,
+    /// The requests for progress that were sent, and the answers to them.
+    sent_progress_requests: u64,
     progress_answers: u64,
     /// The answers that the readers of the watches have asked for, and have not got yet.
     awaited_progress: usize,
@@ -276,7 +281,7 @@ impl Table {
                 (self.stream.awaited_progress + 1).min(PROGRESS_REQUESTS_MAX);
         }
         self.wants_progress = false;
-        self.stream.progress_requests += 1;
+        self.stream.sent_progress_requests += 1;
         Some(RequestUnion::ProgressRequest(WatchProgressRequest {}))
     }
 
@@ -364,7 +369,7 @@ impl Table {
         };
         self.stream.running.insert(id, creation.key);
         let confirmed = Confirmed {
-            after_requests: self.stream.progress_requests,
+            after_requests: self.stream.sent_progress_requests,
             revision: revision(response.header),
         };
         watch.state = State::Running { id, confirmed };
@@ -394,9 +399,9 @@ impl Table {
 
     fn take_progress_of_all(&mut self, response: &WatchResponse) {
         self.stream.progress_answers += 1;
-        let (answer, reached) = (self.stream.progress_answers, revision(response.header));
+        let (answers, reached) = (self.stream.progress_answers, revision(response.header));
         let is_covered = |watch: &Watch| match watch.state {
-            State::Running { confirmed, .. } => confirmed.precedes(answer, reached),
+            State::Running { confirmed, .. } => confirmed.precedes(answers, reached),
             _ => false,
         };
         if self.stream.awaited_progress > 0 {
@@ -455,7 +460,7 @@ impl Table {
     pub(super) fn take_last_requests(&mut self) -> Vec<RequestUnion> {
         let mut requests: Vec<_> = self.stream.cancels.drain(..).map(cancel_request).collect();
         requests.push(RequestUnion::ProgressRequest(WatchProgressRequest {}));
-        self.stream.progress_requests += 1;
+        self.stream.sent_progress_requests += 1;
         requests
     }
 

@@ -10,7 +10,7 @@ use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use crate::pb::mvccpb::{Event, KeyValue};
 
-const CLIENT_BYTES_MAX: usize = 3 * OWN_UNREAD_BYTES;
+const CLIENT_BYTES_MAX: usize = 8 * OWN_UNREAD_BYTES;
 
 struct Rig {
     budget: Budget,
@@ -169,23 +169,25 @@ fn a_full_queue_pauses_its_watch_until_it_is_read() {
 }
 
 #[test]
-fn only_the_limit_of_the_client_pauses_a_watch_and_only_one_that_is_behind() {
+fn unread_watchers_leave_a_part_of_the_budget_to_the_others() {
     let mut rig = Rig::with(&[1, 1, 1]);
     for id in [0, 2, 3] {
         rig.confirm(id, 100);
     }
-    for (id, revision) in [(0, 2), (0, 3), (2, 2)] {
-        rig.receive(put(id, revision, OWN_UNREAD_BYTES));
+    // The first takes half of the budget, and the second half of the rest.
+    for (id, mib) in [(0, 4), (2, 2)] {
+        for revision in 1..=mib {
+            rig.receive(put(id, revision, OWN_UNREAD_BYTES));
+        }
+        assert_eq!(rig.requests(), [""; 0]);
+        rig.receive(put(id, mib + 1, 0));
+        assert_eq!(rig.requests(), [format!("cancel {id}")]);
     }
-    rig.receive(put(3, 2, 0));
-    rig.receive(put(3, 3, 0));
-    assert_eq!(rig.requests(), [""; 0]);
-    rig.receive(put(2, 3, 0));
-    assert_eq!(rig.requests(), ["cancel 2"]);
-
     // A watcher that is dropped frees its bytes.
-    rig.queues.remove(1);
-    rig.receive(put(0, 4, 0));
+    rig.queues.drain(..2);
+    for revision in 1..=4 {
+        rig.receive(put(3, revision, OWN_UNREAD_BYTES));
+    }
     assert_eq!(rig.requests(), [""; 0]);
 }
 
