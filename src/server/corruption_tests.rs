@@ -199,7 +199,7 @@ async fn a_member_that_differs_on_disk_does_not_serve_again() {
     for _ in 0..2 {
         // It does not wait for further answers, which would take 30 seconds.
         let started = timeout(Duration::from_secs(25), Server::start(configs[2].clone())).await;
-        let refused = started.expect("in time").err().expect("it does not serve").to_string();
+        let refused = started.expect("in time").expect_err("it does not serve").to_string();
         assert!(refused.starts_with("self-check: "), "{refused}");
     }
     for server in servers {
@@ -280,7 +280,7 @@ async fn a_member_whose_data_differs_does_not_start() {
         tamper(server).await;
     }
     last.shutdown().await.unwrap();
-    let refused = Server::start(configs[2].clone()).await.err().expect("it does not start");
+    let refused = Server::start(configs[2].clone()).await.expect_err("it does not start");
     assert!(matches!(refused, StartError::Inconsistent(_)), "{refused}");
     assert!(refused.to_string().contains(" found data inconsistency with peers"), "{refused}");
 }

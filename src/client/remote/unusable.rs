@@ -57,8 +57,7 @@ impl Unusable {
     /// Explains a failed connection, or shows the error of a server as Go's client does.
     pub fn of(url: &str, status: &Status) -> Unusable {
         if is_refused(status) {
-            let cause =
-                format!("{url} refuses requests, as a member does that has no leader or stops");
+            let cause = format!("{url} refuses requests; it may have no leader, or be stopping");
             return Unusable::new(cause, Check::Leader);
         }
         if is_broken(status)

@@ -138,7 +138,7 @@ pub(in crate::server) async fn be_added(
     loop {
         joiner.request.overdue = awaited.filter(|_| awaited_since.elapsed() >= PATIENCE);
         match joiner.step(url).await {
-            Ok(Step::Added(added)) => return Ok(added),
+            Ok(Step::Added(added)) => return Ok(*added),
             Ok(Step::Removed(id)) => {
                 answered = Instant::now();
                 let member = format!("{id:x}");
@@ -188,7 +188,7 @@ fn request(config: &Config, node: &StartingNode, peer_urls: &[String]) -> JoinRe
 
 /// What a member has done for the node.
 enum Step {
-    Added(Added),
+    Added(Box<Added>),
     Removed(u64),
     WaitsFor(Obstacle),
 }
@@ -210,7 +210,7 @@ impl Joiner<'_> {
         let JoinResponse { outcome, cluster } =
             self.calls.join(url, self.request.clone(), STEP_MAX).await?;
         match (outcome, cluster) {
-            (Some(Outcome::Added(id)), Some(cluster)) => Ok(Step::Added(Added { id, cluster })),
+            (Some(Outcome::Added(id)), Some(cluster)) => Ok(Step::Added(Box::new(Added { id, cluster }))),
             (Some(Outcome::Removed(id)), _) => Ok(Step::Removed(id)),
             (Some(Outcome::WaitsFor(obstacle)), _) => Ok(Step::WaitsFor(obstacle)),
             (Some(Outcome::Refused(reason)), _) => Err(Failure::Final(reason)),

@@ -215,7 +215,7 @@ async fn one_that_the_log_does_not_reach_back_to_costs_nothing() {
     for (what, lose) in LOSSES {
         fs::write(&of_counts, "not what it was").unwrap();
         lose(&member.current());
-        let error = start(&member.data_dir()).await.err().expect("it must not start");
+        let error = start(&member.data_dir()).await.expect_err("it must not start");
         assert!(!error.contains("echo") && error.contains("restore"), "{what}: {error}");
         // Who names it nevertheless still has the other.
         for is_damaged in [true, false] {

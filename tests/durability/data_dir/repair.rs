@@ -264,7 +264,7 @@ async fn a_damaged_log_is_not_healed() {
     fs::write(&segment, &bytes).unwrap();
     for _ in 0..2 {
         let refused = soon("a refusal", Server::start(config.clone())).await;
-        let error = refused.err().expect("it is refused").to_string();
+        let error = refused.expect_err("it is refused").to_string();
         for word in [segment.to_str().unwrap(), "ckpt-", "etcdctl member remove", "member add"] {
             assert!(error.contains(word), "{word:?} is not in {error}");
         }

@@ -5,9 +5,9 @@
 //! Subscription ◀── its queue ── task ◀──── responses ──── server
 //! ```
 //!
-//! The task always reads the stream, so a watcher that nobody reads delays nothing else. If such a watcher has used up its share of
-//! the client's budget, the task cancels such a watch at the server. It creates the watch again, after the last queued
-//! event, when the queue has been read. After a failure, it does the same for all watches on a new stream.
+//! The task always reads the stream, so a watcher that nobody reads delays nothing else. If such a watcher has used
+//! its share of the client's budget, the task cancels its watch at the server. It creates the watch again, after the
+//! last queued event, when the queue has been read. After a failure, it does the same for all watches on a new stream.
 //!
 //! | Module | Job |
 //! |---|---|

@@ -34,7 +34,7 @@ use crate::pb::mvccpb::Event;
 const NO_ID: i64 = -1;
 /// The ID in a request that lets the server choose one.
 const AUTO_ID: i64 = 0;
-/// The first ID that the client chooses, for the second watch. A server that ignores it answers with 1, so it must differ.
+/// The ID that the client chooses for the second watch. A server that ignores it answers with 1, so it must differ.
 const FIRST_OWN_ID: i64 = 2;
 /// Requests for progress that wait for the stream, and for their answers. Further ones are dropped.
 const PROGRESS_REQUESTS_MAX: usize = 16;
