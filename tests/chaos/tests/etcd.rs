@@ -3,8 +3,7 @@
 //! place after another, and each change must be found.
 //!
 //! `KVORUM_CHAOS_SERVER` selects another program, which must keep all guarantees. The default is
-//! the etcd that kvorum is compared with (`tests/judge/build.sh`). If there is none, the test
-//! prints that and passes.
+//! the etcd that kvorum is compared with (`tests/judge/build.sh`).
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,10 +14,8 @@ use kvorum_chaos::history::{Answer, Content, History, Outcome, Request};
 
 /// How long things are broken.
 const SECONDS: &str = "20";
-/// What etcd 3.7 does not keep: a leader that was stopped or cut off renews leases as long as it
-/// believes that it leads, since one whose clock ticks does not ask the others any more
-/// (etcd-io/etcd#18428). The next leader, which counts from its election, ends them early.
-const NOT_KEPT: Guarantee = Guarantee::LeaseNeverEarly;
+/// The guarantees that etcd 3.7 does not keep. README.md explains why.
+const NOT_KEPT: [Guarantee; 2] = [Guarantee::LeaseNeverEarly, Guarantee::WatchCreated];
 /// The exit code that says that a promise was broken.
 const BROKEN: i32 = 1;
 
@@ -51,7 +48,7 @@ fn etcd_keeps_its_promises() {
     let report: serde_json::Value = serde_json::from_slice(&report).unwrap();
     let history = History::read(&dir.join("history.jsonl")).unwrap();
     let broken = check(&history).broken;
-    let is_all_forgiven = broken.keys().all(|name| is_forgiven && *name == NOT_KEPT);
+    let is_all_forgiven = broken.keys().all(|name| is_forgiven && NOT_KEPT.contains(name));
     assert!(is_all_forgiven, "{broken:?}: {}", failed());
     assert_eq!(output.status.success(), broken.is_empty(), "{}", failed());
     let told = serde_json::to_value(&broken).unwrap();

@@ -58,6 +58,8 @@ pub enum Guarantee {
     MemberMonotonic,
     /// Each key's operations are linearizable, whatever the revisions are.
     General,
+    /// A watch starts and has its options at the revision of the response that confirms its creation.
+    WatchCreated,
     /// Events match what the watch asked for.
     WatchFilter,
     /// Events come in the order of revisions.

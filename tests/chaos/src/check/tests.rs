@@ -556,6 +556,38 @@ fn a_wrong_previous_value_is_found_and_a_missing_one_unless_compacted() {
     passes(&history);
 }
 
+/// A history whose watch of "a" has no start revision, and was created at `revision`. Its events are at 2, 4, 5 and 8.
+fn with_watch_created_at(revision: i64) -> History {
+    let mut history = sound().finish();
+    history.watches[3].start = 0;
+    history.watches[3].messages[0].revision = revision;
+    history
+}
+
+#[test]
+fn a_race_with_the_creation_of_a_watch_breaks_only_its_own_guarantee() {
+    let broken_guarantees = |history| broken(&history).broken.into_keys().collect::<Vec<_>>();
+    passes(&with_watch_created_at(1));
+    assert_eq!(broken_guarantees(with_watch_created_at(2)), [Guarantee::WatchCreated]);
+
+    let mut history = with_watch_created_at(3);
+    history.watches[3].messages.remove(1);
+    passes(&history);
+    events(&mut history.watches[3], 0)[0].prev = None;
+    assert_eq!(broken_guarantees(history), [Guarantee::WatchCreated]);
+}
+
+#[test]
+fn a_race_with_the_creation_of_a_watch_hides_no_other_violation() {
+    let mut history = with_watch_created_at(4);
+    history.watches[3].messages.remove(2);
+    finds(&history, Guarantee::WatchReliable);
+
+    let mut history = with_watch_created_at(2);
+    events(&mut history.watches[3], 1)[0].prev = None;
+    finds(&history, Guarantee::WatchPrevKv);
+}
+
 #[test]
 fn a_watch_that_is_ended_as_compacted_without_reason_is_found() {
     let mut history = sound().finish();

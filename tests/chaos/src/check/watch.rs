@@ -8,6 +8,7 @@ use crate::history::{Content, Event, History, Kv, Message, Outcome, Request, Wat
 pub(super) fn check(history: &History, truth: &Truth, checks: &mut Checks) {
     let compactions = Compactions::new(history);
     for watch in &history.watches {
+        check_created(watch, checks);
         check_order(watch, checks);
         check_against(watch, truth, checks);
         check_compacted(watch, &compactions, checks);
@@ -47,11 +48,22 @@ impl Watch {
             && !(is_delete && self.no_delete || !is_delete && self.no_put)
     }
 
+    /// The revision of the response that confirmed its creation.
+    fn created_at(&self) -> Option<i64> {
+        let created = self.messages.iter().find(|message| message.content == Content::Created);
+        created.map(|message| message.revision)
+    }
+
+    /// Whether the server may have delivered this revision while it was creating the watch. The revision
+    /// after that of the response counts too, because a write's events can precede its new revision.
+    fn was_being_created_at(&self, revision: i64) -> bool {
+        self.created_at().is_some_and(|created| revision <= created + 1)
+    }
+
     /// The first revision that it must tell of, once that is known.
     fn first(&self) -> Option<i64> {
-        let created = self.messages.iter().find(|message| message.content == Content::Created);
         match self.start {
-            0 => created.map(|message| message.revision + 1),
+            0 => self.created_at().map(|created| created + 1),
             start => Some(start),
         }
     }
@@ -61,6 +73,20 @@ fn events(message: &Message) -> &[Event] {
     match &message.content {
         Content::Events(events) => events,
         _ => &[],
+    }
+}
+
+/// A watch without a start revision gets only events after the revision of its creation.
+fn check_created(watch: &Watch, checks: &mut Checks) {
+    if watch.start != 0 {
+        return;
+    }
+    let Some(created) = watch.created_at() else { return };
+    for event in watch.messages.iter().flat_map(events) {
+        let revision = event.kv.mod_revision;
+        checks.check(Guarantee::WatchCreated, revision > created, || {
+            format!("{}: event at {revision}, but created at {created}", watch.name())
+        });
     }
 }
 
@@ -122,6 +148,8 @@ fn check_against(watch: &Watch, truth: &Truth, checks: &mut Checks) {
     let promised = progress.map(|message| message.revision).max().unwrap_or(0);
     let last_event = got.last().map_or(0, |(revision, _)| *revision);
     let until = promised.max(last_event);
+    // `check_created` and `check_order` report earlier events. From the first of them, nothing may be missing.
+    let first = got.first().map_or(first, |(revision, _)| first.min(*revision));
     let mut rest = got.as_slice();
     for revision in first.max(1)..=until.min(truth.last()) {
         for change in truth.changes(revision) {
@@ -192,7 +220,12 @@ fn check_previous(
         let before: Option<&Kv> = state.get(&event.kv.key);
         let fits = event.prev.as_ref() == before
             || event.prev.is_none() && compactions.may_have_reached(revision, at_us);
-        checks.check(Guarantee::WatchPrevKv, fits, || {
+        let guarantee = if event.prev.is_none() && watch.was_being_created_at(revision) {
+            Guarantee::WatchCreated
+        } else {
+            Guarantee::WatchPrevKv
+        };
+        checks.check(guarantee, fits, || {
             let Event { prev, .. } = event;
             format!("{}: at {revision} the previous was {before:?}, not {prev:?}", watch.name())
         });
