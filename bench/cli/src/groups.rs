@@ -12,6 +12,7 @@ pub enum Group {
     Watch,
     Cluster,
     SlowDisk,
+    Maintenance,
     Kubernetes,
     Million,
     BeyondMemory,
@@ -62,7 +63,7 @@ const fn spec(group: Group, name: &'static str, subject: &'static str) -> Spec {
 }
 
 /// All groups, in the order in which `all` runs them.
-pub static GROUPS: [Spec; 24] = [
+pub static GROUPS: [Spec; 25] = [
     Spec {
         seconds: 1.0,
         ..spec(Group::Headline, "headline", "puts, gets and memory of one member and of three")
@@ -82,6 +83,10 @@ pub static GROUPS: [Spec; 24] = [
     Spec {
         baseline: Baseline::None,
         ..spec(Group::SlowDisk, "slow-disk", "three members in one process, one with a slow disk")
+    },
+    Spec {
+        seconds: 3.0,
+        ..spec(Group::Maintenance, "maintenance", "a steady load during growth and maintenance")
     },
     spec(Group::Kubernetes, "kubernetes", "5,000 nodes and 150,000 pods, as synthetic objects"),
     spec(Group::Million, "million", "1,000,000 keys of 1 KiB: memory, starts and a compaction"),
@@ -143,7 +148,7 @@ pub static GROUPS: [Spec; 24] = [
     Spec {
         baseline: Baseline::Before,
         rounds: 1,
-        ..spec(Group::Count, "count", "instructions and system calls; needs perf or valgrind")
+        ..spec(Group::Count, "count", "instructions, system calls, sleeps; needs perf or valgrind")
     },
 ];
 
@@ -151,7 +156,7 @@ pub static GROUPS: [Spec; 24] = [
 pub const QUICK: [Group; 2] = [Group::Headline, Group::Calls];
 
 /// The groups of the first section of docs/performance.md.
-pub const TABLES: [Group; 10] = [
+pub const TABLES: [Group; 11] = [
     Group::OneClient,
     Group::ManyClients,
     Group::Requests,
@@ -159,12 +164,13 @@ pub const TABLES: [Group; 10] = [
     Group::Watch,
     Group::Cluster,
     Group::SlowDisk,
+    Group::Maintenance,
     Group::Kubernetes,
     Group::Million,
     Group::BeyondMemory,
 ];
 
-/// The rows of [`Group::Count`], which `--only` selects.
+/// The rows of [`Group::Count`] with instructions and system calls. `--only` selects them.
 pub const COUNT_ROWS: [&str; 9] = [
     "put, 1 client",
     "put, 100 clients",
@@ -175,6 +181,17 @@ pub const COUNT_ROWS: [&str; 9] = [
     "lease keepalive, 100 clients",
     "event for 1,000 watchers",
     "event for 1,000 watchers, unknown client",
+];
+
+/// The rows of [`Group::Count`] with sleeps. `--only` selects them.
+pub const SLEEP_ROWS: [&str; 7] = [
+    "get, 1 client",
+    "put, 1 client",
+    "put, 1 client, no fsync",
+    "get, 1 client, leader of three",
+    "get, 1 client, follower of three",
+    "put, 1 client, leader of three",
+    "put, 1 client, follower of three",
 ];
 
 /// The groups that `names` select and `skipped` do not, each once, in the order of `names`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, PutRequest,
-    StatusRequest, StatusResponse,
+    SnapshotRequest, StatusRequest, StatusResponse,
 };
 use prost::Message;
 
@@ -39,6 +39,15 @@ pub async fn defragment(endpoint: &str) -> Result<(), Failure> {
     let method = "etcdserverpb.Maintenance/Defragment";
     let _: DefragmentResponse = call(endpoint, method, &DefragmentRequest {}, WORK_TIMEOUT).await?;
     Ok(())
+}
+
+/// Reads a snapshot as `etcdctl snapshot save` does, and discards it.
+pub async fn snapshot(endpoint: &str) -> Result<(), Failure> {
+    let mut connection = Connection::open(endpoint).await?;
+    let path = connection.path("etcdserverpb.Maintenance/Snapshot")?;
+    let read = connection.discard(&path, frame(&SnapshotRequest {}));
+    let read = tokio::time::timeout(WORK_TIMEOUT, read).await;
+    read.map_err(|_| format!("the snapshot of {endpoint} has not ended after {WORK_TIMEOUT:?}"))?
 }
 
 /// One call on a connection of its own.

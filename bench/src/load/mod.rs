@@ -2,7 +2,7 @@
 //!
 //! The generator is one thread. It has its own gRPC [`client`], and encodes its [`requests`] in advance.
 //! In a [`workload`], each client sends its next request when it has the last response, so a slower
-//! server gets less load. [`puts`] and [`watchers`] send at a steady rate instead.
+//! server gets less load. [`paced`] and [`watchers`] send at a steady rate instead.
 
 pub mod calls;
 pub mod client;
@@ -11,8 +11,8 @@ pub mod fill;
 pub mod histogram;
 pub mod meter;
 pub mod objects;
+pub mod paced;
 pub mod probe;
-pub mod puts;
 pub mod requests;
 pub mod usage;
 pub mod values;

@@ -1,4 +1,4 @@
-//! The processor time and memory of processes, from `/proc`, and their limit on open files.
+//! The processor time, sleeps and memory of processes, from `/proc`, and their limit on open files.
 
 use std::cell::Cell;
 use std::fs;
@@ -100,6 +100,21 @@ impl PeakMemory {
 /// Processor time of all of `pids`; `None` if there are none or one is gone.
 pub fn cpu_of_all(pids: &[u32]) -> Option<Duration> {
     (!pids.is_empty()).then(|| pids.iter().map(|pid| cpu(*pid)).sum()).flatten()
+}
+
+/// The voluntary context switches of all running threads of `pids`; `None` if a process is gone.
+pub fn sleeps_of_all(pids: &[u32]) -> Option<u64> {
+    let mut sleeps = 0;
+    for pid in pids {
+        for thread in fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten() {
+            // The thread may have ended since the directory was read.
+            let Ok(status) = fs::read_to_string(thread.path().join("status")) else { continue };
+            let count =
+                status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
+            sleeps += count?.trim().parse::<u64>().ok()?;
+        }
+    }
+    Some(sleeps)
 }
 
 /// Memory that all of `pids` hold, in bytes; `None` if there are none or one is gone.

@@ -16,7 +16,7 @@ use crate::error::Failure;
 use crate::load::client::{Connection, Stream, frame};
 use crate::load::histogram::Histogram;
 use crate::load::meter::{Meter, Outcome};
-use crate::load::puts::TIMER;
+use crate::load::paced::TIMER;
 use crate::load::watch_stream::{self, WATCHERS_PER_STREAM};
 use crate::load::workload::VALUE_BYTES;
 use crate::load::{requests, values};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::error::{Disturbed, Failure};
 use crate::load::meter::Outcome;
-use crate::load::puts::Latencies;
+use crate::load::paced::Latencies;
 use crate::load::usage;
 use crate::report::numbers::{MIB, median, micros, precise};
 

@@ -4,7 +4,7 @@
 //! *typical p99* is the median of the p99s of each second. A few slow seconds do not move it, and a lasting
 //! slowdown does.
 
-use crate::load::puts::{Latencies, RATE};
+use crate::load::paced::{Latencies, RATE};
 use crate::report::figures::Figures;
 use crate::report::numbers::{median, percentile};
 

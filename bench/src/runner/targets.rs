@@ -13,7 +13,8 @@ use crate::report::slowdown;
 use crate::scenarios::test_clusters::{self, Way};
 use crate::scenarios::{
     beyond_memory, catchup, ceiling, churn, count, failover, headline, idle, kubernetes, lists,
-    million, one_client, rolling, single, sled, slow_disk, state_reset, throughput, window,
+    maintenance, million, one_client, rolling, single, sled, sleeps, slow_disk, state_reset,
+    throughput, window,
 };
 use crate::servers::counter::INSTRUCTIONS;
 
@@ -78,6 +79,14 @@ pub fn of(group: Group, options: &Options) -> Vec<Target> {
         Group::Count => {
             for row in COUNT_ROWS.iter().filter(|row| options.selects_row(row)) {
                 targets.push(Target::new(&count::figure(row, INSTRUCTIONS), Amount, AtMost(1.05)));
+            }
+            for row in sleeps::ROWS.iter().filter(|row| options.selects_row(row.name)) {
+                targets.push(Target::new(&row.figure(), Amount, Below(row.sleeps_max)));
+            }
+        }
+        Group::Maintenance => {
+            for name in maintenance::PHASES.iter().flat_map(|phase| phase.figures()) {
+                targets.push(Target::new(&name, P99, AtMost(1.0)));
             }
         }
         _ => {}

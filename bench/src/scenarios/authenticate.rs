@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use crate::error::Failure;
 use crate::load::client::{Connection, frame};
 use crate::load::client_thread::{self, ClientThread};
-use crate::load::puts::{Latencies, Puts, RATE};
+use crate::load::paced::{Latencies, Paced, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{calls, usage};
 use crate::report::figures::Figures;
@@ -75,7 +75,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     let token = Some(writer.token.as_str());
 
     let usual_cpu = Cpu::of(&server);
-    let usual = Puts::alone(&endpoint, RATE, token, USUAL).await?;
+    let usual = Paced::puts_for(&endpoint, RATE, token, USUAL).await?;
     figures.amount("CPU before", usual_cpu.percent(), "% of a processor");
 
     let thread = {
@@ -88,7 +88,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     let thread = thread.await?;
     figures.memory("memory before", &[server.pid()])?;
     let memory = usage::PeakMemory::start(server.pid());
-    let puts = Puts::start(&endpoint, RATE, token).await?;
+    let puts = Paced::puts(&endpoint, RATE, token).await?;
     let meanwhile_cpu = Cpu::of(&server);
     let (all_once, authentications) = tokio::time::timeout(TIMEOUT, thread.go())
         .await

@@ -16,7 +16,7 @@ use kvorum::pb::etcdserverpb::WatchCreateRequest;
 use crate::error::Failure;
 use crate::load::client::{Connection, Stream};
 use crate::load::client_thread::{self, ClientThread};
-use crate::load::puts::{Puts, RATE};
+use crate::load::paced::{Paced, RATE};
 use crate::load::requests::{PREFIX, PREFIX_END};
 use crate::load::{usage, watch_stream};
 use crate::report::figures::Figures;
@@ -45,7 +45,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     usage::allow_connections(connection_count + watch_count)?;
     let server = plan.server(side).await?;
     let endpoint = server.endpoint().to_owned();
-    let usual = Puts::alone(&endpoint, RATE, None, USUAL).await?;
+    let usual = Paced::puts_for(&endpoint, RATE, None, USUAL).await?;
     let before = usage::resident_bytes(server.pid()).ok_or("the server has ended")?;
     figures.size("memory before", before);
 
@@ -61,7 +61,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
     let at = endpoint.clone();
     let watch = async move || watch(client_thread::connect(&at, watch_count).await?).await;
     let watches = ClientThread::start(watch, async |_| ()).await?;
-    slowdown::record(figures, usual, Puts::alone(&endpoint, RATE, None, plan.duration).await?);
+    slowdown::record(figures, usual, Paced::puts_for(&endpoint, RATE, None, plan.duration).await?);
     figures.size("memory with the watches, at most", memory.most_bytes());
     figures.amount(PER_WATCH, kib_each(connected, memory.most_bytes(), watch_count), "KiB");
 

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::error::Failure;
-use crate::load::puts::{Puts, RATE};
+use crate::load::paced::{Paced, RATE};
 use crate::load::workload::{self, Kind, Load};
 use crate::load::{calls, fill};
 use crate::report::figures::Figures;
@@ -80,15 +80,15 @@ pub async fn measure(
     let per_version = per_key(one_version, server.anonymous_bytes()?);
     figures.amount("anonymous memory per additional version, after a start", per_version, "B");
     tokio::time::sleep(SETTLING).await;
-    let usual = Puts::alone(&endpoint, RATE, None, plan.duration.max(PUTS_MIN)).await?;
+    let usual = Paced::puts_for(&endpoint, RATE, None, plan.duration.max(PUTS_MIN)).await?;
     figures.paced(USUAL, usual);
-    let puts = Puts::start(&endpoint, RATE, None).await?;
+    let puts = Paced::puts(&endpoint, RATE, None).await?;
     let begun = Instant::now();
     calls::compact(&endpoint, 0).await?;
     figures.time("the compaction", begun.elapsed());
     tokio::time::sleep_until((begun + PUTS_MIN).into()).await;
     figures.paced(MEANWHILE, puts.done().await);
-    let (puts, compacted) = (Puts::start(&endpoint, RATE, None).await?, Instant::now());
+    let (puts, compacted) = (Paced::puts(&endpoint, RATE, None).await?, Instant::now());
     tokio::time::sleep(plan.duration.max(PUTS_MIN)).await;
     while compacted.elapsed() < REPLACING_MAX
         && is_replacing_files(&server.member.data_dir(), server.pid())?

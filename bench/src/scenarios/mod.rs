@@ -15,6 +15,7 @@ pub mod headline;
 pub mod idle;
 pub mod kubernetes;
 pub mod lists;
+pub mod maintenance;
 pub mod million;
 pub mod one_client;
 pub mod physical;
@@ -22,6 +23,7 @@ pub mod plan;
 pub mod rolling;
 pub mod single;
 pub mod sled;
+pub mod sleeps;
 pub mod slow_disk;
 pub mod state_reset;
 pub mod test_clusters;
@@ -77,6 +79,7 @@ pub async fn measure(
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::measure(plan, side, figures).await,
         Group::SlowDisk => slow_disk::measure(plan, figures).await,
+        Group::Maintenance => maintenance::measure(plan, side, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
         // The compaction takes long, and no limit depends on it.
         Group::Million => million::measure(plan, side, round == 0, figures).await,
@@ -92,6 +95,9 @@ pub async fn measure(
         Group::StateReset => state_reset::measure(plan, side, figures).await,
         Group::Authenticate => authenticate::measure(plan, side, figures).await,
         Group::Idle => idle::measure(plan, side, figures).await,
-        Group::Count => count::measure(plan, side, figures).await,
+        Group::Count => {
+            count::measure(plan, side, figures).await?;
+            sleeps::measure(plan, side, figures).await
+        }
     }
 }

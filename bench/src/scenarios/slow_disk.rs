@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use crate::error::{Disturbed, Failure};
-use crate::load::puts::Puts;
+use crate::load::paced::Paced;
 use crate::report::figures::Figures;
 use crate::scenarios::plan::Plan;
 use crate::servers::in_process;
@@ -42,9 +42,9 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
         ready.split(' ').map(|url| url.trim_start_matches("http://")).collect();
     let first = leader(&mut cluster).await?;
     let start = async |offset: usize| {
-        Puts::start(endpoints[(first + offset) % endpoints.len()], RATE, None).await
+        Paced::puts(endpoints[(first + offset) % endpoints.len()], RATE, None).await
     };
-    let mut finish = async |names: [&'static str; 2], [one, other]: [Puts; 2]| {
+    let mut finish = async |names: [&'static str; 2], [one, other]: [Paced; 2]| {
         tokio::time::sleep(plan.duration).await;
         let (one, other) = tokio::join!(one.done(), other.done());
         figures.paced(names[0], one);
@@ -65,8 +65,10 @@ pub async fn measure(plan: &Plan, figures: &mut Figures) -> Result<(), Failure> 
     finish(DELAYED, puts).await;
 
     cluster.ask(&format!("delay-disk {first} {FOLLOWER_DELAY_MS}"), "delayed").await?;
-    figures
-        .paced(FOLLOWER, Puts::alone(endpoints[first], 2 * RATE, None, 2 * plan.duration).await?);
+    figures.paced(
+        FOLLOWER,
+        Paced::puts_for(endpoints[first], 2 * RATE, None, 2 * plan.duration).await?,
+    );
     cluster.ask(&format!("delay-disk {first} 0"), "delayed").await?;
     cluster.ask("end", "ended").await?;
     figures.time(MOVED, moved.ok_or_else(|| format!("the same leader after {MOVE_TIMEOUT:?}"))?);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::args::Args;
-use crate::groups::{self, Baseline, COUNT_ROWS, Group, Spec};
+use crate::groups::{self, Baseline, COUNT_ROWS, Group, SLEEP_ROWS, Spec};
 use crate::programs::{self, ETCD_OF_LIMITS, Product, Program};
 
 /// The largest `--scale`. The data must fit into the quota of the servers.
@@ -148,9 +148,12 @@ impl Options {
                 return Err(format!("--{flag} applies only to {names}; name such a group"));
             }
         }
+        let mut rows = [COUNT_ROWS.as_slice(), &SLEEP_ROWS].concat();
+        rows.sort_unstable();
+        rows.dedup();
         for part in &self.only {
-            if !COUNT_ROWS.iter().any(|row| row.contains(part)) {
-                return Err(format!("--only has {part:?}; choose from {}", COUNT_ROWS.join("; ")));
+            if !rows.iter().any(|row| row.contains(part)) {
+                return Err(format!("--only has {part:?}; choose from {}", rows.join("; ")));
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use kvorum_bench_cli::options::{Options, Request};
 
 use super::*;
 use crate::error::Disturbed;
-use crate::load::puts::{Latencies, RATE};
+use crate::load::paced::{Latencies, RATE};
 use crate::report::slowdown;
 use crate::runner::targets;
 
