@@ -288,18 +288,24 @@ impl RaftThread {
 
     fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         self.pass_time(now);
-        let RaftParts { node, shared, .. } = &mut self.parts;
+        let node = &self.parts.node;
         if node.last_index().saturating_sub(node.committed()) > 1 || self.reads.queue.len() > 1 {
             self.busy_until = now + BUSY_FOR;
         }
-        if self.reads.ask(node, now, shared.published.boot_clock()) {
-            self.parts.shared.metrics.server_slow_read_indexes_total.inc();
-        }
+        self.start_read_round(now);
         self.carry_out(now)?;
         for read in self.parts.node.take_log_reads() {
             let _ = self.parts.log.send(LogTask::Read(read));
         }
         Ok(Flow::GoOn)
+    }
+
+    /// Starts a ReadIndex round for the reads that wait, unless one is in progress.
+    fn start_read_round(&mut self, now: Instant) {
+        let RaftParts { node, shared, .. } = &mut self.parts;
+        if self.reads.ask(node, now, shared.published.boot_clock()) {
+            shared.metrics.server_slow_read_indexes_total.inc();
+        }
     }
 
     fn pass_time(&mut self, now: Instant) {
@@ -562,6 +568,9 @@ impl RaftThread {
             for read in reads {
                 if let Some(asked_at) = self.reads.confirm(read.context, read.index, now) {
                     self.parts.shared.published.set_confirmed(Some(asked_at));
+                    // Reads that have arrived during the round would otherwise wait for the next turn, which
+                    // may be that of the next tick.
+                    self.start_read_round(now);
                 }
             }
             // Comes last, so that the other effects do not wait for the disk.
