@@ -48,8 +48,10 @@ const LOCK_HELD_MAX: Duration = Duration::from_millis(1);
 /// A quick turn checks the permission for at most this many keys of a lease.
 const QUICK_LEASE_KEYS_MAX: usize = 1024;
 /// Applied entries are reported to the raft thread after this time. It only frees their memory, which is
-/// not worth waking it for each write.
-const REPORT_DELAY: Duration = Duration::from_millis(5);
+/// not worth waking two threads for a few writes.
+const REPORT_DELAY: Duration = Duration::from_millis(100);
+/// Entries of this total size, in bytes, are reported at once.
+const UNREPORTED_BYTES_MAX: usize = 128 << 10;
 /// While a reader still needs versions that are due for removal, the thread checks again after this
 /// time, or after `--compaction-sleep-interval` if that is longer.
 const PINNED_PAUSE: Duration = Duration::from_millis(10);
@@ -119,6 +121,8 @@ struct Progress {
     changed: usize,
     /// The last applied index, if the raft thread does not know it yet, and when to report it.
     unreported: Option<(u64, Instant)>,
+    /// The size of the applied entries that the raft thread does not know of.
+    unreported_bytes: usize,
 }
 
 /// Progress of a physical compaction.
@@ -328,10 +332,11 @@ impl ApplyThread {
 
         let revision_before = state.store().revision();
         let mut held = Duration::ZERO;
-        while let Some(Decoded { entry, command, is_change, .. }) = decoded.pop_front() {
+        while let Some(Decoded { entry, command, is_change, bytes }) = decoded.pop_front() {
             let next = state.applied().index + 1;
             invariant!(entry.index == next, "entry {next} is applied next, not {}", entry.index);
             last = entry;
+            progress.unreported_bytes += bytes;
             is_awaited |= is_change || command.is_none();
             let Some(command) = command else {
                 state.apply_empty(entry);
@@ -406,7 +411,7 @@ impl ApplyThread {
         self.shared.waiters.overtake(last.term);
         let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
         progress.unreported = Some((last.index, due));
-        if is_awaited {
+        if is_awaited || progress.unreported_bytes >= UNREPORTED_BYTES_MAX {
             self.report_applied(progress);
         }
         Ok(())
@@ -414,6 +419,7 @@ impl ApplyThread {
 
     /// Tells the raft thread what is applied.
     fn report_applied(&self, progress: &mut Progress) {
+        progress.unreported_bytes = 0;
         if let Some((index, _)) = progress.unreported.take() {
             // If the raft thread has ended, it does not need this message.
             let _ = self.raft.send(RaftInput::Applied(index));

@@ -18,7 +18,7 @@
 //!   history. The hub handles a stream's requests only while its queue has space, so there is
 //!   always space for an answer, after the events that were sent before it.
 //! * There is no polling. The hub sleeps until it has work, or until the next periodic progress
-//!   notification.
+//!   notification. While no stream is open, writes do not wake it.
 //!
 //! The hub works in turns of limited size: some requests, some feed messages, and one read of the
 //! history for streams that are behind. So no kind of work delays the others for longer than a
@@ -169,6 +169,8 @@ struct Shared {
     closed: AtomicBool,
     /// The latest published revision, even if its feed message was dropped.
     latest: AtomicI64,
+    /// Whether the hub has a stream. Otherwise the feed only sets `latest`.
+    has_streams: AtomicBool,
     next_stream: AtomicU64,
     stats: WatchStats,
 }
@@ -197,6 +199,14 @@ impl Feed {
     /// Never blocks and never fails. If the queue is full the message is dropped, and the hub reads
     /// the changes from the history.
     pub(crate) fn publish(&self, previous: i64, revision: i64, changes: Arc<[Change]>) {
+        if !self.shared.has_streams.load(Ordering::SeqCst) {
+            // This side sets `latest` and then reads `has_streams`. The hub sets `has_streams` and then reads
+            // `latest`. So if a stream opens meanwhile, at least one of them sees the other's change.
+            self.shared.latest.fetch_max(revision, Ordering::SeqCst);
+            if !self.shared.has_streams.load(Ordering::SeqCst) {
+                return;
+            }
+        }
         if self.queue.try_send(Published { previous, revision, changes }).is_err() {
             self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
         }
@@ -651,6 +661,9 @@ impl<H: History + Send + 'static> WatchHub<H> {
         for _ in 0..TURN_STREAMS {
             match self.control.try_recv() {
                 Ok(Control::Open(HubEnd { gate, requests, responses, check })) => {
+                    if self.streams.is_empty() {
+                        self.resume_feed();
+                    }
                     let (stream, header) = (gate.stream, Arc::clone(&self.header));
                     let lane = Lane { queue: responses, gate, header };
                     self.watchers.open(stream, lane.clone());
@@ -663,11 +676,20 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     self.streams.remove(&stream);
                     self.early.forget(stream);
                     // Its entry in `ticks`, if any, is skipped later.
+                    if self.streams.is_empty() {
+                        self.shared.has_streams.store(false, Ordering::SeqCst);
+                    }
                 }
                 Err(_) => return false,
             }
         }
         true
+    }
+
+    /// Asks the feed for changes again, and skips those that it has left out. No watcher existed to need them.
+    fn resume_feed(&mut self) {
+        self.shared.has_streams.store(true, Ordering::SeqCst);
+        self.watchers.deliver([], self.shared.latest.load(Ordering::SeqCst));
     }
 
     /// Handles a stream's requests while there is space for the answers.
@@ -748,7 +770,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         if !drained {
             return true;
         }
-        let has_gap = self.watchers.position() < latest;
+        let has_gap = !self.streams.is_empty() && self.watchers.position() < latest;
         self.must_block |= has_gap;
         has_gap && may_block && self.watchers.advance(&self.history)
     }

@@ -140,6 +140,26 @@ async fn events_come_at_once_with_complete_headers() {
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 
+#[tokio::test(start_paused = true)]
+async fn writes_reach_the_hub_only_while_a_stream_is_open() {
+    let member = Member::start(1);
+    let queued = || FEED_MESSAGES - member.feed.queue.capacity();
+    for _ in 0..2 {
+        member.put("a", b"");
+        assert_eq!(queued(), 0);
+        let missed = member.revision();
+
+        let mut new = member.watch(watch("a", 0)).await;
+        let mut old = member.watch(watch("a", missed)).await;
+        member.put("a", b"");
+        assert_eq!(queued(), 1);
+        assert_eq!(read_through(&mut new, missed + 1).await, [missed + 1]);
+        assert_eq!(read_through(&mut old, missed + 1).await, [missed, missed + 1]);
+        drop((new, old));
+        idle().await;
+    }
+}
+
 // etcd #21443: events kept for the next round of a slow watch were outdated (reverted).
 #[tokio::test(start_paused = true)]
 async fn what_the_feed_drops_is_read_from_history() {
