@@ -72,7 +72,7 @@ impl History {
     }
 
     /// The entries from `from` on.
-    pub(super) fn from(&self, from: Revision) -> impl Iterator<Item = &Entry> {
+    pub(super) fn from(&self, from: Revision) -> impl ExactSizeIterator<Item = &Entry> {
         let start = self.entries.partition_point(|entry| entry.revision < from);
         self.entries.range(start..)
     }

@@ -146,6 +146,12 @@ impl Store {
             .sum()
     }
 
+    /// About how many versions a complete compaction leaves: one for each key, and one for each later change.
+    pub(crate) fn kept_versions(&self) -> u64 {
+        let changes = self.history.from(Revision::new(self.compact_revision + 1, 0));
+        self.keys_total() + changes.len() as u64
+    }
+
     /// The number of keys that exist now.
     pub fn keys_total(&self) -> u64 {
         self.tree.live as u64

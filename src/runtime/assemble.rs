@@ -238,6 +238,7 @@ pub(crate) fn assemble(
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,
+            returned_to_sled_at: None,
         },
         leases: LeaseDuty {
             shared: shared.clone(),

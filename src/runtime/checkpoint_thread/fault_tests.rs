@@ -276,6 +276,25 @@ fn a_failure_harms_nothing_in_the_version_file_or_during_a_move() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_store_that_has_shrunk_returns_to_sled_at_its_first_rewrite_once_in_an_hour() {
+    let layout = |rig: &Rig| rig.bench.thread.storage.as_ref().unwrap().usage().layout;
+    let grow_and_shrink = |rig: &mut Rig| {
+        (0..50).for_each(|_| rig.put("large"));
+        rig.write().unwrap();
+        assert_eq!(layout(rig), Layout::File);
+        rig.compact_old();
+        assert_eq!(rig.defragment().unwrap(), Ok(()));
+        layout(rig)
+    };
+    let mut rig = Rig::with(SledLimit::of_bytes(20_000));
+    assert_eq!(grow_and_shrink(&mut rig), Layout::Sled);
+    assert_eq!(grow_and_shrink(&mut rig), Layout::File);
+    tokio::time::advance(Duration::from_secs(60 * 60)).await;
+    assert_eq!(grow_and_shrink(&mut rig), Layout::Sled);
+    rig.restart().unwrap();
+}
+
 #[test]
 fn the_delta_that_exceeds_the_limit_is_written_only_to_the_new_checkpoint() {
     let mut rig = Rig::with(ALL_IN_SLED);

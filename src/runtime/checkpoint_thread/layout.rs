@@ -1,12 +1,21 @@
 //! Keeps the versions in sled while they fit, and moves them with a rewrite: see [`SledLimit`].
 //!
-//! Compacted versions count until a rewrite has removed them. So after most of a large store was
-//! deleted and compacted, the rest returns to sled only with the second rewrite.
+//! A store that has shrunk returns to sled with its first rewrite. But a store that exceeds the limit only between
+//! its compactions would then move twice in each interval. So for some time after a return, compacted versions
+//! count too, and such a store stays in the version file.
+
+use std::time::Duration;
+
+// The same as std's, except in tests that control time.
+use tokio::time::Instant;
 
 use super::CheckpointThread;
 use crate::snapshot::records;
 use crate::state::Delta;
-use crate::storage::{Layout, SledLimit, StorageError};
+use crate::storage::{Layout, SledLimit, StorageError, Usage, counted_bytes};
+
+/// For this time after a store has returned to sled, its compacted versions count for the next return.
+const RETURN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 impl CheckpointThread {
     /// The limit with the disk space that is free now.
@@ -28,9 +37,25 @@ impl CheckpointThread {
         // Without a storage, the disk was full or damaged.
         let Some(storage) = &self.storage else { return Layout::File };
         let limit = self.limit_now();
-        match limit.layout_after(storage.usage()) {
+        let mut usage = storage.usage();
+        let has_just_returned =
+            self.returned_to_sled_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL);
+        if usage.layout == Layout::File && !has_just_returned {
+            let kept_versions = self.shared.state.blocking_read().store().kept_versions();
+            let kept = counted_bytes(kept_versions, kept_bytes);
+            usage = Usage { counted_bytes: usage.counted_bytes.min(kept), ..usage };
+        }
+        match limit.layout_after(usage) {
             Layout::Sled => limit.layout_for(kept_bytes),
             Layout::File => Layout::File,
+        }
+    }
+
+    /// Notes the layout of the checkpoint that is about to replace the present one.
+    pub(super) fn note_next_layout(&mut self, next: Layout) {
+        let is_in_file = self.storage.as_ref().is_some_and(|it| it.usage().layout == Layout::File);
+        if is_in_file && next == Layout::Sled {
+            self.returned_to_sled_at = Some(Instant::now());
         }
     }
 

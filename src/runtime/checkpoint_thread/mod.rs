@@ -77,6 +77,8 @@ pub(crate) struct CheckpointThread {
     pub generations: Box<dyn Generations>,
     /// How much may be in sled, if the disk has room for that.
     pub sled_limit: SledLimit,
+    /// When a rewrite has last moved the versions from the version file to sled.
+    pub returned_to_sled_at: Option<Instant>,
     /// The member's shared data. While the apply thread runs, this thread only reads the state.
     pub shared: Shared,
     /// The thread's mailbox.

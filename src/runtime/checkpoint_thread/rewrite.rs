@@ -184,6 +184,7 @@ impl CheckpointThread {
             }
             Ok(true) => {
                 drop(rewrite.records);
+                self.note_next_layout(rewrite.next.usage().layout);
                 // Closes the old store, so that its space can be freed.
                 self.replace_storage(rewrite.next);
                 self.generations.discard();

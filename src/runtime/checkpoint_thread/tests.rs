@@ -68,6 +68,7 @@ impl Bench {
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,
+            returned_to_sled_at: None,
         };
         Bench { thread, tasks, log }
     }
