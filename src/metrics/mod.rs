@@ -16,7 +16,8 @@
 //!
 //! Invariants:
 //! - Series that alerts use exist from the start with the value zero, because Prometheus treats
-//!   "absent" and "zero" differently. Series of a peer exist from the call of [`Metrics::peer`] on.
+//!   "absent" and "zero" differently. Series of a peer exist from the call of [`Metrics::peer`] until
+//!   the peer is removed.
 //! - Counting a request takes only plain atomic operations: handles of labelled series are looked
 //!   up only once ([`GrpcMethod`], [`OpDurations`], [`PeerMetrics`]).
 //! - The number of label values that clients can choose is limited ([`MAX_CLIENT_API_VERSIONS`]).
@@ -383,6 +384,40 @@ impl Metrics {
             snapshot_send_inflights: gauge(&self.network_snapshot_send_inflights_total),
             snapshot_send_success: counter(&self.network_snapshot_send_success),
             snapshot_send_seconds: histogram(&self.network_snapshot_send_total_duration_seconds),
+        }
+    }
+
+    /// Removes the series of a peer that has left the cluster, so that replacements do not add up. The gauges
+    /// `known` and `active` stay, because their value 0 reports the removal.
+    pub(crate) fn forget_peer(&self, local: u64, remote: u64) {
+        let both = &[format!("{local:x}"), format!("{remote:x}")];
+        let one = &[format!("{remote:x}")];
+        // An error means that the series does not exist.
+        let _ = self.network_disconnected_peers_total.remove_label_values(both);
+        for counters in [
+            &self.network_peer_received_bytes_total,
+            &self.network_peer_received_failures_total,
+            &self.network_peer_sent_bytes_total,
+            &self.network_peer_sent_failures_total,
+            &self.network_snapshot_receive_failures,
+            &self.network_snapshot_receive_success,
+            &self.network_snapshot_send_failures,
+            &self.network_snapshot_send_success,
+        ] {
+            let _ = counters.remove_label_values(one);
+        }
+        for gauges in [
+            &self.network_snapshot_receive_inflights_total,
+            &self.network_snapshot_send_inflights_total,
+        ] {
+            let _ = gauges.remove_label_values(one);
+        }
+        for histograms in [
+            &self.network_peer_round_trip_time_seconds,
+            &self.network_snapshot_receive_total_duration_seconds,
+            &self.network_snapshot_send_total_duration_seconds,
+        ] {
+            let _ = histograms.remove_label_values(one);
         }
     }
 

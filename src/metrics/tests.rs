@@ -350,3 +350,19 @@ fn the_process_is_measured_at_each_scrape() {
     let age = now.as_secs_f64() - after["process_start_time_seconds"];
     assert!((-5.0..3600.0 * 24.0).contains(&age), "started {age} seconds ago");
 }
+
+#[test]
+fn a_removed_peer_leaves_only_the_gauges_that_report_its_removal() {
+    let metrics = Metrics::new().unwrap();
+    let series_of = |id: &str| {
+        let text = metrics.render().unwrap();
+        let lines = text.lines().filter(|line| line.contains(&format!("\"{id}\"")));
+        lines.map(|line| line.split('{').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    metrics.peer(1, 0xaaa);
+    metrics.peer(1, 0xbbb);
+    let all = series_of("bbb");
+    metrics.forget_peer(1, 0xaaa);
+    assert_eq!(series_of("aaa"), ["etcd_network_active_peers", "etcd_network_known_peers"]);
+    assert_eq!(series_of("bbb"), all);
+}

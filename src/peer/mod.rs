@@ -323,7 +323,13 @@ impl Peers {
     pub fn update(&self, peers: &[MemberRecord]) {
         self.shared.directories.known().follow(peers);
         let mut links = self.links.write();
-        links.retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        links.retain(|id, _| {
+            let is_member = peers.iter().any(|peer| peer.id == *id);
+            if !is_member {
+                self.shared.metrics.forget_peer(self.shared.identity.member_id, *id);
+            }
+            is_member
+        });
         for peer in peers.iter().filter(|peer| peer.id != self.shared.identity.member_id) {
             let link =
                 links.entry(peer.id).or_insert_with(|| Link::new(Arc::clone(&self.shared), peer));

@@ -198,6 +198,8 @@ impl Peer {
 
     fn counters(&self, from: u64) -> Option<PeerMetrics> {
         let mut counted = self.counted.lock();
+        // The series of removed members are gone, so they leave room for their replacements.
+        counted.retain(|id| !self.receiver.is_removed(*id));
         if !counted.contains(&from) && counted.len() >= MAX_COUNTED_PEERS {
             return None;
         }
