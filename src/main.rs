@@ -123,6 +123,8 @@ fn run(mut config: Config, greets: bool) -> Result<(), Box<dyn std::error::Error
         return Err("--memory-mlock works only on Linux; remove it".into());
     }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    memory::fix_thresholds();
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     memory::trim_from_time_to_time().unwrap_or_else(
         |error| warn!(%error, "cannot start the memory trim thread; memory use will stay higher"),
     );

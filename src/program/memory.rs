@@ -1,28 +1,54 @@
 //! Returns freed memory to the system.
 //!
-//! glibc keeps freed memory for later allocations unless it is at the end of a heap. A member that
-//! has compacted its history, or has just read its checkpoint, frees many small blocks between
-//! others that stay in use. Resident memory before and after trimming: 355 and 70 MiB after 200 MiB
-//! of history were compacted to 18 MiB; 273 and 71 MiB after a restart with that data. Trimming 300
-//! MiB takes 16 ms, trimming nothing takes 0.2 ms.
+//! glibc keeps freed memory in two ways, and this module counters both:
+//!
+//! - It keeps free blocks between others that stay in use. A member frees many of them when it compacts its history
+//!   or has read its checkpoint. So a thread trims the heap regularly. That takes 16 ms for 300 MiB, and 0.2 ms if
+//!   nothing is free.
+//! - After a large block was freed, it raises its thresholds. It then takes such blocks from the heaps of the
+//!   threads, and keeps up to 64 MiB at the end of each heap, which no trim returns. sled's buffers cause that at
+//!   each rewrite of the checkpoint. So the thresholds are fixed.
 //!
 //! Only the binary does this. A program that embeds kvorum manages its own memory.
 
+use std::env;
 use std::fs;
 use std::io;
 use std::thread;
 use std::time::Duration;
 
+/// Blocks of this size, in bytes, are mapped on their own, and so return to the system when they are freed. The
+/// largest request of the default settings is smaller, so it pays for no system call. sled's buffers are not.
+const MAPPED_BYTES_MIN: libc::c_int = 2 << 20;
+/// A heap keeps at most this many free bytes at its end.
+const HEAP_END_BYTES_MAX: libc::c_int = 1 << 20;
+
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Below this resident size, in bytes, the heap is not trimmed.
-const SMALL_BYTES: u64 = 32 << 20;
 /// Trims again once resident memory has changed by this fraction (1/8) since the last trim, or
 /// after [`TRIM_AT_LEAST`].
 const CHANGE: u64 = 8;
 /// Trims after this many more intervals at the latest, because freed memory does not change the
 /// resident size.
 const TRIM_AT_LEAST: u32 = 2;
+
+/// Fixes the thresholds of the allocator, unless the user has set one.
+#[allow(unsafe_code, reason = "mallopt(3) takes two numbers and locks what it touches")]
+pub(crate) fn fix_thresholds() {
+    let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
+    let is_set_by_user = env::var_os("MALLOC_MMAP_THRESHOLD_").is_some()
+        || env::var_os("MALLOC_TRIM_THRESHOLD_").is_some()
+        || tunables.contains("glibc.malloc.mmap_threshold")
+        || tunables.contains("glibc.malloc.trim_threshold");
+    if is_set_by_user {
+        return;
+    }
+    // SAFETY: it has no preconditions. It fails only for a value that is out of range, and then changes nothing.
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MAPPED_BYTES_MIN);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, HEAP_END_BYTES_MAX);
+    }
+}
 
 /// Starts a thread that trims the heap regularly until the process ends.
 ///
@@ -37,7 +63,7 @@ fn run() {
     // Without /proc the resident size is unknown, and the thread ends.
     while let Some(resident_bytes) = resident_bytes() {
         let changed = resident_bytes.abs_diff(left_bytes) > left_bytes / CHANGE;
-        if resident_bytes > SMALL_BYTES && (changed || waited >= TRIM_AT_LEAST) {
+        if changed || waited >= TRIM_AT_LEAST {
             trim();
             left_bytes = self::resident_bytes().unwrap_or(resident_bytes);
             waited = 0;
