@@ -89,5 +89,5 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let grpc: listener::Grpc = Arc::new(move |request| {
         Box::pin(intercept.begin(request).map_ok(|response| response.map(axum::body::Body::new)))
     });
-    listener::Routes { router, grpc: Some(grpc), draining: engine.draining() }
+    listener::Routes { router, grpc: Some(grpc), draining: engine.draining(), spin: None }
 }

@@ -72,6 +72,7 @@ use crate::pb::etcdserverpb::ResponseHeader;
 use crate::peer::Peers;
 use crate::runtime::drain::RefusableCall;
 use crate::runtime::gauges::Gauges;
+use crate::runtime::mailbox::QUICK_BYTES_MAX;
 use crate::runtime::messages::CheckpointTask;
 use crate::runtime::proposer::Proposer;
 use crate::runtime::shared::Shared;
@@ -337,6 +338,12 @@ impl Engine {
     /// True while the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
     pub(crate) fn draining(&self) -> Option<watch::Receiver<bool>> {
         self.parts.draining.clone()
+    }
+
+    /// Whether a small write is in progress that needs no other member.
+    pub(crate) fn has_small_local_write(&self) -> bool {
+        let Shared { published, waiters, .. } = &self.parts.shared;
+        published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())
     }
 
     /// Whether the member has stopped or is about to, for any reason.

@@ -27,7 +27,7 @@ use super::messages::Flow;
 /// and the threads then work in batches.
 pub(super) const QUICK_ITEMS_MAX: usize = 4;
 /// Their maximum total size, in bytes.
-pub(super) const QUICK_BYTES_MAX: usize = 64 << 10;
+pub(crate) const QUICK_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
 thread_local! {

@@ -11,6 +11,7 @@ use crate::api::http::{self, AccessControl, HealthSource};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::transport::listener;
+use crate::transport::spin::Spin;
 
 /// Lets requests wait until the member is ready.
 pub(super) fn when_ready(router: axum::Router, is_ready: watch::Receiver<bool>) -> axum::Router {
@@ -73,6 +74,7 @@ impl Routers {
             let draining = routes.draining;
             routes = listener::Routes { draining, ..listener::Routes::of_grpc(layer(services)) };
         }
+        routes.spin = spin(engine, config);
         let grpc = routes.router;
         let http = http::client_router(source, Arc::clone(metrics), timeout);
         #[cfg(feature = "gateway")]
@@ -86,6 +88,17 @@ impl Routers {
             http: http::guarded(http, access),
         })
     }
+}
+
+/// A write in memory needs no other thread, and one with fsync takes too long to spin for it.
+fn spin(engine: &Engine, config: &Config) -> Option<Arc<Spin>> {
+    // While the only worker spins, no other request is read. So writes would never overlap, and form no batches.
+    let has_other_worker = tokio::runtime::Handle::current().metrics().num_workers() > 1;
+    if config.in_memory || !config.unsafe_no_fsync || !has_other_worker {
+        return None;
+    }
+    let engine = engine.clone();
+    Some(Arc::new(Spin::new(Box::new(move || engine.has_small_local_write()))))
 }
 
 /// The routes of the JSON gateway, which calls `grpc`.

@@ -27,6 +27,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
 use super::listener::{Io, unix_path};
+use super::shared_task::SharedTask;
 use crate::os::{dns, localhost, task};
 use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
@@ -222,6 +223,7 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
     });
     // This name is never resolved, because the connector ignores it.
     Endpoint::from_static("http://peer.kvorum.invalid")
+        .executor(SharedTask::spawn())
         .connect_timeout(dial.timeout)
         .http2_keep_alive_interval(dial.ping_interval)
         .keep_alive_timeout(dial.ping_timeout)

@@ -9,4 +9,7 @@ pub(crate) mod half_closed;
 mod http2;
 pub(crate) mod in_process;
 pub mod listener;
+mod self_wakes;
+mod shared_task;
+pub(crate) mod spin;
 mod writes_pass;

@@ -8,52 +8,76 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 
-use super::self_wakes::absorb_self_wakes;
+use crate::transport::self_wakes::absorb_self_wakes;
+use crate::transport::spin::{ConnectionSpin, Spin};
 
-/// The methods that run in the task of their connection. `Range` starts a task itself if it reads more
-/// than one key.
-const SHORT: [&str; 7] = [
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/DeleteRange",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/kvorumpb.Peer/Messages",
-];
+/// How a call runs.
+#[derive(Clone, Copy, Default)]
+enum Kind {
+    /// In a task of its own.
+    #[default]
+    Long,
+    /// In the task of its connection.
+    Short,
+    /// Like [`Kind::Short`], and the connection may [spin](crate::transport::spin) for it.
+    Write,
+}
+
+impl Kind {
+    fn of_method(path: &str) -> Kind {
+        match path {
+            "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn" | "/etcdserverpb.KV/DeleteRange" => {
+                Kind::Write
+            }
+            // `Range` starts a task itself if it reads more than one key.
+            "/etcdserverpb.KV/Range"
+            | "/etcdserverpb.Watch/Watch"
+            | "/etcdserverpb.Lease/LeaseKeepAlive"
+            | "/kvorumpb.Peer/Messages" => Kind::Short,
+            _ => Kind::Long,
+        }
+    }
+}
 
 type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Receives the calls of one connection from hyper. Only the connection's task uses it.
-#[derive(Clone, Default)]
-pub(super) struct Executor(Arc<Mutex<Arrived>>);
+#[derive(Clone)]
+pub(super) struct Executor {
+    arrived: Arc<Mutex<Arrived>>,
+    spin: Option<Arc<ConnectionSpin>>,
+}
 
 #[derive(Default)]
 struct Arrived {
-    is_next_short: bool,
+    next: Kind,
     /// `--max-concurrent-streams` limits them.
     calls: Vec<Call>,
 }
 
 impl Executor {
+    pub(super) fn new(spin: Option<Arc<Spin>>) -> Executor {
+        Executor { arrived: Arc::default(), spin: spin.map(ConnectionSpin::new) }
+    }
+
     /// Names the method of the call that hyper passes next.
     pub(super) fn announce(&self, path: &str) {
-        self.0.lock().is_next_short = SHORT.contains(&path);
+        self.arrived.lock().next = Kind::of_method(path);
     }
 
     /// Runs the connection and its short calls, until the connection ends.
     pub(super) async fn run<T>(&self, mut connection: Pin<&mut impl Future<Output = T>>) -> T {
         let mut calls = FuturesUnordered::new();
-        absorb_self_wakes(|cx| {
+        absorb_self_wakes(self.spin.as_deref(), |cx| {
             // The calls come first, so that the connection sends all their responses together.
             advance(&mut calls, cx);
             let ended = connection.as_mut().poll(cx);
             let before = calls.len();
-            calls.extend(self.0.lock().calls.drain(..));
+            calls.extend(self.arrived.lock().calls.drain(..));
             if calls.len() > before {
                 advance(&mut calls, cx);
             }
@@ -69,13 +93,18 @@ fn advance(calls: &mut FuturesUnordered<Call>, cx: &mut Context<'_>) {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, call: F) {
-        let mut arrived = self.0.lock();
-        if std::mem::take(&mut arrived.is_next_short) {
-            // Otherwise busy calls could use up tokio's budget for the task at every turn, and the
-            // connection would never read or write. The send buffer limits the work of a call.
-            arrived.calls.push(Box::pin(tokio::task::unconstrained(call)));
-        } else {
-            tokio::spawn(call);
-        }
+        let mut arrived = self.arrived.lock();
+        let write = match std::mem::take(&mut arrived.next) {
+            Kind::Long => {
+                tokio::spawn(call);
+                return;
+            }
+            Kind::Short => None,
+            Kind::Write => self.spin.as_ref().map(ConnectionSpin::begin_write),
+        };
+        // Otherwise busy calls could use up tokio's budget for the task at every turn, and the
+        // connection would never read or write. The send buffer limits the work of a call.
+        let call = tokio::task::unconstrained(call);
+        arrived.calls.push(Box::pin(call.map(|()| drop(write))));
     }
 }

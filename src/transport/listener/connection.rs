@@ -253,7 +253,7 @@ impl Shared {
         connection: Connection,
         routes: Routes,
     ) {
-        let executor = Executor::default();
+        let executor = Executor::new(routes.spin.clone());
         let builder = builder(&self.options, executor.clone());
         let min_ping_interval = if connection.tls {
             self.options.min_ping_interval_tls

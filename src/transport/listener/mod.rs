@@ -26,7 +26,6 @@ mod grpc_headers;
 mod next_protocol;
 mod rejections;
 mod routes;
-mod self_wakes;
 mod sniffed;
 mod socket;
 #[cfg(test)]

@@ -17,6 +17,7 @@ use tower::Service as _;
 
 use super::grpc_headers;
 use super::unread::ReadToEnd;
+use crate::transport::spin::Spin;
 
 /// Answers gRPC calls.
 pub type Grpc = Arc<dyn Fn(Request<Body>) -> BoxFuture<Response, Infallible> + Send + Sync>;
@@ -31,6 +32,8 @@ pub struct Routes {
     pub grpc: Option<Grpc>,
     /// True while the member sends its clients to the others. `None` if it never does.
     pub draining: Option<watch::Receiver<bool>>,
+    /// Lets connections wait for a quick write without sleeping. `None` if no write is that quick.
+    pub spin: Option<Arc<Spin>>,
 }
 
 /// The routes that replace the first ones of a listener, once they are known.
@@ -43,7 +46,7 @@ pub(crate) async fn replaced(mut later: LaterRoutes) -> Option<Routes> {
 
 impl From<Router> for Routes {
     fn from(router: Router) -> Routes {
-        Routes { router, grpc: None, draining: None }
+        Routes { router, grpc: None, draining: None, spin: None }
     }
 }
 
@@ -53,7 +56,7 @@ impl Routes {
         let service = Arc::clone(&grpc);
         let service = tower::service_fn(move |request| service(request));
         let router = Router::new().fallback_service(service);
-        Routes { router, grpc: Some(grpc), draining: None }
+        Routes { router, grpc: Some(grpc), draining: None, spin: None }
     }
 
     pub(super) fn call(&self, request: Request<Incoming>) -> BoxFuture<Response, Infallible> {

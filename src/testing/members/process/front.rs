@@ -116,14 +116,14 @@ impl Front {
                 Ok(failure(crate::api::status::status(error)))
             })
         });
-        let Routes { router, grpc, draining } = Routes::of_grpc(layer.wrap(grpc, member, 0));
+        let Routes { router, grpc, draining, spin } = Routes::of_grpc(layer.wrap(grpc, member, 0));
         // The process refuses what is too large.
         #[cfg(feature = "gateway")]
         let router =
             crate::api::gateway::router(router, config.max_request_bytes as usize + (1 << 20))
                 .map_err(io::Error::other)?;
         let router = router.fallback(move |request| async move { remote.forward(request).await });
-        Ok(Front { url, tls, routes: Routes { router, grpc, draining }, gate })
+        Ok(Front { url, tls, routes: Routes { router, grpc, draining, spin }, gate })
     }
 
     /// Serves until the returned future is dropped. Connections pass the gate. When the member is stopping, it closes

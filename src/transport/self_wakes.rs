@@ -10,6 +10,8 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
+use super::spin::ConnectionSpin;
+
 /// Polls in a row, after which the other tasks get their turn.
 const POLLS_MAX: usize = 4;
 
@@ -39,20 +41,37 @@ impl Wake for Task {
     }
 }
 
-/// Like [`std::future::poll_fn`]. A wake-up during a poll causes another poll without the scheduler.
-pub(super) async fn absorb_self_wakes<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
+/// Like [`std::future::poll_fn`]. A wake-up during a poll causes another poll without the scheduler, and so
+/// does one for which `spin` has waited.
+pub(super) async fn absorb_self_wakes<T>(
+    spin: Option<&ConnectionSpin>,
+    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> T {
     let task = Arc::new(Task::default());
     let waker = Waker::from(Arc::clone(&task));
     std::future::poll_fn(|cx| {
         task.waker.register(cx.waker());
-        for _ in 0..POLLS_MAX {
+        let is_woken = || task.state.load(Ordering::Acquire) == WOKEN;
+        let mut unused_spin = spin;
+        let mut polls_left = POLLS_MAX;
+        while polls_left > 0 {
+            polls_left -= 1;
             task.state.swap(POLLING, Ordering::AcqRel);
             let result = poll(&mut Context::from_waker(&waker));
-            let wait = || {
-                task.state.compare_exchange(POLLING, WAITING, Ordering::AcqRel, Ordering::Acquire)
-            };
-            if result.is_ready() || wait().is_ok() {
+            if result.is_ready() {
                 return result;
+            }
+            if !is_woken()
+                && let Some(spin) = unused_spin.take()
+                && spin.wait_for_write(is_woken)
+            {
+                // Sending the response takes several polls of its own.
+                polls_left = POLLS_MAX;
+            }
+            let waits =
+                task.state.compare_exchange(POLLING, WAITING, Ordering::AcqRel, Ordering::Acquire);
+            if waits.is_ok() {
+                return Poll::Pending;
             }
         }
         cx.waker().wake_by_ref();
@@ -84,7 +103,7 @@ mod tests {
         let scheduler = Arc::new(Scheduler::default());
         let waker = Waker::from(Arc::clone(&scheduler));
         let (self_wakes, polls, kept) = (Cell::new(0), Cell::new(0), RefCell::new(None));
-        let mut task = pin!(absorb_self_wakes(|cx| {
+        let mut task = pin!(absorb_self_wakes(None, |cx| {
             kept.replace(Some(cx.waker().clone()));
             if polls.replace(polls.get() + 1) < self_wakes.get() {
                 cx.waker().wake_by_ref();
@@ -115,7 +134,7 @@ mod tests {
             (0..MESSAGES).for_each(|_| sender.blocking_send(()).unwrap());
         });
         let mut received = 0;
-        let receive = absorb_self_wakes(|cx| {
+        let receive = absorb_self_wakes(None, |cx| {
             while std::task::ready!(receiver.poll_recv(cx)).is_some() {
                 received += 1;
             }
