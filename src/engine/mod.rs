@@ -340,7 +340,7 @@ impl Engine {
         self.parts.draining.clone()
     }
 
-    /// Whether a small write is in progress that needs no other member.
+    /// Whether writes are in progress that need no other member, and are small together.
     pub(crate) fn has_small_local_write(&self) -> bool {
         let Shared { published, waiters, .. } = &self.parts.shared;
         published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())

@@ -146,7 +146,8 @@ impl Store {
             .sum()
     }
 
-    /// About how many versions a complete compaction leaves: one for each key, and one for each later change.
+    /// About how many versions a complete compaction leaves: one for each key, and one for each later change. It
+    /// lacks the last compacted version of a key that was deleted later.
     pub(crate) fn kept_versions(&self) -> u64 {
         let changes = self.history.from(Revision::new(self.compact_revision + 1, 0));
         self.keys_total() + changes.len() as u64

@@ -17,10 +17,11 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
-/// Blocks of this size, in bytes, are mapped on their own, and so return to the system when they are freed. The
-/// largest request of the default settings is smaller, so it pays for no system call. sled's buffers are not.
+/// Blocks of this size, in bytes, are mapped on their own, and so return to the system when they are freed.
+/// sled's buffers are that large. Requests and batches are usually smaller, and need no mapping.
 const MAPPED_BYTES_MIN: libc::c_int = 2 << 20;
-/// A heap keeps at most this many free bytes at its end.
+/// A heap keeps at most this many free bytes at its end. Less would cause page faults for values of 100 KB, and more
+/// would stay in the heap of each thread.
 const HEAP_END_BYTES_MAX: libc::c_int = 1 << 20;
 
 /// Time between two checks.

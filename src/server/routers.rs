@@ -90,7 +90,8 @@ impl Routers {
     }
 }
 
-/// A write in memory needs no other thread, and one with fsync takes too long to spin for it.
+/// Lets the connections spin for writes, if these go to a disk without fsync. A write in memory needs no other
+/// thread, and one with fsync takes too long.
 fn spin(engine: &Engine, config: &Config) -> Option<Arc<Spin>> {
     // While the only worker spins, no other request is read. So writes would never overlap, and form no batches.
     let has_other_worker = tokio::runtime::Handle::current().metrics().num_workers() > 1;

@@ -95,8 +95,8 @@ impl SledLimit {
             && self.layout_for(usage.counted_bytes.saturating_add(more_bytes)) == Layout::File
     }
 
-    /// The layout for the checkpoint that replaces this one. Compacted versions count too, so a store that exceeds
-    /// the limit only between its compactions stays in the version file.
+    /// The layout for the checkpoint that replaces one with this usage. A store returns to sled only below half of
+    /// the limit, so that it does not move back and forth.
     pub fn layout_after(self, usage: Usage) -> Layout {
         match usage.layout {
             Layout::Sled if usage.has_overflowed => Layout::File,

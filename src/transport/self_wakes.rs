@@ -52,7 +52,8 @@ pub(super) async fn absorb_self_wakes<T>(
     std::future::poll_fn(|cx| {
         task.waker.register(cx.waker());
         let is_woken = || task.state.load(Ordering::Acquire) == WOKEN;
-        let mut unused_spin = spin;
+        // The task spins at most once before the scheduler gets its turn.
+        let mut may_spin = true;
         let mut polls_left = POLLS_MAX;
         while polls_left > 0 {
             polls_left -= 1;
@@ -61,12 +62,15 @@ pub(super) async fn absorb_self_wakes<T>(
             if result.is_ready() {
                 return result;
             }
-            if !is_woken()
-                && let Some(spin) = unused_spin.take()
-                && spin.wait_for_write(is_woken)
+            if let Some(spin) = spin
+                && may_spin
+                && !is_woken()
             {
-                // Sending the response takes several polls of its own.
-                polls_left = POLLS_MAX;
+                may_spin = false;
+                if spin.wait_for_write(is_woken) {
+                    // Sending the response takes several polls of its own.
+                    polls_left = POLLS_MAX;
+                }
             }
             let waits =
                 task.state.compare_exchange(POLLING, WAITING, Ordering::AcqRel, Ordering::Acquire);
@@ -86,7 +90,10 @@ mod tests {
     use std::pin::pin;
     use std::sync::atomic::AtomicUsize;
 
+    use parking_lot::Mutex;
+
     use super::*;
+    use crate::transport::spin::Spin;
 
     /// Counts the wake-ups that reach it.
     #[derive(Default)]
@@ -123,6 +130,26 @@ mod tests {
         assert_eq!(poll(0), (1, 0));
         kept.take().unwrap().wake();
         assert_eq!(wakes(), 1);
+    }
+
+    #[test]
+    fn an_answer_during_a_spin_does_not_reach_the_scheduler() {
+        let scheduler = Arc::new(Scheduler::default());
+        let waker = Waker::from(Arc::clone(&scheduler));
+        let kept: Arc<Mutex<Option<Waker>>> = Arc::default();
+        let answered = Arc::clone(&kept);
+        // The write is answered just when the spin begins.
+        let spin = ConnectionSpin::new(Arc::new(Spin::new(Box::new(move || {
+            answered.lock().as_ref().unwrap().wake_by_ref();
+            true
+        }))));
+        let _write = spin.begin_write();
+        let task = pin!(absorb_self_wakes(Some(&spin), |cx| {
+            let is_first_poll = kept.lock().replace(cx.waker().clone()).is_none();
+            if is_first_poll { Poll::Pending } else { Poll::Ready(()) }
+        }));
+        assert!(task.poll(&mut Context::from_waker(&waker)).is_ready());
+        assert_eq!(scheduler.0.load(Ordering::Relaxed), 0);
     }
 
     /// A lost wake-up would end the exchange.

@@ -4,11 +4,12 @@
 //! They wake each other several times for each message, and tokio then wakes an idle worker thread that has
 //! nothing to do. In one task, they need [no scheduler](super::self_wakes) for that.
 
+use std::panic::AssertUnwindSafe;
 use std::task::Poll;
 
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 
 use super::self_wakes::absorb_self_wakes;
@@ -49,7 +50,10 @@ async fn run(mut arriving: mpsc::UnboundedReceiver<Job>) {
         let mut is_closed = false;
         while let Poll::Ready(job) = arriving.poll_recv(cx) {
             match job {
-                Some(job) if running.len() < FUTURES_MAX => running.push(job),
+                Some(job) if running.len() < FUTURES_MAX => {
+                    // As in a task of its own, a panic ends only this future. The channel can then reconnect.
+                    running.push(AssertUnwindSafe(job).catch_unwind());
+                }
                 Some(job) => drop(tokio::spawn(job)),
                 None => {
                     is_closed = true;
@@ -57,7 +61,7 @@ async fn run(mut arriving: mpsc::UnboundedReceiver<Job>) {
                 }
             }
         }
-        while running.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+        while let Poll::Ready(Some(_ended)) = running.poll_next_unpin(cx) {}
         if is_closed && running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
     })
     .await;
@@ -72,6 +76,15 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_panic_ends_only_its_own_future() {
+        let executor = SharedTask::spawn();
+        let (done, has_run) = tokio::sync::oneshot::channel();
+        executor.execute(Box::pin(async { panic!("on purpose") }));
+        executor.execute(Box::pin(async { done.send(()).unwrap() }));
+        assert_eq!(has_run.await, Ok(()));
+    }
 
     #[tokio::test]
     async fn a_limited_number_of_futures_share_a_task_that_ends_after_them() {

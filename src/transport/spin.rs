@@ -4,8 +4,9 @@
 //! the connection sleeps meanwhile, tokio wakes it and one more worker, which takes longer than the write. So that
 //! thread spins for a short time. It does not do the write itself, because a disk can block it.
 //!
-//! Spinning pauses whenever it could take time from other work: while writes overlap, and after a write has
-//! outlasted it, which a busy machine or a slow disk causes. An idle server never spins.
+//! A request that arrives meanwhile may wait for the end of the spin, also on another connection. So spinning
+//! pauses while writes overlap, and after a write has outlasted it, which a busy machine or a slow disk causes. An
+//! idle server never spins.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,9 +19,9 @@ use parking_lot::Mutex;
 const SPIN_MAX: Duration = Duration::from_micros(300);
 /// The pause after two writes have overlapped. The threads then work in batches, and need the processors.
 const PAUSE_AFTER_OVERLAP: Duration = Duration::from_millis(20);
-/// A spin that has lasted too long is followed by a pause of at least this many times its length.
+/// A spin that has lasted too long is followed by a pause of this many times its length.
 const PAUSE_PER_MISS: u32 = 10;
-/// The pause doubles with each such spin in a row, up to this time.
+/// The pause at least doubles with each such spin in a row. This is its limit.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Decides when the connections of one server may spin.

@@ -20,7 +20,7 @@ const RATE: usize = 300;
 /// The growth puts this many values of [`GROWTH_VALUE_BYTES`]: 200 MiB.
 const GROWTH_PUTS: usize = 12_800;
 const GROWTH_VALUE_BYTES: usize = 16 << 10;
-/// Its puts per second: 10 MiB.
+/// The puts per second of the growth. They add 10 MiB in that time.
 const GROWTH_RATE: usize = 640;
 
 /// What the server does beside the steady load.

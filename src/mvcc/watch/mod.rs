@@ -59,7 +59,7 @@ use self::index::{Index, Slot};
 use self::slab::Slab;
 use super::{Change, KeyRange};
 use crate::error::Error;
-use crate::invariant::Must as _;
+use crate::invariant::{Must as _, invariant};
 use crate::pb::etcdserverpb::watch_create_request::FilterType;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 
@@ -403,6 +403,12 @@ impl<O: Outbox> Watchers<O> {
             self.fall_behind(slot);
         }
         self.answer_progress();
+    }
+
+    /// Moves the position to `revision` without the changes up to it. No watcher may exist.
+    pub(crate) fn skip_to(&mut self, revision: i64) {
+        invariant!(self.watcher_count() == 0, "no watcher needs the changes that are skipped");
+        self.position = self.position.max(revision);
     }
 
     /// Marks a Live watcher as Behind, because it missed the changes from its `next` on.

@@ -47,8 +47,8 @@ const ENTRIES_PER_LOCK: usize = 256;
 const LOCK_HELD_MAX: Duration = Duration::from_millis(1);
 /// A quick turn checks the permission for at most this many keys of a lease.
 const QUICK_LEASE_KEYS_MAX: usize = 1024;
-/// Applied entries are reported to the raft thread after this time. It only frees their memory, which is
-/// not worth waking two threads for a few writes.
+/// Applied entries are reported to the raft thread after this time, unless it waits for them. Otherwise it
+/// only frees their memory, which is not worth waking two threads for a few writes.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Entries of this total size, in bytes, are reported at once.
 const UNREPORTED_BYTES_MAX: usize = 128 << 10;
@@ -326,7 +326,8 @@ impl ApplyThread {
         let mut applied = Vec::with_capacity(decoded.len());
         let mut rolling_hashes = Vec::with_capacity(decoded.len());
         let mut last = Mark::default();
-        // Raft waits for the first entry of a term, and for changes of its configuration.
+        // Raft waits for the first entry of a term, for changes of its configuration, and for each step of the
+        // replay at a start.
         let mut is_awaited = false;
         let began = Instant::now();
 
@@ -337,7 +338,7 @@ impl ApplyThread {
             invariant!(entry.index == next, "entry {next} is applied next, not {}", entry.index);
             last = entry;
             progress.unreported_bytes += bytes;
-            is_awaited |= is_change || command.is_none();
+            is_awaited |= is_change || command.is_none() || entry.index <= self.recovered_index;
             let Some(command) = command else {
                 state.apply_empty(entry);
                 rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });

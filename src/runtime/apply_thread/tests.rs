@@ -13,6 +13,20 @@ use crate::snapshot::hashes::hasher;
 /// The number of compactions that are hashed when these entries are applied. The entries up to
 /// `recovered_index` were in the log when the member started.
 fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
+    // Versions are pinned until they are hashed.
+    apply(recovered_index, entries).pinned
+}
+
+/// What is left when the thread has ended.
+struct Outputs {
+    /// The number of pins.
+    pinned: usize,
+    /// Whether raft was told of applied entries.
+    is_reported: bool,
+}
+
+/// Applies the entries, and stops the thread before any delay is over.
+fn apply(recovered_index: u64, entries: Vec<Entry>) -> Outputs {
     let shared = Shared::of_new_member();
     let watch_config =
         WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
@@ -21,7 +35,7 @@ fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
     let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
     let (tasks, receiver) = mailbox::mailbox();
-    let (raft, _mailbox) = mailbox::mailbox();
+    let (raft, reports) = mailbox::mailbox();
     let (checkpoint, _checkpoints) = mpsc::channel();
     let thread = ApplyThread {
         shared: shared.clone(),
@@ -38,8 +52,8 @@ fn hashed(recovered_index: u64, entries: Vec<Entry>) -> usize {
     tasks.send(ApplyTask::Entries(entries)).expect("the receiver exists");
     tasks.send(ApplyTask::Stop).expect("the receiver exists");
     thread.run();
-    // Versions are pinned until they are hashed.
-    shared.pins.readers()
+    let is_reported = reports.try_iter().any(|input| matches!(input, RaftInput::Applied(_)));
+    Outputs { pinned: shared.pins.readers(), is_reported }
 }
 
 /// An entry whose index counts from the start of a new log.
@@ -64,6 +78,18 @@ fn a_compaction_is_hashed_unless_it_was_in_the_log_at_the_start() {
     assert_eq!(hashed(3, entries(4)), 0);
     assert_eq!(hashed(3, entries(5)), 1);
     assert_eq!(hashed(0, entries(5)), 2);
+}
+
+#[test]
+fn replayed_and_large_entries_are_reported_to_raft_at_once() {
+    let is_reported = |recovered_index, value_bytes| {
+        let value = vec![0; value_bytes].into();
+        let put = Request::Put(PutRequest { key: "k".into(), value, ..PutRequest::default() });
+        apply(recovered_index, vec![entry(1, Some(put))]).is_reported
+    };
+    assert!(!is_reported(0, 1));
+    assert!(is_reported(1, 1));
+    assert!(is_reported(0, UNREPORTED_BYTES_MAX));
 }
 
 #[test]

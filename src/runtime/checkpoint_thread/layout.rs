@@ -1,8 +1,8 @@
 //! Keeps the versions in sled while they fit, and moves them with a rewrite: see [`SledLimit`].
 //!
 //! A store that has shrunk returns to sled with its first rewrite. But a store that exceeds the limit only between
-//! its compactions would then move twice in each interval. So for some time after a return, compacted versions
-//! count too, and such a store stays in the version file.
+//! its compactions would then move twice for each of them. So for [`RETURN_INTERVAL`] after a return, compacted
+//! versions count too. Such a store then returns at most once in that time.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::CheckpointThread;
 use crate::snapshot::records;
 use crate::state::Delta;
-use crate::storage::{Layout, SledLimit, StorageError, Usage, counted_bytes};
+use crate::storage::{Layout, SledLimit, StorageError, counted_bytes};
 
 /// For this time after a store has returned to sled, its compacted versions count for the next return.
 const RETURN_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -38,12 +38,12 @@ impl CheckpointThread {
         let Some(storage) = &self.storage else { return Layout::File };
         let limit = self.limit_now();
         let mut usage = storage.usage();
-        let has_just_returned =
+        let has_returned_lately =
             self.returned_to_sled_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL);
-        if usage.layout == Layout::File && !has_just_returned {
+        if usage.layout == Layout::File && !has_returned_lately {
+            // Only the versions that the rewrite keeps count for this return.
             let kept_versions = self.shared.state.blocking_read().store().kept_versions();
-            let kept = counted_bytes(kept_versions, kept_bytes);
-            usage = Usage { counted_bytes: usage.counted_bytes.min(kept), ..usage };
+            usage.counted_bytes = usage.counted_bytes.min(counted_bytes(kept_versions, kept_bytes));
         }
         match limit.layout_after(usage) {
             Layout::Sled => limit.layout_for(kept_bytes),

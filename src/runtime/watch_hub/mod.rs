@@ -210,8 +210,7 @@ impl Feed {
         if self.queue.try_send(Published { previous, revision, changes }).is_err() {
             self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
         }
-        // Set after queueing the message: a revision that is published but not in the queue was
-        // dropped.
+        // Set after queueing the message: otherwise the hub would see a gap, and read the history.
         self.shared.latest.fetch_max(revision, Ordering::SeqCst);
         self.shared.wake.notify_one();
     }
@@ -689,7 +688,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Asks the feed for changes again, and skips those that it has left out. No watcher existed to need them.
     fn resume_feed(&mut self) {
         self.shared.has_streams.store(true, Ordering::SeqCst);
-        self.watchers.deliver([], self.shared.latest.load(Ordering::SeqCst));
+        self.watchers.skip_to(self.shared.latest.load(Ordering::SeqCst));
     }
 
     /// Handles a stream's requests while there is space for the answers.
@@ -738,7 +737,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
 
     /// Delivers the changes published by the apply thread, and reads missing ones from the history.
     fn drain_feed(&mut self, may_block: bool) -> bool {
-        // Each message up to this revision is in the queue, or was dropped.
+        // The history has the changes up to this revision that are not in the queue.
         let latest = self.shared.latest.load(Ordering::SeqCst);
         let mut batch = Vec::new();
         let (mut changes, mut bytes) = (0, 0);
@@ -770,6 +769,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         if !drained {
             return true;
         }
+        // Without streams, nobody needs the changes of a gap, and `resume_feed` skips them.
         let has_gap = !self.streams.is_empty() && self.watchers.position() < latest;
         self.must_block |= has_gap;
         has_gap && may_block && self.watchers.advance(&self.history)

@@ -198,13 +198,20 @@ impl Peer {
 
     fn counters(&self, from: u64) -> Option<PeerMetrics> {
         let mut counted = self.counted.lock();
-        // The series of removed members are gone, so they leave room for their replacements.
-        counted.retain(|id| !self.receiver.is_removed(*id));
+        let local = self.receiver.identity().member_id;
+        // Removed members leave room for their replacements. A call may have created their series again.
+        counted.retain(|id| {
+            let is_removed = self.receiver.is_removed(*id);
+            if is_removed {
+                self.metrics.forget_peer(local, *id);
+            }
+            !is_removed
+        });
         if !counted.contains(&from) && counted.len() >= MAX_COUNTED_PEERS {
             return None;
         }
         counted.insert(from);
-        Some(self.metrics.peer(self.receiver.identity().member_id, from))
+        Some(self.metrics.peer(local, from))
     }
 }
 

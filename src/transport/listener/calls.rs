@@ -23,7 +23,8 @@ enum Kind {
     Long,
     /// In the task of its connection.
     Short,
-    /// Like [`Kind::Short`], and the connection may [spin](crate::transport::spin) for it.
+    /// Like [`Kind::Short`], and the connection may [spin](crate::transport::spin) for it. A transaction
+    /// counts even if it only reads.
     Write,
 }
 
@@ -105,6 +106,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
         // Otherwise busy calls could use up tokio's budget for the task at every turn, and the
         // connection would never read or write. The send buffer limits the work of a call.
         let call = tokio::task::unconstrained(call);
+        // The write counts as in progress until the call ends or is dropped.
         arrived.calls.push(Box::pin(call.map(|()| drop(write))));
     }
 }

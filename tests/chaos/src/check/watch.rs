@@ -54,8 +54,8 @@ impl Watch {
         created.map(|message| message.revision)
     }
 
-    /// Whether the server may have delivered this revision while it was creating the watch. The revision
-    /// after that of the response counts too, because a write's events can precede its new revision.
+    /// Whether the server may have delivered this revision while it was creating the watch. That
+    /// includes all older ones. The next revision counts too: etcd sends events before it increases its revision.
     fn was_being_created_at(&self, revision: i64) -> bool {
         self.created_at().is_some_and(|created| revision <= created + 1)
     }
