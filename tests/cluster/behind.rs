@@ -171,6 +171,12 @@ async fn a_removed_member_ends_and_comes_back_only_as_a_new_one() {
     let said = "the member has been permanently removed from the cluster";
     assert_eq!(cluster[gone].ended().code(), Some(0));
     assert!(cluster[gone].log().contains(said));
+    until("the series of the removed member to be gone", || async {
+        let series = Scrape::of(&cluster[leader].client_address()).series;
+        let left = series.keys().filter(|name| name.contains(&format!("{id:x}")));
+        (left.count() == 2).then_some(())
+    })
+    .await;
 
     // With its data it ends again, and nobody's term grows.
     let term = cluster[leader].status().await.unwrap().raft_term;

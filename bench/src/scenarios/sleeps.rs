@@ -31,7 +31,7 @@ pub struct Row {
     pub name: &'static str,
     kind: Kind,
     setup: Setup,
-    /// The limit for `--assert`. It includes the timers and the checkpoints in the background.
+    /// The limit for `--assert`. It includes timers, checkpoints, and about two sleeps for each fsync.
     pub sleeps_max: f64,
 }
 
@@ -41,12 +41,12 @@ const fn row(name: &'static str, kind: Kind, setup: Setup, sleeps_max: f64) -> R
 
 pub const ROWS: [Row; 7] = [
     row("get, 1 client", Kind::Range, Setup::Single, 1.2),
-    row("put, 1 client", Kind::Put, Setup::Single, 9.0),
+    row("put, 1 client", Kind::Put, Setup::Single, 7.5),
     row("put, 1 client, no fsync", Kind::Put, Setup::SingleWithoutFsync, 2.4),
-    row("get, 1 client, leader of three", Kind::Range, Setup::LeaderOfThree, 9.0),
-    row("get, 1 client, follower of three", Kind::Range, Setup::FollowerOfThree, 9.0),
-    row("put, 1 client, leader of three", Kind::Put, Setup::LeaderOfThree, 30.0),
-    row("put, 1 client, follower of three", Kind::Put, Setup::FollowerOfThree, 30.0),
+    row("get, 1 client, leader of three", Kind::Range, Setup::LeaderOfThree, 7.0),
+    row("get, 1 client, follower of three", Kind::Range, Setup::FollowerOfThree, 4.0),
+    row("put, 1 client, leader of three", Kind::Put, Setup::LeaderOfThree, 25.5),
+    row("put, 1 client, follower of three", Kind::Put, Setup::FollowerOfThree, 28.0),
 ];
 
 impl Row {

@@ -122,8 +122,8 @@ async fn versions_leave_sled_above_the_limit_and_return_below_half_of_it() {
         put_large(&server, 0..1).await;
         compact(&server).await;
         let expected = (hash(&server).await, everything(&server).await.kvs);
-        // The first rewrite finds the compacted versions too.
-        for has_file in [true, has_file] {
+        // The first rewrite chooses the layout, and the second one keeps it.
+        for _ in 0..2 {
             server.engine().defragment().await.unwrap();
             assert_eq!(checkpoint(data_dir).join("frozen").exists(), has_file);
             assert!((hash(&server).await, everything(&server).await.kvs) == expected);

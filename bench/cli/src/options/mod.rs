@@ -148,9 +148,8 @@ impl Options {
                 return Err(format!("--{flag} applies only to {names}; name such a group"));
             }
         }
-        let mut rows = [COUNT_ROWS.as_slice(), &SLEEP_ROWS].concat();
-        rows.sort_unstable();
-        rows.dedup();
+        let mut rows = COUNT_ROWS.to_vec();
+        rows.extend(SLEEP_ROWS.iter().filter(|row| !COUNT_ROWS.contains(row)));
         for part in &self.only {
             if !rows.iter().any(|row| row.contains(part)) {
                 return Err(format!("--only has {part:?}; choose from {}", rows.join("; ")));

@@ -560,7 +560,9 @@ fn a_wrong_previous_value_is_found_and_a_missing_one_unless_compacted() {
 fn with_watch_created_at(revision: i64) -> History {
     let mut history = sound().finish();
     history.watches[3].start = 0;
-    history.watches[3].messages[0].revision = revision;
+    // The response arrives late, so that no operation begins after it.
+    history.watches[3].messages[0] =
+        Message { at_us: u64::MAX / 2, revision, content: Content::Created };
     history
 }
 
