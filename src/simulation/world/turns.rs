@@ -116,6 +116,11 @@ impl World {
     }
 
     pub(super) fn run_turn(&mut self, member: usize, boot: u64, turn: Turn) -> Result<(), Failure> {
+        if matches!(turn, Turn::Apply) {
+            // A packet's quick turn may have committed entries since the last turn. This one removes them from
+            // the mailbox.
+            self.check_committed(member)?;
+        }
         let now = self.now;
         let machine = &mut self.machines[member];
         let Some(life) = machine.life.as_mut().filter(|life| life.boot == boot) else {
@@ -253,21 +258,27 @@ impl World {
         Ok(())
     }
 
-    /// Has the judge check the committed entries, before a client hears of them. Returns whether the apply
-    /// thread has work.
-    fn commit(&mut self, member: usize) -> Result<bool, Failure> {
+    /// Has the judge check the entries that quick turns have applied, and those that wait for the apply thread.
+    fn check_committed(&mut self, member: usize) -> Result<(), Failure> {
         let machine = &self.machines[member];
-        let Some(life) = &machine.life else { return Ok(false) };
-        let quick = mem::take(&mut *life.quick_turns.lock());
-        self.judge.count_quick(quick.raft, quick.applied.len() as u64);
+        let Some(life) = &machine.life else { return Ok(()) };
         let holders = |entry: Mark| {
             let holding = self.machines.iter().filter(|machine| machine.disk.holds(entry));
             holding.map(|machine| machine.id).collect()
         };
         // Entries that wait are checked again each time.
-        let mut entries = [quick.applied.as_slice(), &life.unapplied()].concat();
+        let mut entries = [life.quick_turns.lock().applied.as_slice(), &life.unapplied()].concat();
         entries.sort_by_key(|entry| entry.index);
-        self.judge.committed(machine.id, &entries, self.now, &holders)?;
+        self.judge.committed(machine.id, &entries, self.now, &holders)
+    }
+
+    /// Has the judge check the committed entries, before a client hears of them. Returns whether the apply
+    /// thread has work.
+    fn commit(&mut self, member: usize) -> Result<bool, Failure> {
+        self.check_committed(member)?;
+        let Some(life) = &self.machines[member].life else { return Ok(false) };
+        let quick = mem::take(&mut *life.quick_turns.lock());
+        self.judge.count_quick(quick.raft, quick.applied.len() as u64);
         let applies = life.to_apply.has_work();
         if quick.raft > 0 {
             self.look_at_configuration(member)?;
