@@ -123,8 +123,6 @@ fn run(mut config: Config, greets: bool) -> Result<(), Box<dyn std::error::Error
         return Err("--memory-mlock works only on Linux; remove it".into());
     }
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    memory::fix_thresholds();
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     memory::trim_from_time_to_time().unwrap_or_else(
         |error| warn!(%error, "cannot start the memory trim thread; memory use will stay higher"),
     );
@@ -153,6 +151,8 @@ async fn serve(
     let urls_file = config.listen_urls_file.as_deref().map(ReadyFile::prepare).transpose();
     let mut urls_file = urls_file.map_err(|error| format!("--listen-urls-file: {error}"))?;
     if !config.listen_control_url.is_empty() || config.test_members > 0 {
+        #[cfg(all(target_os = "linux", target_env = "gnu"))]
+        memory::fix_thresholds();
         return Ok(single::serve(config, &sockets, &mut signals, urls_file.as_mut()).await?);
     }
     let server = tokio::select! {
@@ -162,6 +162,8 @@ async fn serve(
             return Ok(());
         }
     };
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    memory::fix_thresholds();
     logging::count_in(server.engine().metrics());
     if let Some(file) = &mut urls_file {
         file.write(&listen_urls(&server))?;

@@ -34,6 +34,9 @@ const CHANGE: u64 = 8;
 const TRIM_AT_LEAST: u32 = 2;
 
 /// Fixes the thresholds of the allocator, unless the user has set one.
+///
+/// Call this after the start if possible. sled then has allocated its histograms, which it never uses. From a heap,
+/// they would take 2 MiB.
 #[allow(unsafe_code, reason = "mallopt(3) takes two numbers and locks what it touches")]
 pub(crate) fn fix_thresholds() {
     let tunables = env::var("GLIBC_TUNABLES").unwrap_or_default();
