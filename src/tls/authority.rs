@@ -4,7 +4,7 @@ use std::io;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_RSA_SHA256, RsaKeySize,
 };
 
 /// A new CA.
@@ -53,11 +53,24 @@ impl Authority {
         Ok(Authority { issuer: Issuer::new(params, key), own })
     }
 
-    /// Generates a key, and signs its certificate.
+    /// Generates an ECDSA key, and signs its certificate.
     ///
     /// # Errors
     /// A host name is invalid, or the system has no random numbers.
     pub fn issue(&self, subject: Subject<'_>) -> io::Result<PemPair> {
+        self.sign(subject, &KeyPair::generate().map_err(io::Error::other)?)
+    }
+
+    /// Like [`Authority::issue`], with an RSA key. Generating it can take a few tenths of a second.
+    ///
+    /// # Errors
+    /// A host name is invalid, or the system has no random numbers.
+    pub fn issue_rsa(&self, subject: Subject<'_>) -> io::Result<PemPair> {
+        let key = KeyPair::generate_rsa_for(&PKCS_RSA_SHA256, RsaKeySize::_2048);
+        self.sign(subject, &key.map_err(io::Error::other)?)
+    }
+
+    fn sign(&self, subject: Subject<'_>, key: &KeyPair) -> io::Result<PemPair> {
         let mut params = match subject {
             Subject::Server(hosts) => {
                 let mut params = params("server", hosts)?;
@@ -75,8 +88,7 @@ impl Authority {
         };
         // Python 3.13 refuses a certificate without it.
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(io::Error::other)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(io::Error::other)?.pem();
+        let certificate = params.signed_by(key, &self.issuer).map_err(io::Error::other)?.pem();
         Ok(PemPair { certificate, key: key.serialize_pem() })
     }
 }

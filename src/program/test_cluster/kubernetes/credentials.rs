@@ -48,8 +48,7 @@ pub(super) struct Credentials {
     pub(super) front_proxy_ca: PathBuf,
     pub(super) front_proxy: PairFiles,
     pub(super) tokens: PathBuf,
-    ca_pem: String,
-    administrator: PemPair,
+    authority: Authority,
 }
 
 /// Whom a kubeconfig is for.
@@ -66,7 +65,6 @@ impl Credentials {
         let front_proxy_ca = Authority::new("front-proxy-ca")?;
         let front_proxy =
             front_proxy_ca.issue(Subject::Client { name: FRONT_PROXY, group: None })?;
-        let administrator = Subject::Client { name: ADMINISTRATOR, group: Some(ADMINISTRATORS) };
         Ok(Credentials {
             directory: directory.to_owned(),
             ca: write_pair(directory, "ca", &ca.own)?,
@@ -75,13 +73,12 @@ impl Credentials {
                 .certificate,
             front_proxy: write_pair(directory, FRONT_PROXY, &front_proxy)?,
             tokens: directory.join("tokens.csv"),
-            administrator: ca.issue(administrator)?,
-            ca_pem: ca.own.certificate,
+            authority: ca,
         })
     }
 
-    /// Writes the kubeconfigs for a server at this address, and the file with their tokens. Returns the token of the
-    /// administrator. The token of a service account works before the account exists, and does not expire.
+    /// Writes the file with all tokens, and the kubeconfigs of all users except the administrator, whose token it
+    /// returns. The token of a service account works before the account exists, and does not expire.
     pub(super) fn write_kubeconfigs(
         &self,
         address: SocketAddr,
@@ -99,16 +96,8 @@ impl Credentials {
                 namespace,
             });
         }
-        let administrator = User::new(OF_ADMINISTRATOR, ADMINISTRATOR, ADMINISTRATORS);
         let own_token = new_token()?;
-        let mut tokens = administrator.line_with(&own_token);
-        // The token still works if --api-server-flags names another CA for clients.
-        let login = json!({
-            "client-certificate-data": BASE64_STANDARD.encode(&self.administrator.certificate),
-            "client-key-data": BASE64_STANDARD.encode(&self.administrator.key),
-            "token": own_token,
-        });
-        self.write_kubeconfig(address, &administrator, &login)?;
+        let mut tokens = User::administrator().line_with(&own_token);
         for user in &others {
             let token = new_token()?;
             tokens += &user.line_with(&token);
@@ -116,6 +105,24 @@ impl Credentials {
         }
         fs::write(&self.tokens, tokens)?;
         Ok(own_token)
+    }
+
+    /// Writes the administrator's kubeconfig. Its key takes time to generate, so call this while the API server starts.
+    pub(super) fn write_admin_kubeconfig(
+        &self,
+        address: SocketAddr,
+        token: &str,
+    ) -> io::Result<()> {
+        // fabric8, the usual Java client, reads each key in PKCS #8 as RSA.
+        let subject = Subject::Client { name: ADMINISTRATOR, group: Some(ADMINISTRATORS) };
+        let pair = self.authority.issue_rsa(subject)?;
+        // The token still works if --api-server-flags names another CA for clients.
+        let login = json!({
+            "client-certificate-data": BASE64_STANDARD.encode(pair.certificate),
+            "client-key-data": BASE64_STANDARD.encode(pair.key),
+            "token": token,
+        });
+        self.write_kubeconfig(address, &User::administrator(), &login)
     }
 
     /// The file refers to no other, so it also works in a Secret or a container.
@@ -127,7 +134,7 @@ impl Credentials {
     ) -> io::Result<()> {
         let cluster = json!({
             "server": format!("https://{address}"),
-            "certificate-authority-data": BASE64_STANDARD.encode(&self.ca_pem),
+            "certificate-authority-data": BASE64_STANDARD.encode(&self.authority.own.certificate),
         });
         let context =
             json!({ "cluster": "kvorum", "user": user.name, "namespace": user.namespace });
@@ -144,6 +151,10 @@ impl Credentials {
 impl<'a> User<'a> {
     fn new(file: &'a str, name: &str, groups: &str) -> User<'a> {
         User { file, name: name.to_owned(), groups: groups.to_owned(), namespace: "default" }
+    }
+
+    fn administrator() -> User<'a> {
+        User::new(OF_ADMINISTRATOR, ADMINISTRATOR, ADMINISTRATORS)
     }
 
     /// Its line in the file of tokens: the token, the name, the UID, and the groups if it has some.

@@ -105,8 +105,8 @@ impl Plane {
         let address = free_port.map_err(unprepared)?;
         let account = options.service_account.as_ref();
         let token = self.credentials.write_kubeconfigs(address, account).map_err(unprepared)?;
-        let client =
-            Client::new(address, token, &self.credentials.ca.certificate).map_err(unprepared)?;
+        let client = Client::new(address, token.clone(), &self.credentials.ca.certificate)
+            .map_err(unprepared)?;
 
         let mut flags = self.flags(options).of_api_server();
         flags.extend([
@@ -119,6 +119,7 @@ impl Plane {
         flags.extend(names.into_iter().zip(of_store).map(|(name, file)| flag(name, file)));
         flags.extend(options.api_server_flags.iter().map(OsString::from));
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
+        self.credentials.write_admin_kubeconfig(address, &token).map_err(unprepared)?;
         self.wait_for_path(&client, "/readyz").await?;
         self.wait_for_kubectl().await?;
         Ok(client)

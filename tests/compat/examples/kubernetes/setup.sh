@@ -12,6 +12,8 @@ value '.users[0].user.client-certificate-data' | base64 -d >"$files/cert"
 value '.users[0].user.client-key-data' | base64 -d >"$files/key"
 get() { curl -fsS --cacert "$files/ca" --cert "$1" --key "$2" "$(value '.clusters[0].cluster.server')$3" >/dev/null; }
 get "$files/cert" "$files/key" /api/v1/secrets
+# fabric8 can read only an RSA key.
+openssl rsa -in "$files/key" -noout -modulus
 
 # An approved certificate is signed, and identifies its user.
 openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=jane -keyout "$files/jane.key" -out "$files/jane.csr"
