@@ -160,10 +160,11 @@ bench *arguments:
 judges:
     tests/judge/build.sh target/judge v3.5 v3.6
 
-# Test Kubernetes on one and three members. Needs root. The first run builds Kubernetes, which takes ten minutes.
+# Test the newest Kubernetes on one and three members, and run test-envtest with it. Needs root. The first run builds Kubernetes, which takes ten minutes.
 kubernetes:
     cargo build --release
     tests/kubernetes/smoke.sh target/release/kvorum
+    TEST_ASSET_KUBE_APISERVER=$PWD/target/kubernetes/bin/kube-apiserver just test-envtest
 
 # Let kubeadm create, extend, upgrade and shrink a cluster of kvorum. Needs root.
 kubeadm:

@@ -43,12 +43,14 @@ storage() {
 }
 
 smoke() {
-    is_built go.sum && return
+    is_built build.sh go.sum && return
     mkdir -p "$out/bin"
+    # Without this, the programs report the version 0.0.0, which charts and kubectl compare.
+    version=k8s.io/component-base/version.gitVersion=$(go list -m -f '{{.Version}}' k8s.io/kubernetes)
     for program in kube-apiserver kube-controller-manager kube-scheduler kubectl; do
-        go build -mod=readonly -ldflags='-s -w' -o "$out/bin/$program" "k8s.io/kubernetes/cmd/$program"
+        go build -mod=readonly -ldflags="-s -w -X $version" -o "$out/bin/$program" "k8s.io/kubernetes/cmd/$program"
     done
-    built go.sum
+    built build.sh go.sum
 }
 
 case $what in

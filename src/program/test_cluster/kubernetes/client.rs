@@ -73,6 +73,12 @@ impl Client {
         json(self.open(Method::GET, path, &Value::Null).await?).await
     }
 
+    pub(super) async fn get_text(&self, path: &str) -> Result<String, Error> {
+        let body = self.open(Method::GET, path, &Value::Null).await?;
+        let bytes = body.collect().await.map_err(unavailable)?.to_bytes();
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
     /// Whether a path exists. Its content need not be JSON.
     pub(super) async fn check(&self, path: &str) -> Result<(), Error> {
         self.open(Method::GET, path, &Value::Null).await.map(drop)

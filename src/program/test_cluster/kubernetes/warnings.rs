@@ -81,6 +81,17 @@ impl Warnings {
         self.give(pod, &reason, waited >= grace, &warning)
     }
 
+    /// Names a pod that stays pending on a node that kvorum has not created. The test or kwok may start it.
+    pub(super) fn check_without_kubelet(&self, pod: &Value, waited: Duration) -> Result<(), Error> {
+        let node = text(pod, "/spec/nodeName");
+        let warning = format!(
+            "the pod {} stays pending on the node {node}, because kvorum starts pods only on the nodes of --nodes; \
+             give one of these the labels and the capacity that you need, or set the pod's status in your test",
+            name(pod)
+        );
+        self.give(pod, node, waited >= GRACE, &warning)
+    }
+
     /// Like [`Warnings::give`], for a problem that waiting does not change.
     pub(super) fn give_now(&self, object: &Value, problem: &str, warning: &str) {
         // Only a problem that has not lasted is postponed.

@@ -7,6 +7,7 @@ warns() { repeat grep -q "warning: $1" "$LOGS/kvorum"; }
 is_empty() { value=$(kubectl get "$1" -o jsonpath="{$2}") && [ -z "$value" ]; }
 
 kubectl apply -f imitation.yaml
+kubectl run elsewhere --image=none --overrides='{"spec": {"nodeName": "large-1"}}'
 warns 'no node starts the container main of the pod shop/typo: "shop/web:" is no valid name'
 becomes 'jsonpath=.status.containerStatuses[0].state.waiting.reason=InvalidImageName' pod/typo
 kubectl set image pod/typo main=shop/web:1
@@ -15,6 +16,19 @@ becomes condition=Ready pod/typo
 # The status follows a resize.
 kubectl patch pod typo --subresource=resize -p '{"spec": {"containers": [{"name": "main", "resources": {"requests": {"cpu": "200m"}}}]}}'
 becomes 'jsonpath=.status.containerStatuses[0].resources.requests.cpu=200m' pod/typo
+
+# Since 1.36, a whole pod can be resized if its node declares that feature. `just kubernetes` has such a version.
+if [ "$("$KUBEBUILDER_ASSETS/kube-apiserver" --version | cut -d. -f2)" -ge 36 ]; then
+    kubectl run whole --image=none --overrides='{"spec": {"resources": {"requests": {"cpu": "100m"}}}}'
+    becomes condition=Ready pod/whole
+    kubectl patch pod whole --subresource=resize -p '{"spec": {"resources": {"requests": {"cpu": "200m"}}}}'
+    becomes jsonpath=.status.resources.requests.cpu=200m pod/whole
+else
+    echo "not tested: the features of nodes need Kubernetes 1.36"
+fi
+
+warns 'the pod shop/elsewhere stays pending on the node large-1'
+kubectl delete pod elsewhere --force --ignore-not-found
 
 # The node fails, and returns.
 node=$(kubectl get pod typo -o jsonpath='{.spec.nodeName}')

@@ -3,6 +3,7 @@
 //! | A pod | What happens |
 //! |---|---|
 //! | has no node | it gets a warning, or is bound if there is no scheduler |
+//! | is pending on a node that the test has created | it gets a warning |
 //! | is on an unreachable node | it is no longer ready, and nothing else happens |
 //! | is pending on a node that is not ready | it waits |
 //! | is pending | it runs, or succeeds at once if it would not be restarted |
@@ -71,8 +72,11 @@ impl<'a> Kubelets<'a> {
         for pod in items(&pods, "/items").filter(|pod| is_unstarted(pod)) {
             self.warn_if_refused(pod);
             let _ = self.warnings.check_references(self.client, pod, GRACE).await;
-            if text(pod, "/spec/nodeName").is_empty() {
+            let node = text(pod, "/spec/nodeName");
+            if node.is_empty() {
                 let _ = self.warnings.check_unscheduled(self.client, pod, GRACE).await;
+            } else if self.nodes.find(node).is_none() {
+                let _ = self.warnings.check_without_kubelet(pod, GRACE);
             }
         }
     }
@@ -82,8 +86,12 @@ impl<'a> Kubelets<'a> {
         if node.is_empty() {
             return self.schedule(pod, waited).await;
         }
-        // A node that the test has created has no kubelet.
-        let Some((index, readiness)) = self.nodes.find(node) else { return Ok(()) };
+        let Some((index, readiness)) = self.nodes.find(node) else {
+            if is_unstarted(pod) {
+                return self.warnings.check_without_kubelet(pod, waited);
+            }
+            return Ok(());
+        };
         if readiness == Readiness::Unreachable {
             self.mark_unready(pod).await?;
             return Err(Error::Postponed);

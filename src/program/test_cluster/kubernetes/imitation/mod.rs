@@ -4,13 +4,14 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `nodes`, `addresses` | create the nodes, and follow their conditions |
+//! | `nodes`, `addresses`, `features` | create the nodes, and follow their conditions |
 //! | `kubelet` | decides what happens to each pod |
 //! | `pod_status` | the status that a kubelet would write |
 //! | `refusal`, `image` | the containers that no kubelet starts |
 //! | `volumes`, `services` | volumes for claims, and addresses for load balancers |
 
 pub(super) mod addresses;
+mod features;
 mod image;
 mod kubelet;
 pub(super) mod nodes;

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::addresses;
 use super::objects::now;
+use super::{addresses, features};
 use crate::program::test_cluster::json::{field, items, text};
 use crate::program::test_cluster::kubernetes::client::{Client, Error};
 
@@ -71,8 +71,13 @@ fn name(index: usize) -> String {
 
 /// Creates the nodes. They send no heartbeats.
 pub(in super::super) async fn create(client: &Client, count: usize) -> Result<(), Error> {
+    if count == 0 {
+        return Ok(());
+    }
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-    let version = if count > 0 { client.get("/version").await? } else { Value::Null };
+    let version = client.get("/version").await?;
+    // An older API server ignores the field with this list.
+    let features = features::declared(client, &version).await?;
     let info = json!({ "kubeletVersion": field(&version, "/gitVersion"), "operatingSystem": "linux", "architecture": architecture });
     for index in 0..count {
         let (name, zone) = (name(index), format!("zone-{}", index % ZONES + 1));
@@ -85,6 +90,7 @@ pub(in super::super) async fn create(client: &Client, count: usize) -> Result<()
         });
         let status = json!({
             "capacity": resources, "allocatable": resources, "conditions": healthy_conditions(),
+            "declaredFeatures": features,
             "nodeInfo": info, "addresses": [{ "type": "InternalIP", "address": addresses::of_node(index) }],
         });
         let node = json!({ "metadata": { "name": name, "labels": labels }, "status": status });

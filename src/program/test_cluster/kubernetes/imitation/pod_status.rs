@@ -75,6 +75,8 @@ pub(super) fn status(pod: &Value, activity: Activity, now: &str) -> Value {
     json!({
         "phase": phase,
         "observedGeneration": field(pod, "/metadata/generation"),
+        "resources": field(pod, "/spec/resources"),
+        "allocatedResources": field(pod, "/spec/resources/requests"),
         "conditions": conditions.all,
         "initContainerStatuses": init.iter().map(|one| one.status(pod, true, now)).collect::<Value>(),
         "containerStatuses": main.iter().map(|one| one.status(pod, false, now)).collect::<Value>(),
@@ -135,7 +137,17 @@ pub(super) fn is_outdated(pod: &Value) -> bool {
     }
 }
 
+/// Compares the resources of a pod or a container with those in its status.
+fn is_resized(spec: &Value, status: &Value) -> bool {
+    // An API server without resizing drops the resources of the status.
+    let resources = field(status, "/resources");
+    !resources.is_null() && resources != field(spec, "/resources")
+}
+
 fn has_other_spec(pod: &Value) -> bool {
+    if is_resized(field(pod, "/spec"), field(pod, "/status")) {
+        return true;
+    }
     let lists = [
         ("/spec/containers", "/status/containerStatuses"),
         ("/spec/initContainers", "/status/initContainerStatuses"),
@@ -143,10 +155,8 @@ fn has_other_spec(pod: &Value) -> bool {
     lists.into_iter().any(|(specs, statuses)| {
         items(pod, specs).any(|spec| {
             let old = status_of(pod, statuses, spec);
-            // An API server without resizing drops the resources.
-            let resources = field(old, "/resources");
-            let is_resized = !resources.is_null() && resources != field(spec, "/resources");
-            !old.is_null() && (field(old, "/image") != field(spec, "/image") || is_resized)
+            !old.is_null()
+                && (field(old, "/image") != field(spec, "/image") || is_resized(spec, old))
         })
     })
 }

@@ -1,0 +1,69 @@
+//! The features that a node declares in its status. Since Kubernetes 1.36, a pod that needs one is scheduled, or can be
+//! resized, only on a node that declares it.
+
+use serde_json::Value;
+
+use crate::program::test_cluster::json::text;
+use crate::program::test_cluster::kubernetes::client::{Client, Error};
+
+/// The first minor version in which a feature gate lets nodes declare features.
+const FIRST_MINOR: u32 = 35;
+/// Only this first version has the feature. A kubelet with the default CPU manager always declares it.
+const OF_FIRST_MINOR: &str = "GuaranteedQoSPodCPUResize";
+/// A kubelet declares each of these if the feature gate with the same name is enabled. The package
+/// `k8s.io/component-helpers/nodedeclaredfeatures` defines them. Compare the list with it for each new release.
+const GATED: [&str; 9] = [
+    "DRANodeAllocatableResources",
+    "DRAOptionalNodeOperations",
+    "ExtendWebSocketsToKubelet",
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "InPlacePodVerticalScalingMemoryBackedVolumes",
+    "RestartAllContainersOnContainerExits",
+    "UserNamespacesHostNetworkSupport",
+    "VolumeBindMountOptions",
+];
+
+/// The features of a kubelet that has the version and the feature gates of the API server. `version` is the response
+/// of `/version`.
+pub(super) async fn declared(client: &Client, version: &Value) -> Result<Vec<&'static str>, Error> {
+    // Distributions write versions such as "36+".
+    match text(version, "/minor").trim_end_matches('+').parse() {
+        Ok(minor @ FIRST_MINOR..) => Ok(enabled(minor, &client.get_text("/metrics").await?)),
+        _ => Ok(Vec::new()),
+    }
+}
+
+/// The API server shows its feature gates only in its metrics.
+fn enabled(minor: u32, metrics: &str) -> Vec<&'static str> {
+    let mut features = Vec::new();
+    for line in metrics.lines() {
+        if let Some(rest) = line.strip_prefix("kubernetes_feature_enabled{name=\"")
+            && let Some((gate, _)) = rest.split_once('"')
+            && line.ends_with(" 1")
+        {
+            features.extend(GATED.into_iter().find(|feature| *feature == gate));
+        }
+    }
+    if minor == FIRST_MINOR {
+        features.push(OF_FIRST_MINOR);
+    }
+    // The API server refuses a list that is not sorted or has duplicates.
+    features.sort_unstable();
+    features.dedup();
+    features
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_node_declares_the_features_whose_gates_are_enabled() {
+        let metrics = r#"
+kubernetes_feature_enabled{name="ContextualLogging",stage="BETA"} 1
+kubernetes_feature_enabled{name="RestartAllContainersOnContainerExits",stage=""} 1
+kubernetes_feature_enabled{name="VolumeBindMountOptions",stage="ALPHA"} 0"#;
+        let restart = "RestartAllContainersOnContainerExits";
+        assert_eq!(super::enabled(37, metrics), [restart]);
+        assert_eq!(super::enabled(35, metrics), ["GuaranteedQoSPodCPUResize", restart]);
+    }
+}
