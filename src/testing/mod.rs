@@ -101,4 +101,8 @@ pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;
 pub use self::timeline::{READS, Timeline, WRITES};
 #[doc(hidden)]
-pub use self::trace::{Exception, Raised, journal::Journal};
+pub use self::trace::{
+    Exception, Raised,
+    download::{DownloadEvent, Downloads},
+    journal::Journal,
+};

@@ -157,7 +157,7 @@ pub(crate) fn rejected(error: &io::Error) -> Option<Rejected> {
 }
 
 /// The configuration with the certificate and the key in `pair`, but without a verifier.
-fn config(
+pub(super) fn config(
     side: Side,
     pair: Option<&(PathBuf, PathBuf)>,
     provider: &Arc<CryptoProvider>,
@@ -183,13 +183,6 @@ fn config(
     // A resumed session would skip the check of the certificate.
     config.resumption = Resumption::disabled();
     Ok(config)
-}
-
-/// For a client that configures rustls itself: the cryptography, and the CAs that the system trusts, in DER.
-#[doc(hidden)]
-pub fn for_other_libraries() -> (Arc<tokio_rustls::rustls::crypto::CryptoProvider>, Vec<Vec<u8>>) {
-    let roots = rustls_native_certs::load_native_certs().certs;
-    (Arc::new(super::provider(&[])), roots.iter().map(|root| root.to_vec()).collect())
 }
 
 /// The CAs that the system trusts: from `SSL_CERT_FILE` and `SSL_CERT_DIR`, or from the usual paths

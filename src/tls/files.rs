@@ -34,7 +34,7 @@ fn blocks(flag: &str, path: &Path) -> Result<Vec<Block>, TlsError> {
 }
 
 /// The certificates in a file. There is at least one.
-fn certificates(flag: &str, path: &Path) -> Result<Vec<Block>, TlsError> {
+pub(super) fn certificates(flag: &str, path: &Path) -> Result<Vec<Block>, TlsError> {
     let mut blocks = blocks(flag, path)?;
     blocks.retain(|block| block.label == "CERTIFICATE");
     if blocks.is_empty() {

@@ -23,6 +23,8 @@
 #[doc(hidden)]
 pub mod authority;
 pub mod client;
+#[doc(hidden)]
+pub mod download;
 mod files;
 mod lookup;
 mod pem;

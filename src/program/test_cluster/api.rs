@@ -11,6 +11,7 @@
 //! GET  /report                    what has happened since the start
 //! POST /start                     begins the faults of `kvorum run`
 //! POST /starting, POST /ready     lets them begin with the second; `?kubernetes=PID` marks a control plane
+//! POST /download/started          a control plane downloads Kubernetes, until `/download/done` or `/download/failed`
 //! POST /exited?code=1             a control plane restarts its command for `failover --supervised`
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
 //! GET  /progress                  the numbers of the requests and of the faults so far
@@ -31,7 +32,9 @@ use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
-use kvorum::testing::{Action, Cluster, Error, Exception, Raised, Schedule, Target};
+use kvorum::testing::{
+    Action, Cluster, DownloadEvent, Downloads, Error, Exception, Raised, Schedule, Target,
+};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustix::process::Pid;
 use serde_json::{Value, json};
@@ -76,6 +79,7 @@ pub(super) struct Planes {
     pub(super) is_kubernetes: bool,
     /// The processes of the control planes that have sent only the first. They may have ended since.
     pub(super) starting: HashSet<Pid>,
+    pub(super) downloads: Downloads,
 }
 
 /// A request with which a test leaves its set-up, begins its clean-up, or starts a control plane.
@@ -307,6 +311,16 @@ async fn respond(
             if plane.is_some() && !is_ready {
                 context.told.wait(Turn::Starting).await;
             }
+            Ok(())
+        }
+        (&Method::POST, path @ ("download/started" | "download/done" | "download/failed")) => {
+            let event = match path {
+                "download/started" => DownloadEvent::Started,
+                "download/done" => DownloadEvent::Done,
+                _ => DownloadEvent::Failed,
+            };
+            cluster.journal().download(event);
+            context.told.planes.send_modify(|planes| planes.downloads.record(event));
             Ok(())
         }
         (&Method::POST, "exited") => {

@@ -45,10 +45,7 @@ pub(super) struct Store {
 impl Store {
     /// `port` is that of a new HTTP API. The faults of `run` wait for [`Store::ready`].
     pub(super) async fn start(builder: Builder, port: u16) -> Result<Store, String> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        if let [Some(endpoints), Some(control), Some(directory)] =
-            [ENDPOINTS, request::VARIABLE, DIRECTORY].map(variable)
-        {
+        if let Some(OuterRun { endpoints, control, directory }) = OuterRun::from_environment() {
             tell(&control, "starting")?;
             let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
             return Ok(Store {
@@ -96,6 +93,39 @@ impl Store {
     pub(super) fn ready(&self) -> Result<(), String> {
         if self.own.is_some() { Ok(()) } else { tell(&self.control, "ready") }
     }
+}
+
+/// The `run` or `failover` that has started this process.
+struct OuterRun {
+    endpoints: String,
+    control: String,
+    directory: String,
+}
+
+impl OuterRun {
+    fn from_environment() -> Option<OuterRun> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Some(OuterRun {
+            endpoints: variable(ENDPOINTS)?,
+            control: variable(request::VARIABLE)?,
+            directory: variable(DIRECTORY)?,
+        })
+    }
+}
+
+/// Runs a download. Inside `run` or `failover`, its time does not count against their timeouts.
+pub(super) fn announce_download<T>(
+    download: impl FnOnce() -> Result<T, String>,
+) -> Result<T, String> {
+    let Some(run) = OuterRun::from_environment() else { return download() };
+    // An older kvorum refuses these requests. The download works without them.
+    let _ = request::post(&run.control, "download/started");
+    let result = download();
+    let _ = request::post(
+        &run.control,
+        if result.is_ok() { "download/done" } else { "download/failed" },
+    );
+    result
 }
 
 /// With the ID of this process, `run` notices if the control plane ends before it is ready.

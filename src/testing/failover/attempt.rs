@@ -203,6 +203,7 @@ impl<'a, S: Service> Attempt<'a, S> {
             Err(error) = self.supervise() => Err(error),
             Err(error) = self.probe() => Err(error),
             Err(error) = self.check_invariant() => Err(error),
+            never = self.announce_download() => match never {},
             done = work => done,
         }
     }
@@ -285,13 +286,15 @@ impl<'a, S: Service> Attempt<'a, S> {
     }
 
     async fn until_it_passes(&self, flag: &str, script: &str) -> Result<(), Error> {
-        let is_survey = self.profile.start.is_zero();
-        let mut note_at = is_survey.then(|| Instant::now() + NOTE_AFTER);
+        // Only the run without faults, which has no profile yet, writes the note.
+        let mut is_note_due = self.profile.start.is_zero();
+        let began = Instant::now();
         while let Err(exit) = self.try_once(script).await {
             if let Some(reason) = exit.cannot_run(flag) {
                 return Err(Error::Untested(reason));
             }
-            if note_at.take_if(|at| *at <= Instant::now()).is_some() {
+            if is_note_due && began.elapsed() >= NOTE_AFTER && !self.is_downloading() {
+                is_note_due = false;
                 (self.settings.say)(Line::caution(
                     "note",
                     format!("{flag} still fails{}", last_words(&exit.output)),
@@ -299,6 +302,19 @@ impl<'a, S: Service> Attempt<'a, S> {
             }
         }
         Ok(())
+    }
+
+    fn is_downloading(&self) -> bool {
+        self.observed.reader().model.process.downloads.is_running()
+    }
+
+    /// Explains a long wait, because the output of the service is hidden.
+    async fn announce_download(&self) -> Infallible {
+        while !self.is_downloading() {
+            sleep(INTERVAL).await;
+        }
+        (self.settings.say)(Line::prose("waiting for the download of Kubernetes"));
+        std::future::pending().await
     }
 
     /// Runs `--ready` or the probe, and records its result.

@@ -8,6 +8,7 @@ use super::texts::last_words;
 use crate::testing::error::GIVE_ENDPOINTS;
 use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
 use crate::testing::rules::failover::busy_machine;
+use crate::testing::trace::download::Downloads;
 use crate::testing::trace::{Profile, RequestGroup};
 
 /// The run without faults lasts at least this long after the start, so that it sees requests that are sent every ten seconds.
@@ -131,6 +132,12 @@ pub(super) fn obstacle(service: &ServiceModel, now: Duration) -> Option<String> 
     let reason = exits_early(service)
         .or_else(|| has_bad_probe(service))
         .or_else(|| does_not_start(service, now))?;
+    let downloads = service.model.process.downloads;
+    if downloads.has_failed || downloads.is_running() {
+        return Some(
+            "the download of Kubernetes did not finish; see the output of the service".to_owned(),
+        );
+    }
     Some(match busy_machine(service) {
         Some(busy) => format!("{reason}; or {busy}"),
         None => reason,
@@ -165,7 +172,8 @@ fn has_bad_probe(service: &ServiceModel) -> Option<String> {
 
 fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     let ServiceModel { model: Model { process, .. }, expected, probes, .. } = service;
-    let limit = expected.start_max;
+    let limit =
+        if process.downloads.is_running() { Downloads::WAIT_MAX } else { expected.start_max };
     if process.ready.is_some() || now <= process.started? + limit {
         return None;
     }

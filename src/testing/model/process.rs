@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use super::faults::Faults;
+use crate::testing::trace::download::Downloads;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, UNNAMED};
 
@@ -20,8 +21,9 @@ const LEASE_OBJECTS_OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-n
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
-    /// The time of its first start.
+    /// The time of its first start. After a download, the start counts from the end of that.
     pub(crate) started: Option<Duration>,
+    pub(crate) downloads: Downloads,
     pub(crate) ready: Option<Duration>,
     pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
@@ -53,6 +55,13 @@ impl Process {
             Event::Started => {
                 self.started.get_or_insert(now);
                 self.first_answer = None;
+            }
+            Event::Download(download) => {
+                self.downloads.record(*download);
+                // A script that retries a failed download for ever must still reach its timeout.
+                if self.ready.is_none() && !self.downloads.has_failed {
+                    self.started = Some(now);
+                }
             }
             Event::Ready => self.ready = Some(now),
             Event::Ended { code: Some(code), .. } => {

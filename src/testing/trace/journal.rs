@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::download::DownloadEvent;
 use super::{Event, Exception, Reader, Situation};
 
 /// See the module documentation. Clones are the same.
@@ -72,6 +73,11 @@ impl Journal {
     /// Records that the program under test has started.
     pub fn started(&self) {
         self.write(&Event::Started);
+    }
+
+    /// Records the start or the end of a download of Kubernetes.
+    pub fn download(&self, event: DownloadEvent) {
+        self.write(&Event::Download(event));
     }
 
     /// Records that its control plane of Kubernetes starts, or is ready.

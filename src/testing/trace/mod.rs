@@ -10,6 +10,7 @@
 //! A [`Reader`] has no clock and no other input, so a saved trace gives it the same result as the run. Readers keep
 //! only what they need, so a run can have any length. Texts in events are for reports; no reader decides by them.
 
+pub(super) mod download;
 pub(super) mod file;
 pub(super) mod journal;
 pub(super) mod seen;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::download::DownloadEvent;
 use self::seen::{Library, Request, Seen, stem};
 use crate::testing::actions::Action;
 use crate::testing::state::State;
@@ -84,6 +86,8 @@ pub(crate) enum Event {
     },
     /// The program under test has started.
     Started,
+    /// Its control plane downloads Kubernetes.
+    Download(DownloadEvent),
     /// Its control plane of Kubernetes starts, or is ready.
     ControlPlane {
         is_ready: bool,

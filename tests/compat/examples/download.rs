@@ -1,13 +1,15 @@
-//! `kvorum kubernetes --kubernetes-version`, against a mirror on 127.0.0.1 that serves the installed programs.
+//! `kvorum kubernetes --kubernetes-version`, against a mirror on 127.0.0.1.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
@@ -19,6 +21,7 @@ use crate::common::wait::until_blocking;
 const RELEASE: &str = "v1.34.3";
 /// With this flag, a real API server ends at once.
 const NO_START: &str = "--api-server-flags=--no-such-flag";
+const STAND_IN: &str = "the stand-in has run";
 
 /// What the mirror does with a program.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -32,6 +35,10 @@ enum Mode {
     /// It stops after half of the file, until the mode changes.
     Slow,
     Missing,
+    /// The first request for a checksum gets 503, and a request for a whole program is cut short.
+    Unreliable,
+    /// The first request for each program is cut short, and `Range` is ignored.
+    CutOnce,
 }
 
 struct State {
@@ -49,10 +56,20 @@ struct Mirror {
 type Programs = BTreeMap<&'static str, (Vec<u8>, String)>;
 
 impl Mirror {
+    /// It serves the installed programs.
     fn start() -> Mirror {
+        Mirror::serving(|name| fs::read(assets().join(name)).unwrap())
+    }
+
+    /// Its programs are scripts that only print `STAND_IN`.
+    fn with_stand_ins() -> Mirror {
+        Mirror::serving(|_| format!("#!/bin/sh\necho {STAND_IN}\n").into())
+    }
+
+    fn serving(content_of: fn(&str) -> Vec<u8>) -> Mirror {
         let mut programs = Programs::new();
         for name in ["kube-apiserver", "kubectl"] {
-            let content = fs::read(assets().join(name)).unwrap();
+            let content = content_of(name);
             let checksum = format!("{:x}", Sha256::digest(&content));
             programs.insert(name, (content, checksum));
         }
@@ -94,10 +111,10 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
     let target = head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
-    let mode = {
+    let (mode, is_first) = {
         let mut state = state.lock().unwrap();
         state.requests.push(target.to_owned());
-        state.mode
+        (state.mode, state.requests.iter().filter(|earlier| *earlier == target).count() == 1)
     };
     let mut send = |status: &str, length: usize, body: &[u8]| {
         write!(
@@ -120,6 +137,9 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
         return send("404 Not Found", 0, b"");
     };
     if name.ends_with(".sha256") {
+        if mode == Mode::Unreliable && is_first {
+            return send("503 Service Unavailable", 0, b"");
+        }
         return send("200 OK", checksum.len(), checksum.as_bytes());
     }
     let (first_half, second_half) = content.split_at(content.len() / 2);
@@ -129,7 +149,16 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
         {
             send(&format!("302 Found\r\nLocation: /cdn{target}"), 0, b"")
         }
-        Mode::CutShort => send("200 OK", content.len(), first_half),
+        Mode::Unreliable if head.contains(&format!("range: bytes={}-", first_half.len())) => {
+            let range = format!("{}-{}/{}", first_half.len(), content.len() - 1, content.len());
+            send(
+                &format!("206 Partial Content\r\nContent-Range: bytes {range}"),
+                second_half.len(),
+                second_half,
+            )
+        }
+        Mode::CutOnce if is_first => send("200 OK", content.len(), first_half),
+        Mode::CutShort | Mode::Unreliable => send("200 OK", content.len(), first_half),
         Mode::Changed => send("200 OK", content.len(), &[second_half, first_half].concat()),
         Mode::Slow => {
             send("200 OK", content.len(), first_half)?;
@@ -163,9 +192,8 @@ fn cached(cache: &Path) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs a kube-apiserver: just test-envtest"]
 fn a_download_that_goes_wrong_leaves_nothing_and_says_why() {
-    let (mirror, cache) = (Mirror::start(), tempfile::tempdir().unwrap());
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
     for (mode, version, part) in [
         (Mode::CutShort, "1.34", "cannot download http://127.0.0.1"),
         (Mode::Changed, "1.34.3", "its checksum is"),
@@ -177,8 +205,13 @@ fn a_download_that_goes_wrong_leaves_nothing_and_says_why() {
         let (code, output) = ended(mirror.command(cache.path(), version).spawn().unwrap());
         assert!(code == Some(125) && output.contains(part), "{mode:?}: {output}");
         assert_eq!(cached(cache.path()), [""; 0], "{mode:?}");
+        assert!(!output.contains("name a mirror") && !output.contains("proxy"), "{output}");
     }
+}
 
+#[test]
+fn the_proxy_is_used_unless_no_proxy_has_the_host() {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
     // The mirror also acts as the proxy of a mirror on a port without a server.
     let through_proxy = |no_proxy: &str| {
         mirror.set(Mode::Missing);
@@ -199,7 +232,9 @@ fn parallel_runs_download_once_after_a_killed_one_and_then_need_no_mirror() {
     let start = || mirror.command(cache.path(), "1.34").arg(NO_START).spawn().unwrap();
     mirror.set(Mode::Slow);
     let mut killed = start();
-    until_blocking("a part of a file", || (!cached(cache.path()).is_empty()).then_some(()));
+    until_blocking("a request for a program", || {
+        (mirror.count("/kube-apiserver") > 0).then_some(())
+    });
     let mut waiting = [start(), start()];
     for child in &mut waiting {
         let mut line = String::new();
@@ -217,7 +252,10 @@ fn parallel_runs_download_once_after_a_killed_one_and_then_need_no_mirror() {
         let (code, output) = ended(child);
         assert!(code == Some(125) && output.contains("no-such-flag"), "{output}");
     }
-    assert_eq!(cached(cache.path()), ["kube-apiserver", "kubectl"]);
+    assert_eq!(
+        cached(cache.path()),
+        ["kube-apiserver", "kube-apiserver.crc32c", "kubectl", "kubectl.crc32c"]
+    );
     // Each download is redirected once.
     assert_eq!([mirror.count("/kube-apiserver"), mirror.count("/kubectl")], [2, 2]);
 
@@ -240,4 +278,119 @@ fn parallel_runs_download_once_after_a_killed_one_and_then_need_no_mirror() {
         ended(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     assert!(code == Some(0) && output.contains("kube-system"), "{output}");
     assert_eq!(mirror.count(""), 0);
+}
+
+#[test]
+fn a_failed_request_is_retried_and_a_broken_download_is_resumed() {
+    for mode in [Mode::Unreliable, Mode::CutOnce] {
+        let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+        mirror.set(mode);
+        let (_, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
+        assert!(output.contains(STAND_IN), "{mode:?}: {output}");
+        assert_eq!(mirror.count("/kubectl"), 2, "{mode:?}: {output}");
+    }
+}
+
+#[test]
+fn only_a_program_with_other_content_is_downloaded_again() {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    let requests_of_a_run = || {
+        mirror.set(Mode::Whole);
+        let (_, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
+        assert!(output.contains(STAND_IN), "{output}");
+        mirror.count("")
+    };
+    assert_eq!(requests_of_a_run(), 5);
+    let system = fs::read_dir(cache.path().join("kvorum/kubernetes")).unwrap().next().unwrap();
+    let program = system.unwrap().path().join(RELEASE).join("kube-apiserver");
+
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o644)).unwrap();
+    assert_eq!(requests_of_a_run(), 0);
+    fs::write(&program, fs::read_to_string(&program).unwrap().replace("run", "ruN")).unwrap();
+    assert_eq!(requests_of_a_run(), 2);
+
+    // The cache of an earlier version has no checksums.
+    fs::remove_file(program.with_extension("crc32c")).unwrap();
+    assert_eq!(requests_of_a_run(), 0);
+    fs::remove_file(program.with_extension("crc32c")).unwrap();
+    fs::write(&program, "").unwrap();
+    assert_eq!(requests_of_a_run(), 2);
+}
+
+#[test]
+fn the_download_is_no_part_of_the_start_of_a_service() {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    let check = |tool: &str| {
+        let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+        let inner = mirror.command(cache.path(), "1.34");
+        let mut command = Command::new(kvorum());
+        command.env_clear().envs(inner.get_envs().map(|(name, value)| (name, value.unwrap())));
+        command
+            .args([tool, &format!("--timeout={TIMEOUT:?}"), "--"])
+            .arg(kvorum())
+            .args(inner.get_args());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+
+        mirror.set(Mode::Missing);
+        let (_, output) = ended(command.spawn().unwrap());
+        assert!(
+            output.contains("download of Kubernetes") && !output.contains("ENDPOINTS"),
+            "{output}"
+        );
+
+        mirror.set(Mode::Slow);
+        let child = command.spawn().unwrap();
+        until_blocking("a request for a program", || {
+            (mirror.count("/kube-apiserver") > 0).then_some(())
+        });
+        thread::sleep(TIMEOUT + Duration::from_secs(1));
+        mirror.set(Mode::Whole);
+        let (_, output) = ended(child);
+        assert!(output.contains(STAND_IN), "{tool}: {output}");
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| check("run"));
+        check("failover");
+    });
+}
+
+#[test]
+#[ignore = "needs openssl: just test-tools"]
+fn ssl_cert_file_can_have_the_self_signed_certificate_of_the_mirror() {
+    let directory = tempfile::tempdir().unwrap();
+    let openssl = |words: String| {
+        let mut command = Command::new("openssl");
+        command.args(words.split(' ')).current_dir(directory.path());
+        command
+    };
+    for name in ["site", "other"] {
+        let mut command = openssl(format!(
+            "req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -addext subjectAltName=IP:127.0.0.1 -keyout {name}.key -out {name}.crt"
+        ));
+        assert!(command.output().unwrap().status.success());
+    }
+    let address = format!("127.0.0.1:{}", crate::common::ports::free_port());
+    let mut server =
+        openssl(format!("s_server -quiet -www -accept {address} -cert site.crt -key site.key"))
+            .spawn()
+            .unwrap();
+    until_blocking("the server", || TcpStream::connect(&address).ok());
+    let results = [
+        // The server has answered, with a page about itself.
+        ("site.crt", "it names no release"),
+        ("other.crt", "add the CA of the site to other.crt"),
+        ("absent.crt", "No such file"),
+        ("", "set $SSL_CERT_FILE"),
+    ]
+    .map(|(file, part)| {
+        let mut command = Mirror::with_stand_ins().command(directory.path(), "1.34");
+        command.env("KVORUM_KUBERNETES_MIRROR", format!("https://{address}"));
+        command.env("SSL_CERT_FILE", file).current_dir(directory.path());
+        (ended(command.spawn().unwrap()).1, part)
+    });
+    server.kill().unwrap();
+    server.wait().unwrap();
+    for (output, part) in results {
+        assert!(output.contains(part) && !output.contains("retrying"), "{part}: {output}");
+    }
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use kvorum::testing::{Cluster, Error};
+use kvorum::testing::{Cluster, Downloads, Error};
 use rustix::process::test_kill_process;
+use tokio::time::timeout;
 
 use super::super::api::Control;
 use super::super::certificate_link::remove_link_into;
@@ -73,6 +75,39 @@ impl Environment<'_> {
         // The sender exists, so this does not fail.
         let _ = self.control.told.planes.subscribe().wait_for(|planes| planes.is_ready).await;
         self.none_starts().await;
+    }
+
+    /// Whether the command could not download Kubernetes.
+    pub(super) fn has_failed_download(&self) -> bool {
+        self.control.told.planes.borrow().downloads.has_failed
+    }
+
+    /// Returns `None` if the work does not end within the limit. Downloads of Kubernetes extend the limit.
+    pub(super) async fn within<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let longest = limit.saturating_add(Downloads::WAIT_MAX);
+        tokio::select! {
+            biased;
+            done = timeout(longest, work) => done.ok(),
+            () = self.sleep_outside_downloads(limit) => None,
+        }
+    }
+
+    async fn sleep_outside_downloads(&self, mut remaining: Duration) {
+        let mut planes = self.control.told.planes.subscribe();
+        loop {
+            // The sender exists, so this does not fail.
+            let _ = planes.wait_for(|planes| !planes.downloads.is_running()).await;
+            let began = Instant::now();
+            let next_download = planes.wait_for(|planes| planes.downloads.is_running());
+            if timeout(remaining, next_download).await.is_err() {
+                return;
+            }
+            remaining = remaining.saturating_sub(began.elapsed());
+        }
     }
 
     /// A script of the user as it must run. Before a control plane is ready, its kubectl would reach another cluster.

@@ -266,7 +266,9 @@ impl Running<'_> {
                 self.has_begun.send_replace(true);
             }
             let limit = runs.timeout.unwrap_or(READY_MAX);
-            if runs.duration.is_some() && timeout(limit, set(&self.has_begun)).await.is_err() {
+            if runs.duration.is_some()
+                && self.environment.within(limit, set(&self.has_begun)).await.is_none()
+            {
                 return Err((EXIT_TROUBLE, format!("the command ran for {limit:?}")));
             }
             set(&self.has_begun).await;
@@ -292,9 +294,9 @@ impl Running<'_> {
                 sleep(READY_INTERVAL).await;
             }
         };
-        let ended = timeout(limit, attempts).await;
+        let ended = self.environment.within(limit, attempts).await;
         let last = last.lines().last().unwrap_or("no output");
-        ended.unwrap_or_else(|_| {
+        ended.unwrap_or_else(|| {
             Err((EXIT_TROUBLE, format!("--ready did not succeed within {limit:?} ({last:?})")))
         })
     }
@@ -306,7 +308,8 @@ impl Running<'_> {
             set(&self.has_begun).await;
         }
         // A service does not end. Its timeout is for `--ready` and `--check`.
-        after(runs.timeout.filter(|_| runs.duration.is_none())).await;
+        let (Some(limit), None) = (runs.timeout, runs.duration) else { return pending().await };
+        self.environment.within(limit, pending::<()>()).await;
         if *self.has_begun.borrow() && self.trial.schedule.as_ref().is_none_or(Schedule::has_faults)
         {
             self.trial

@@ -46,7 +46,7 @@ impl Trial<'_> {
         let (mut timeline, end) = running::run(&self, &cluster, &environment).await?;
         let output = self.output.end().await;
         cluster.journal().ended(Some(end.0), output.clone());
-        let verdict = self.judge(&cluster, &mut timeline, end);
+        let verdict = self.judge(&cluster, &environment, &mut timeline, end);
         let check =
             runs.check.as_ref().map(|check| format!("\n$ {check}  # --check")).unwrap_or_default();
         timeline.set_command(command_line(&runs.command) + &check, &output);
@@ -67,6 +67,7 @@ impl Trial<'_> {
     fn judge(
         &self,
         cluster: &Cluster,
+        environment: &Environment<'_>,
         timeline: &mut Timeline,
         (code, mut reason): End,
     ) -> RunResult {
@@ -89,6 +90,9 @@ impl Trial<'_> {
         let has_client =
             timeline.clients().iter().any(|one| !has_scripts || runs.clients.contains(&one.name));
         reason.push_str(&match faults {
+            _ if environment.has_failed_download() => {
+                " after the download of Kubernetes had failed".to_owned()
+            }
             _ if !has_client => format!(", but sent no request; {GIVE_ENDPOINTS}"),
             0 if runs.waits_for_start => {
                 " before any fault; `kvorum test-cluster start` begins them".to_owned()

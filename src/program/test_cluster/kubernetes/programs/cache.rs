@@ -2,55 +2,37 @@
 //!
 //! ```text
 //! kvorum/kubernetes/linux-amd64/v1.36.2/kubectl
+//!                               v1.36.2/kubectl.crc32c
 //!                               v1.36.2/kube-apiserver.partial
 //!                               1.36.lock
 //! ```
 //!
-//! A program gets its name only after its checksum was verified, so a file with that name is always complete. Only the
-//! holder of the lock writes, so parallel runs download each program once.
+//! A program gets its name only after its checksum was verified. Only the holder of the lock downloads, so parallel runs
+//! download each program once.
 
 use std::env::{self, consts};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, IsTerminal as _, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::io;
+use std::path::PathBuf;
 
 use rustix::fs::{FlockOperation, flock};
-use sha2::{Digest as _, Sha256};
 
 use super::mirror::Mirror;
 use super::version::{Release, WantedVersion};
-use crate::program::terminal::{progress, say};
+use super::{download, integrity};
+use crate::program::terminal::say;
+use crate::program::test_cluster::store::announce_download;
 
-/// The largest program. That of 1.34 has less than a tenth of this.
-const PROGRAM_BYTES_MAX: u64 = 2 << 30;
-const BUFFER_BYTES: usize = 256 << 10;
-/// The time between two lines about the progress on a terminal, where each replaces the last, and in a log.
-const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Returns a directory with these programs. Uses the network only if one is missing. Blocks.
+/// Returns a directory with these programs. Uses the network only if one is missing or damaged. Blocks.
 pub(super) fn directory_with(wanted: &WantedVersion, programs: &[&str]) -> Result<PathBuf, String> {
     let architecture = official_architecture(consts::OS, consts::ARCH)?;
     let cache = Cache { directory: root()?.join(format!("linux-{architecture}")), architecture };
-    if let Some(release) = cache.find(wanted, programs) {
+    if let Some(release) = cache.find(wanted, programs)
+        && cache.unusable(&release, programs)?.is_empty()
+    {
         return Ok(cache.directory_of(&release));
     }
-    let mirror = Mirror::from_environment()?;
-    let _lock = cache.lock(wanted.minor()).map_err(|error| cache.unwritable(&error))?;
-    // The last holder of the lock may have downloaded the programs. A patch of which only some are here is completed.
-    let known = cache.find(wanted, programs).or_else(|| cache.find(wanted, &[super::API_SERVER]));
-    let release = match (known, wanted) {
-        (Some(release), _) => release,
-        (None, WantedVersion::Exact(release)) => release.clone(),
-        (None, WantedVersion::Minor(minor)) => newest_patch(&mirror, *minor)?,
-    };
-    let directory = cache.directory_of(&release);
-    for program in programs.iter().filter(|program| !directory.join(program).is_file()) {
-        cache.download(&mirror, &release, program)?;
-    }
-    Ok(directory)
+    announce_download(|| cache.fill(wanted, programs))
 }
 
 /// The name of the architecture in the paths of the releases.
@@ -80,7 +62,7 @@ fn newest_patch(mirror: &Mirror, minor: u32) -> Result<Release, String> {
     let path = format!("stable-1.{minor}.txt");
     match mirror.text(&path)?.parse() {
         Ok(WantedVersion::Exact(release)) if release.minor == minor => Ok(release),
-        _ => Err(mirror.broken(&path, &format!("it names no release of 1.{minor}"))),
+        _ => Err(mirror.invalid(&path, &format!("it names no release of 1.{minor}"))),
     }
 }
 
@@ -132,96 +114,60 @@ impl Cache {
         Ok(file)
     }
 
-    fn download(&self, mirror: &Mirror, release: &Release, program: &str) -> Result<(), String> {
-        let path = format!("{release}/bin/linux/{}/{program}", self.architecture);
-        let expected = checksum(mirror, &format!("{path}.sha256"))?;
-        say(&format!("downloading {}", mirror.describe(&path)));
-        let directory = self.directory_of(release);
-        fs::create_dir_all(&directory).map_err(|error| self.unwritable(&error))?;
-        let partial = directory.join(format!("{program}.partial"));
-        let result = match self.save(mirror, &path, &partial) {
-            Ok(found) if found == expected => fs::rename(&partial, directory.join(program))
-                .map_err(|error| self.unwritable(&error)),
-            Ok(found) => {
-                Err(mirror.broken(&path, &format!("its checksum is {found}, and not {expected}")))
+    /// The programs that are missing or damaged.
+    fn unusable<'a>(
+        &self,
+        release: &Release,
+        programs: &[&'a str],
+    ) -> Result<Vec<&'a str>, String> {
+        let mut unusable = Vec::new();
+        for program in programs {
+            if !integrity::check(&self.directory_of(release).join(program))? {
+                unusable.push(*program);
             }
-            Err(error) => Err(error),
-        };
-        if result.is_err() {
-            // If this fails too, the next download replaces the file.
-            let _ = fs::remove_file(&partial);
         }
-        result
+        Ok(unusable)
     }
 
-    /// Writes a file of the mirror to disk, and returns its checksum.
-    fn save(&self, mirror: &Mirror, path: &str, to: &Path) -> Result<String, String> {
-        let body = mirror.open(path)?;
-        let mut progress = Progress::new(body.content_length());
-        let mut reader = body.into_with_config().limit(PROGRAM_BYTES_MAX).reader();
-        let file = File::options().write(true).create(true).truncate(true).mode(0o755).open(to);
-        let mut file = file.map_err(|error| self.unwritable(&error))?;
-        let mut hash = Sha256::new();
-        let mut buffer = vec![0; BUFFER_BYTES];
-        loop {
-            let bytes = match reader.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(count) => buffer.split_at(count).0,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(mirror.broken(path, &error)),
-            };
-            hash.update(bytes);
-            file.write_all(bytes).map_err(|error| self.unwritable(&error))?;
-            progress.add(bytes.len());
+    /// Downloads the programs that are missing or damaged, and returns their directory.
+    fn fill(&self, wanted: &WantedVersion, programs: &[&str]) -> Result<PathBuf, String> {
+        let mirror = Mirror::from_environment()?;
+        let _lock = self.lock(wanted.minor()).map_err(|error| self.unwritable(&error))?;
+        // The last holder of the lock may have downloaded the programs. A patch of which only some are here is completed.
+        let known = self.find(wanted, programs).or_else(|| self.find(wanted, &[super::API_SERVER]));
+        let release = match (known, wanted) {
+            (Some(release), _) => release,
+            (None, WantedVersion::Exact(release)) => release.clone(),
+            (None, WantedVersion::Minor(minor)) => newest_patch(&mirror, *minor)?,
+        };
+        for program in self.unusable(&release, programs)? {
+            self.download(&mirror, &release, program)?;
         }
-        // After a power cut, the new name must not lead to a file without its content.
-        file.sync_all().map_err(|error| self.unwritable(&error))?;
-        Ok(format!("{:x}", hash.finalize()))
+        Ok(self.directory_of(&release))
+    }
+
+    fn download(&self, mirror: &Mirror, release: &Release, program: &str) -> Result<(), String> {
+        let directory = self.directory_of(release);
+        fs::create_dir_all(&directory).map_err(|error| self.unwritable(&error))?;
+        let file = directory.join(program);
+        if file.exists() {
+            say(&format!("{} is damaged, so it is downloaded again", file.display()));
+        }
+        let partial = file.with_extension("partial");
+        let path = format!("{release}/bin/linux/{}/{program}", self.architecture);
+        if let Err(error) = download::save(mirror, &path, &partial) {
+            // If this fails too, the next download replaces the file. The directory is removed only if it is empty.
+            let _ = fs::remove_file(&partial);
+            let _ = fs::remove_dir(&directory);
+            return Err(error);
+        }
+        fs::rename(&partial, &file).map_err(|error| self.unwritable(&error))?;
+        integrity::record_checksum(&file).map_err(|error| self.unwritable(&error))?;
+        integrity::make_executable(&file)
     }
 
     fn unwritable(&self, error: &io::Error) -> String {
-        format!(
-            "cannot write to {}: {error}; check the free space, or set $XDG_CACHE_HOME",
-            self.directory.display()
-        )
-    }
-}
-
-/// The SHA-256 in a file of the mirror. A file name may follow it.
-fn checksum(mirror: &Mirror, path: &str) -> Result<String, String> {
-    let text = mirror.text(path)?;
-    let word = text.trim_start_matches('\u{feff}').split_whitespace().next().unwrap_or_default();
-    if word.len() != 2 * Sha256::output_size() || !word.bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        return Err(mirror.broken(path, &"it has no checksum"));
-    }
-    Ok(word.to_ascii_lowercase())
-}
-
-struct Progress {
-    done_bytes: u64,
-    total_bytes: Option<u64>,
-    interval: Duration,
-    last_line: Instant,
-}
-
-impl Progress {
-    fn new(total_bytes: Option<u64>) -> Progress {
-        let interval = if io::stderr().is_terminal() { TERMINAL_INTERVAL } else { LOG_INTERVAL };
-        Progress { done_bytes: 0, total_bytes, interval, last_line: Instant::now() }
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.done_bytes += bytes as u64;
-        if self.last_line.elapsed() < self.interval {
-            return;
-        }
-        self.last_line = Instant::now();
-        let done_mib = self.done_bytes >> 20;
-        progress(&match self.total_bytes {
-            Some(total) => format!("downloaded {done_mib} of {} MiB", total >> 20),
-            None => format!("downloaded {done_mib} MiB"),
-        });
+        download::unwritable(&self.directory, error)
     }
 }
 

@@ -1,40 +1,43 @@
 //! Gets files from Kubernetes' release site, or from a mirror of it.
 
-use std::env;
-use std::io::{ErrorKind, Read as _};
-use std::sync::Arc;
-use std::time::Duration;
+use std::fmt::Display;
+use std::io::Read as _;
 
-use ureq::http::header::LOCATION;
-use ureq::http::{Response, StatusCode, Uri};
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, Body, Proxy, ProxyProtocol};
+use ureq::http::header::{CONTENT_RANGE, LOCATION, RANGE};
+use ureq::http::{Response, StatusCode};
+use ureq::{Agent, Body};
 use url::Url;
+
+use super::agent::{self, RefusedCertificate};
+use super::proxy::{self, variable};
+use super::retry::{DownloadError, Retries};
 
 /// The variable that names a mirror.
 const VARIABLE: &str = "KVORUM_KUBERNETES_MIRROR";
 const OFFICIAL_SITE: &str = "https://dl.k8s.io";
 
 const REDIRECTS_MAX: usize = 10;
-/// The time for finding and reaching a server.
-const CONNECT_MAX: Duration = Duration::from_secs(30);
-/// A download may be slow, but fails if no byte arrives for this time.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The largest file with a version or a checksum.
 const TEXT_BYTES_MAX: u64 = 1024;
 
 pub(super) struct Mirror {
     /// The directory `release`, with a slash at its end.
     releases: Url,
+    is_official: bool,
     agent: Agent,
+}
+
+/// The rest of a file, from an offset on.
+pub(super) struct Remainder {
+    pub(super) offset: u64,
+    pub(super) body: Body,
 }
 
 impl Mirror {
     /// The one that the user has named, or else the official site.
     pub(super) fn from_environment() -> Result<Mirror, String> {
         let given = variable(VARIABLE);
-        let site = given.as_deref().unwrap_or(OFFICIAL_SITE).trim_matches(['"', '\'']);
-        let site = site.trim_end_matches('/');
+        let site = given.as_deref().unwrap_or(OFFICIAL_SITE).trim_end_matches('/');
         let site = site.strip_suffix("/release").unwrap_or(site);
         let releases = Url::parse(&format!("{site}/release/")).ok();
         let Some(releases) = releases.filter(|url| ["http", "https"].contains(&url.scheme()))
@@ -52,7 +55,7 @@ impl Mirror {
                 "${VARIABLE} has one of the characters / ? # in its password, or a query; write them as %2F, %3F and %23"
             ));
         }
-        Ok(Mirror { releases, agent: agent() })
+        Ok(Mirror { releases, is_official: given.is_none(), agent: agent::new() })
     }
 
     /// The URL of a file below `release`, for messages. It has no password.
@@ -61,73 +64,141 @@ impl Mirror {
         format!("{origin}{}{path}", self.releases.path())
     }
 
-    /// The content of a small file.
+    /// The content of a small file. Transient errors are retried.
     pub(super) fn text(&self, path: &str) -> Result<String, String> {
+        let mut retries = Retries::default();
+        loop {
+            match self.try_text(path) {
+                Ok(text) => return Ok(text),
+                Err(error) => retries.wait(error, 0)?,
+            }
+        }
+    }
+
+    fn try_text(&self, path: &str) -> Result<String, DownloadError> {
         let mut bytes = Vec::new();
-        let mut reader = self.open(path)?.into_reader().take(TEXT_BYTES_MAX);
-        reader.read_to_end(&mut bytes).map_err(|error| self.broken(path, &error))?;
+        let mut reader = self.open(path, 0)?.body.into_reader().take(TEXT_BYTES_MAX);
+        reader.read_to_end(&mut bytes).map_err(|error| self.interrupted(path, &error))?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Begins a download. Redirects are followed here, because each host may need another proxy.
-    pub(super) fn open(&self, path: &str) -> Result<Body, String> {
-        let mut url = self.releases.join(path).map_err(|error| self.broken(path, &error))?;
-        for _ in 0..=REDIRECTS_MAX {
-            let response = self.request(&url).map_err(|error| self.broken(path, &error))?;
-            match response.status() {
-                StatusCode::OK => return Ok(response.into_body()),
-                StatusCode::NOT_FOUND => {
-                    return Err(format!(
-                        "there is no {}; check --kubernetes-version and ${VARIABLE}",
-                        self.describe(path)
-                    ));
-                }
-                status if status.is_redirection() => {
-                    url = redirected(&url, &response).map_err(|why| self.broken(path, &why))?;
-                }
-                status => return Err(self.broken(path, &format!("the answer is {status}"))),
+    /// Requests a file from an offset on. The result begins at 0 instead if the server cannot resume a download.
+    pub(super) fn open(&self, path: &str, offset: u64) -> Result<Remainder, DownloadError> {
+        let (url, response) = self.follow_redirects(path, offset)?;
+        let status = response.status();
+        let answer = format!("the answer is {status}");
+        match status {
+            StatusCode::OK => Ok(Remainder { offset: 0, body: response.into_body() }),
+            StatusCode::PARTIAL_CONTENT if range_start(&response) == Some(offset) => {
+                Ok(Remainder { offset, body: response.into_body() })
             }
+            StatusCode::PARTIAL_CONTENT | StatusCode::RANGE_NOT_SATISFIABLE if offset > 0 => {
+                self.open(path, 0)
+            }
+            StatusCode::NOT_FOUND => {
+                let mirror =
+                    if self.is_official { String::new() } else { format!(" and ${VARIABLE}") };
+                let url = self.describe(path);
+                Err(DownloadError::Permanent(format!(
+                    "there is no {url}; check --kubernetes-version{mirror}"
+                )))
+            }
+            _ if is_transient(status) => Err(self.transient(path, &answer, &url)),
+            _ => Err(self.permanent(path, &answer, &url)),
         }
-        Err(self.broken(path, &format!("it is redirected more than {REDIRECTS_MAX} times")))
     }
 
-    /// The error for a download that has failed.
-    pub(super) fn broken(&self, path: &str, cause: &dyn std::fmt::Display) -> String {
-        format!(
-            "cannot download {}: {cause}; try again, check the network and the proxy variables, or name a mirror in ${VARIABLE}",
-            self.describe(path)
-        )
+    /// The error for a file with wrong content.
+    pub(super) fn invalid(&self, path: &str, cause: &dyn Display) -> String {
+        format!("{}; {}", self.failure(path, cause), self.advice(&self.releases))
     }
 
-    fn request(&self, url: &Url) -> Result<Response<Body>, String> {
-        let uri: Uri = url.as_str().parse().map_err(|_| "its URL is invalid".to_owned())?;
-        let proxy = proxy_for(&uri)?;
-        self.agent.get(uri).config().proxy(proxy).build().call().map_err(|error| match error {
-            // rustls reports a failed handshake with this kind.
-            ureq::Error::Io(error) if error.kind() == ErrorKind::InvalidData => {
-                format!("{error} (a private CA must be in the file that $SSL_CERT_FILE names)")
+    /// The error for a response that has ended early.
+    pub(super) fn interrupted(&self, path: &str, cause: &dyn Display) -> DownloadError {
+        self.transient(path, cause, &self.releases)
+    }
+
+    /// Returns the last URL and its response. ureq cannot do this, because each host may need another proxy.
+    fn follow_redirects(
+        &self,
+        path: &str,
+        offset: u64,
+    ) -> Result<(Url, Response<Body>), DownloadError> {
+        let mut url = self
+            .releases
+            .join(path)
+            .map_err(|error| self.permanent(path, &error, &self.releases))?;
+        for _ in 0..=REDIRECTS_MAX {
+            let response = self.request(path, &url, offset)?;
+            if !response.status().is_redirection() {
+                return Ok((url, response));
             }
-            error => error.to_string(),
-        })
+            url =
+                redirected(&url, &response).map_err(|cause| self.permanent(path, &cause, &url))?;
+        }
+        Err(self.permanent(
+            path,
+            &format!("it is redirected more than {REDIRECTS_MAX} times"),
+            &url,
+        ))
+    }
+
+    fn request(&self, path: &str, url: &Url, offset: u64) -> Result<Response<Body>, DownloadError> {
+        let chosen = proxy::choose(url)
+            .map_err(|text| DownloadError::Permanent(self.failure(path, &text)))?;
+        let mut request = self.agent.get(url.as_str());
+        if offset > 0 {
+            request = request.header(RANGE, format!("bytes={offset}-"));
+        }
+        match request.config().proxy(chosen.map(|chosen| chosen.proxy)).build().call() {
+            Ok(response) => Ok(response),
+            Err(ureq::Error::Other(error)) if error.is::<RefusedCertificate>() => {
+                Err(DownloadError::Permanent(self.failure(path, &error)))
+            }
+            // The text of these errors can have the URL with its password.
+            Err(ureq::Error::BadUri(_) | ureq::Error::Http(_)) => {
+                Err(self.permanent(path, &"its URL is invalid", url))
+            }
+            Err(ureq::Error::Io(error)) => Err(self.transient(path, &error, url)),
+            Err(error) => Err(self.transient(path, &error, url)),
+        }
+    }
+
+    fn transient(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
+        DownloadError::Transient { cause: self.failure(path, cause), advice: self.advice(url) }
+    }
+
+    fn permanent(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
+        DownloadError::Permanent(format!("{}; {}", self.failure(path, cause), self.advice(url)))
+    }
+
+    fn failure(&self, path: &str, cause: &dyn Display) -> String {
+        format!("cannot download {}: {cause}", self.describe(path))
+    }
+
+    /// The next step after a request for this URL has failed. It names only the settings that the request has used.
+    fn advice(&self, url: &Url) -> String {
+        let route = match proxy::choose(url) {
+            Ok(Some(chosen)) => format!("the proxy in ${}", chosen.variable),
+            _ => "the network".to_owned(),
+        };
+        if self.is_official {
+            format!("check {route}, or name a mirror in ${VARIABLE}")
+        } else {
+            format!("check {route} and the mirror")
+        }
     }
 }
 
-fn agent() -> Agent {
-    let (provider, roots) = kvorum::tls::client::for_other_libraries();
-    let roots = roots.iter().map(|der| Certificate::from_der(der).to_owned());
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(provider)
-        .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
-        .build();
-    let config = Agent::config_builder()
-        .tls_config(tls)
-        .user_agent(concat!("kvorum/", env!("CARGO_PKG_VERSION")))
-        .http_status_as_error(false)
-        .max_redirects(0)
-        .timeout_resolve(Some(CONNECT_MAX))
-        .timeout_connect(Some(CONNECT_MAX))
-        .timeout_per_read(Some(SILENCE_MAX));
-    config.build().new_agent()
+fn is_transient(status: StatusCode) -> bool {
+    status.is_server_error()
+        || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
+}
+
+/// The first offset in a header such as `Content-Range: bytes 100-199/200`.
+fn range_start(response: &Response<Body>) -> Option<u64> {
+    let range = response.headers().get(CONTENT_RANGE)?.to_str().ok()?;
+    range.strip_prefix("bytes ")?.split_once('-')?.0.parse().ok()
 }
 
 fn redirected(from: &Url, response: &Response<Body>) -> Result<Url, &'static str> {
@@ -138,59 +209,4 @@ fn redirected(from: &Url, response: &Response<Body>) -> Result<Url, &'static str
         return Err("it is redirected to a URL without TLS");
     }
     Ok(to)
-}
-
-/// Reads the variables as curl does. ureq by itself would use the proxy of the other scheme too, and would not match
-/// the subdomains of `no_proxy`.
-fn proxy_for(uri: &Uri) -> Result<Option<Proxy>, String> {
-    let names = if uri.scheme_str() == Some("https") {
-        ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]
-    } else {
-        ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"]
-    };
-    let Some((name, url)) = names.into_iter().find_map(|name| Some((name, variable(name)?))) else {
-        return Ok(None);
-    };
-    let exceptions = variable("no_proxy").or_else(|| variable("NO_PROXY")).unwrap_or_default();
-    if is_listed(uri.host().unwrap_or_default(), &exceptions) {
-        return Ok(None);
-    }
-    match Proxy::new(&url) {
-        Ok(proxy) if matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https) => {
-            Ok(Some(proxy))
-        }
-        _ => Err(format!("${name} is no URL of an HTTP proxy")),
-    }
-}
-
-/// Whether a list of `no_proxy` has this host, or a domain above it.
-fn is_listed(host: &str, list: &str) -> bool {
-    let host = host.trim_matches(['[', ']']).to_lowercase();
-    list.to_lowercase().split([',', ' ']).filter(|entry| !entry.is_empty()).any(|entry| {
-        let domain = entry.trim_start_matches(['*', '.']);
-        entry == "*" || host == domain || host.ends_with(&format!(".{domain}"))
-    })
-}
-
-fn variable(name: &str) -> Option<String> {
-    let value = env::var(name).ok()?.trim().to_owned();
-    if value.is_empty() { None } else { Some(value) }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn no_proxy_names_hosts_and_their_subdomains() {
-        for (list, is_listed) in [
-            ("localhost, Corp.Example", true),
-            (".corp.example", true),
-            ("*.corp.example", true),
-            ("mirror.corp.example", true),
-            ("*", true),
-            ("orp.example,", false),
-            ("", false),
-        ] {
-            assert_eq!(super::is_listed("mirror.corp.example", list), is_listed, "{list}");
-        }
-    }
 }

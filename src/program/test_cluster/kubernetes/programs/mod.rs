@@ -1,8 +1,13 @@
 //! Finds the programs of Kubernetes. With a version, they are those of the cache. Otherwise they are where envtest
 //! looks, beside the API server, or in `PATH`.
 
+mod agent;
 mod cache;
+mod download;
+mod integrity;
 mod mirror;
+mod proxy;
+mod retry;
 mod version;
 
 use std::env::{split_paths, var_os};
