@@ -42,14 +42,17 @@ pub(super) fn assessed(steps: &str) -> String {
 }
 
 /// The events of a step. Its first number is a member, and its second one identifies a watcher, a lease or a key.
-/// A step of another client begins with its name and a colon.
+/// A step of another client begins with its name and a colon. A step that ends with `of KEY` has this key as its range.
 pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
     let (name, step) = step.split_once(": ").unwrap_or(("command", step));
+    let (step, range) = match step.split_once(" of ") {
+        Some((step, key)) => (step, (Bytes::from(key.to_owned()), Bytes::new())),
+        None => (step, (Bytes::from("jobs/"), Bytes::from("jobs0"))),
+    };
     let words: Vec<&str> = step.split(' ').collect();
     let argument = |at: usize| words.get(at).map_or(0, |word| word.parse().unwrap_or(number));
     let (member, id) = (argument(1).saturating_sub(1) as usize, argument(2));
     let client = |seen| Event::Client { name: name.into(), member, library: None, seen };
-    let range = (Bytes::from("jobs/"), Bytes::from("jobs0"));
     let request = |method, read| {
         Arc::new(Request { number, method, read, checksum: id as u32, ..Request::default() })
     };

@@ -12,7 +12,7 @@ mod queues;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use self::queues::Queues;
 pub(super) use self::queues::lock_name;
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding};
 use super::evidence::MissingEvidence;
+use super::faults::Period;
 use super::symptom::Symptom;
 use crate::testing::trace::seen::{Put, Range, Request, Seen, stem};
 use crate::testing::trace::{Event, UNNAMED};
@@ -36,6 +37,8 @@ const EXPIRY_RECORDING_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct Locks {
     contenders: BTreeMap<Arc<str>, Contender>,
     queues: Queues,
+    /// The last keys that have left the queue of a lock, with the times. The newest comes first.
+    dequeued: VecDeque<(Bytes, Duration)>,
     /// The stems of the keys that named clients have written without holding a lock, each with the first time.
     unlocked_writes: BTreeMap<Bytes, Duration>,
     /// The ranges that named clients have begun to watch before the faults, without holding a lock.
@@ -157,6 +160,12 @@ impl Locks {
             && !self.is_holder(client)
     }
 
+    /// Whether a key has left the queue of its lock in this period.
+    pub(super) fn was_dequeued_during(&self, key: &[u8], period: Period) -> bool {
+        let times = period.first..=period.last + EXPIRY_RECORDING_DELAY;
+        self.dequeued.iter().any(|(dequeued, at)| dequeued == key && times.contains(at))
+    }
+
     fn contender(&mut self, context: Context<'_>) -> &mut Contender {
         self.contenders.entry(Arc::clone(context.client)).or_default()
     }
@@ -186,6 +195,11 @@ impl Locks {
     ) {
         let Some((key, lease)) = self.contender(context).keys.remove_entry(key) else { return };
         self.queues.remove(&key, lease, context.client);
+        // A lock that is a single key has no queue. Its next holder creates the same key again.
+        if lock_name(&key, lease) != key {
+            self.dequeued.push_front((key.clone(), context.now));
+            self.dequeued.truncate(KEYS_MAX);
+        }
         // The watches that a client keeps after a normal unlock do not depend on the lock. It may have guarded only its start.
         if reason.is_none()
             && context.faults.first_action.is_none()

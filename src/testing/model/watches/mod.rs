@@ -15,7 +15,7 @@ use bytes::Bytes;
 use self::outage::{Outage, Resumption, WatchState};
 use self::ranges::{NEIGHBOURS_MAX, is_single_key, overlapping, read_replaces, single};
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding, Use};
-use super::faults::Faults;
+use super::faults::{Faults, Period};
 use super::locks::Locks;
 use crate::testing::actions::method::Method;
 use crate::testing::trace::seen::{Interruption, Range, Request, Seen, stem};
@@ -75,7 +75,10 @@ impl Watches {
                     return;
                 };
                 if let Some(state) = self.state_after(context, range, &watcher, interruption) {
-                    self.interrupt(context, range, state).note_end(context, received, lacks);
+                    let outage = self.interrupt(context, range, state);
+                    outage.note_end(context, received, lacks);
+                    outage.last_watcher =
+                        Some(Period { first: watcher.created, last: context.now });
                 }
             }
             Seen::Call { ref request, ref error, .. } => {
@@ -299,7 +302,9 @@ impl Watches {
     pub(super) fn assess(&self, context: Context<'_>, locks: &Locks, assessment: &mut Assessment) {
         assessment.note_repair(self.last_repair);
         for (range, outage) in &self.outages {
-            if !locks.has_ended_with_lock(context.client, range) {
+            if !locks.has_ended_with_lock(context.client, range)
+                && !is_finished_wait(range, outage, locks)
+            {
                 outage.assess(context, &range.0, assessment);
             }
         }
@@ -335,6 +340,15 @@ impl Watches {
     pub(super) fn count(&self) -> usize {
         self.open.len()
     }
+}
+
+/// A waiter for a lock watches the key before its own, and closes the watch when that key is deleted. Its next read of the
+/// queue can arrive before the close.
+fn is_finished_wait(range: &Range, outage: &Outage, locks: &Locks) -> bool {
+    if outage.state != WatchState::ClosedByClient || !is_single_key(range) {
+        return false;
+    }
+    outage.last_watcher.is_some_and(|lifetime| locks.was_dequeued_during(&range.0, lifetime))
 }
 
 fn holding(number: u64, range: &Range) -> Holding {

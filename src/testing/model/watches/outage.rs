@@ -40,6 +40,8 @@ pub(super) enum WatchState {
 pub(super) struct Outage {
     pub(super) state: WatchState,
     pub(super) since: Moment,
+    /// The lifetime of the last watcher that has ended.
+    pub(super) last_watcher: Option<Period>,
     /// The client has all events up to this revision. That is known only after the end of a watcher that asked for puts.
     received: Option<i64>,
     /// The revision of the first change that it lacks.

@@ -26,3 +26,21 @@ fn each_state_has_its_problem_or_lacks_its_evidence() {
         assert_eq!(assessed(&steps), expected, "{}", steps.replace("wait, ", ""));
     }
 }
+
+#[test]
+fn a_waiter_may_close_its_watch_only_when_the_key_before_its_own_is_gone() {
+    let waiting =
+        "a: grant 2 7 60, a: queue 2 7, grant 2 8 60, queue 2 8, watch 2 1 of lock/7, pause 1";
+    let close = "cancel 2 1 of lock/7";
+    for (steps, is_dropped) in [
+        (format!("expire 2 7, list 2 of lock/8, {close}"), false),
+        (format!("a: revoke 2 7, {close}"), false),
+        // The cluster records an expiry a moment after its event.
+        (format!("{close}, expire 2 7"), false),
+        (close.to_owned(), true),
+        (format!("{close}, {}expire 2 7", wait(2)), true),
+    ] {
+        let found = assessed(&format!("{waiting}, {steps}"));
+        assert_eq!(found.contains("WatchDropped"), is_dropped, "{steps}: {found}");
+    }
+}
