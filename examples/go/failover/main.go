@@ -1,4 +1,4 @@
-// Keeps the value of the key greeting in a file. With --fixed, it survives the loss of a member.
+// Copies each key below greetings/ to a file. With --fixed, it survives the loss of a member.
 package main
 
 import (
@@ -32,32 +32,33 @@ func main() {
 	}
 }
 
-// follow reads the key, and watches it from the revision of that read.
+// follow reads the keys, and watches them from the revision of that read.
 func follow(ctx context.Context, client *clientv3.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	read, cancelRead := context.WithTimeout(ctx, 3*time.Second)
 	defer cancelRead()
-	found, err := client.Get(read, "greeting")
+	found, err := client.Get(read, "greetings/", clientv3.WithPrefix())
 	if err != nil {
 		return err
 	}
 	for _, kv := range found.Kvs {
-		save(kv.Value)
+		save(kv.Key, kv.Value)
 	}
-	for response := range client.Watch(ctx, "greeting", clientv3.WithRev(found.Header.Revision+1)) {
+	for response := range client.Watch(ctx, "greetings/", clientv3.WithPrefix(), clientv3.WithRev(found.Header.Revision+1)) {
 		if response.Err() != nil {
 			return response.Err()
 		}
 		for _, event := range response.Events {
-			save(event.Kv.Value)
+			save(event.Kv.Key, event.Kv.Value)
 		}
 	}
 	return ctx.Err()
 }
 
-func save(value []byte) {
-	if err := os.WriteFile(filepath.Join(os.Getenv("KVORUM_TEST_DIRECTORY"), "greeting"), value, 0o644); err != nil {
+func save(key, value []byte) {
+	file := filepath.Join(os.Getenv("KVORUM_TEST_DIRECTORY"), filepath.Base(string(key)))
+	if err := os.WriteFile(file, value, 0o644); err != nil {
 		log.Fatal(err)
 	}
 }

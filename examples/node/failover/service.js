@@ -1,6 +1,7 @@
-// Keeps the value of the key `greeting` in a file. With --fixed, it survives the loss of a member.
+// Copies each key below `greetings/` to a file. With --fixed, it survives the loss of a member.
 
 const { writeFileSync } = require('node:fs');
+const { basename } = require('node:path');
 const { setTimeout: sleep } = require('node:timers/promises');
 const { InterceptingCall } = require('@grpc/grpc-js');
 const { Etcd3 } = require('etcd3');
@@ -24,14 +25,19 @@ const fixed = {
   defaultCallOptions: (call) => (call.isStream ? {} : { deadline: Date.now() + 3000 }),
 };
 
-const save = (value) => writeFileSync(`${process.env.KVORUM_TEST_DIRECTORY}/greeting`, value ?? '');
+function save({ key, value }) {
+  writeFileSync(`${process.env.KVORUM_TEST_DIRECTORY}/${basename(key.toString())}`, value);
+}
 
-// Watches the key and reads it, until the watch is interrupted.
+// Watches the keys and reads them, until the watch is interrupted.
 async function follow(client) {
-  const watcher = client.watch().key('greeting').watcher();
+  const watcher = client.watch().prefix('greetings/').watcher();
   await new Promise((_, reject) => {
-    watcher.on('put', (kv) => save(kv.value));
-    watcher.on('connected', () => client.get('greeting').then(save, reject));
+    watcher.on('put', save);
+    watcher.on('connected', () => {
+      const found = client.getAll().prefix('greetings/').exec();
+      found.then(({ kvs }) => kvs.forEach(save), reject);
+    });
     watcher.on('disconnected', reject).on('error', reject);
     watcher.on('end', () => reject(new Error('the watch has ended')));
   });

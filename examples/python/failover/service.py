@@ -1,4 +1,4 @@
-"""Keeps the value of the key `greeting` in a file. With --fixed, it survives the loss of a member."""
+"""Copies each key below `greetings/` to a file. With --fixed, it survives the loss of a member."""
 
 import itertools
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 from pyetcd import etcdrpc
 
-KEY = b"greeting"
+KEYS = {"key": b"greetings/", "range_end": b"greetings0"}
 FIXED = "--fixed" in sys.argv
 # Pings notice a member that hangs.
 OPTIONS = [
@@ -22,22 +22,23 @@ OPTIONS = [
 METADATA = [("hasleader", "true")]
 
 
-def save(value: bytes) -> None:
-    Path(os.environ["KVORUM_TEST_DIRECTORY"], "greeting").write_bytes(value)
+def save(key: bytes, value: bytes) -> None:
+    Path(os.environ["KVORUM_TEST_DIRECTORY"], Path(key.decode()).name).write_bytes(value)
 
 
 def follow(channel: grpc.Channel) -> None:
-    """Reads the key, and watches it from the revision of that read."""
+    """Reads the keys, and watches them from the revision of that read."""
     metadata = METADATA if FIXED else None
-    found = etcdrpc.KVStub(channel).Range(etcdrpc.RangeRequest(key=KEY), timeout=3, metadata=metadata)
-    save(found.kvs[0].value if found.kvs else b"")
-    create = etcdrpc.WatchCreateRequest(key=KEY, start_revision=found.header.revision + 1)
+    found = etcdrpc.KVStub(channel).Range(etcdrpc.RangeRequest(**KEYS), timeout=3, metadata=metadata)
+    for kv in found.kvs:
+        save(kv.key, kv.value)
+    create = etcdrpc.WatchCreateRequest(**KEYS, start_revision=found.header.revision + 1)
     requests = iter([etcdrpc.WatchRequest(create_request=create)])
     for response in etcdrpc.WatchStub(channel).Watch(requests, metadata=metadata):
         if response.canceled:
             return
         for event in response.events:
-            save(event.kv.value)
+            save(event.kv.key, event.kv.value)
 
 
 for endpoint in itertools.cycle(os.environ["ETCDCTL_ENDPOINTS"].split(",")):

@@ -2,12 +2,16 @@
 
 use super::scenario::ScenarioFault;
 use crate::testing::model::hints::{ALL_ENDPOINTS, Circumstances, LOG_IN};
-use crate::testing::model::{MissingEvidence, Problem};
+use crate::testing::model::{MissingEvidence, Problem, Symptom};
 use crate::testing::rules::failover::Cause;
 use crate::testing::trace::seen::Library;
 
 const LONGER_LEASE: &str = "An operator stops leading if it cannot renew its Lease within RenewDeadline, by default 10 s. Longer times \
     outlast the loss of a member, such as LeaseDuration 137 s, RenewDeadline 107 s and RetryPeriod 26 s.";
+
+/// The probe that shows a missed event.
+const PROBE_FOR_GAPS: &str =
+    "writes a new key each time, and also checks the keys of its earlier runs";
 
 /// Which flags the user has given. No hint asks for these.
 #[derive(Clone, Copy, Default)]
@@ -57,17 +61,25 @@ impl Advisor {
     /// For a problem that the probe has not noticed.
     pub(super) fn for_warning(&self, guess: &Problem) -> String {
         let fix = guess.hints(self.client).join(" ");
-        format!(
-            "The probe has passed, so this is harmless if the probe depends on these keys. {fix}"
-        )
+        match guess.symptom {
+            Symptom::WatchGap { rewritten_key: Some(_), .. } => {
+                format!("Use a probe that {PROBE_FOR_GAPS}. {fix}")
+            }
+            Symptom::WatchGap { .. } => format!(
+                "The probe has passed, but it shows a missed event only if it {PROBE_FOR_GAPS}. {fix}"
+            ),
+            _ => format!("The probe has passed. Check that it would fail if this did harm. {fix}"),
+        }
     }
 
     /// For a problem that only a probe could judge.
     pub(super) fn for_guess(&self, guess: &Problem) -> String {
         let fix = guess.hints(self.client).join(" ");
-        format!(
-            "Give a --probe that depends on these keys. If it passes, this is only a warning. {fix}"
-        )
+        let probe = match guess.symptom {
+            Symptom::WatchGap { .. } => PROBE_FOR_GAPS,
+            _ => "depends on these keys",
+        };
+        format!("Give a --probe that {probe}. If it passes, this is only a warning. {fix}")
     }
 
     /// How the user gets a verdict.

@@ -6,12 +6,13 @@ use super::advice::{Advisor, GivenFlags};
 use super::scenario::Scenario;
 use super::texts::{last_words, seconds, sentence};
 use crate::testing::model::hints::Circumstances;
-use crate::testing::model::{FailedProbes, Problem};
+use crate::testing::model::{FailedProbes, Problem, Symptom};
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
 use crate::testing::text::{Line, Tone};
 use crate::testing::timeline::Timeline;
 use crate::testing::timeline::clients::Held;
 use crate::testing::trace::UNNAMED;
+use crate::testing::trace::seen::quoted;
 
 /// A result names this many things that were not seen, or that may be harmless.
 const REASONS_MAX: usize = 3;
@@ -108,7 +109,25 @@ impl Outcome {
     }
 
     pub(super) fn has_warning(&self) -> bool {
-        matches!(&self.verdict, ScenarioVerdict::Passed(pass) if !pass.warnings.is_empty())
+        !self.warnings().is_empty()
+    }
+
+    fn warnings(&self) -> &[Problem] {
+        match &self.verdict {
+            ScenarioVerdict::Passed(pass) => &pass.warnings,
+            _ => &[],
+        }
+    }
+
+    /// The sentence that says why the probe has not noticed a gap in a watch.
+    fn probe_hides_gap(&self) -> Option<String> {
+        self.warnings().iter().find_map(|warning| match &warning.symptom {
+            Symptom::WatchGap { rewritten_key: Some(key), .. } => Some(format!(
+                "The probe rewrites {}, which repairs the stale value that it should show.",
+                quoted(key)
+            )),
+            _ => None,
+        })
     }
 
     fn has_lock(&self) -> bool {
@@ -161,6 +180,13 @@ impl Summary {
         text.push('.');
         if let count @ 1.. = self.outcomes.iter().filter(|outcome| outcome.has_warning()).count() {
             text += &format!(" {count} passed with a warning.");
+        }
+        let mut warnings = self.outcomes.iter().flat_map(Outcome::warnings);
+        if warnings.any(|warning| matches!(warning.symptom, Symptom::WatchGap { .. })) {
+            text += " The service can miss events, and may keep stale data.";
+        }
+        if let Some(sentence) = self.outcomes.iter().find_map(Outcome::probe_hides_gap) {
+            text += &format!(" {sentence}");
         }
         if passed > 0 && !self.given.probe {
             text +=
@@ -221,7 +247,9 @@ impl Summary {
             ScenarioVerdict::Passed(pass) => {
                 parts.push((Label::Checked, pass.checked.to_string()));
                 if let Some(first) = pass.warnings.first() {
-                    parts.push((Label::Warning, outcome.sentences(&pass.warnings)));
+                    let mut sentences = vec![outcome.sentences(&pass.warnings)];
+                    sentences.extend(outcome.probe_hides_gap());
+                    parts.push((Label::Warning, sentences.join(" ")));
                     parts.push((Label::Hint, advisor.for_warning(first)));
                 }
             }

@@ -5,12 +5,14 @@ use std::time::Duration;
 use super::Scenario;
 use super::advice::{Advisor, GivenFlags};
 use super::scenario::ScenarioFault;
+use super::summary::{Outcome, Summary};
 use super::survey::{is_warm, profile};
 use crate::testing::model::hints::Circumstances;
-use crate::testing::model::tests::events;
+use crate::testing::model::tests::{STEP, events};
 use crate::testing::model::{MissingEvidence, ServiceModel};
-use crate::testing::rules::failover::Cause;
+use crate::testing::rules::failover::{Cause, verdict};
 use crate::testing::state::State;
+use crate::testing::timeline::Timeline;
 use crate::testing::trace::seen::Library;
 use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
 
@@ -118,5 +120,51 @@ fn the_survey_waits_until_a_rare_request_is_known_to_be_regular() {
             .unwrap();
         let interval = found.interval(&RequestGroup::Writes("done/".into()));
         assert_eq!((second, interval.is_some()), (length, is_regular), "{seconds:?}");
+    }
+}
+
+/// The result of a scenario with a probe. The steps in `repeated` go on until there is a verdict.
+fn summary_of(once: &str, repeated: &str) -> Summary {
+    let within = Duration::from_secs(5);
+    let mut service = ServiceModel::default();
+    let mut timeline = Timeline::new("kvorum", String::new(), 1);
+    let expected = Expected { within, has_probe: true, ..Expected::default() };
+    let start = vec![Event::Expected(expected), Event::Started, Event::Ready];
+    let steps = (1..1000).zip(once.split(", ").chain(repeated.split(", ").cycle()));
+    for (number, step) in
+        (0..).zip([start].into_iter().chain(steps.map(|(number, step)| events(step, number))))
+    {
+        let now = number * STEP;
+        for event in step {
+            service.read(now, &event);
+            timeline.read(now, &event);
+        }
+        let Some(verdict) = verdict(&service, now) else { continue };
+        timeline.finish(now);
+        let scenario = Scenario::select("kill").unwrap()[0];
+        return Summary {
+            outcomes: vec![Outcome { timeline, ..Outcome::of(scenario, verdict) }],
+            program: String::new(),
+            within,
+            given: GivenFlags { probe: true, ..GivenFlags::default() },
+            length: now,
+            command: String::new(),
+            repeat: String::new(),
+        };
+    }
+    panic!("no verdict: {once}")
+}
+
+#[test]
+fn the_warning_and_the_summary_name_a_probe_that_repairs_a_gap() {
+    let gap = "watch 1 1, kill 1, closed 1 1, unnamed: change 2, watch-present 2 2";
+    for (probe, mentions) in [("unnamed: change 2, good", 2), ("good", 0)] {
+        let text = summary_of(gap, probe).to_string();
+        assert_eq!(text.matches("The probe rewrites \"jobs/1\"").count(), mentions, "{text}");
+        assert!(
+            text.contains("may keep stale data") && text.contains("a new key each time"),
+            "{text}"
+        );
+        assert!(!text.contains("harmless"), "{text}");
     }
 }

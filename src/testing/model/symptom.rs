@@ -32,6 +32,8 @@ pub(crate) enum Symptom {
         gap: Gap,
         /// When a probe has written keys in the gap whose values the client still lacks.
         unseen_writes: Vec<Duration>,
+        /// A key of the range that the probe writes again and again.
+        rewritten_key: Option<Bytes>,
     },
     /// The client has closed a watch, or has read its keys only once after its end, and does not watch them again.
     WatchDropped {

@@ -11,6 +11,7 @@
 //!
 //! A new watcher can leave a gap. Only a read of the keys closes that.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,8 @@ use crate::testing::trace::seen::Interruption;
 
 /// Reads within this time are the pages of one list. A later one shows that the client polls.
 const LIST_TIME: Duration = Duration::from_secs(1);
+/// The most keys of one range that are remembered as written by the probe.
+const PROBED_KEYS_MAX: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) enum WatchState {
@@ -50,6 +53,9 @@ pub(super) struct Outage {
     reads: Option<Period>,
     gap: Option<Problem>,
     pub(super) unseen: UnseenKeys,
+    /// The keys of the range that the probe has written, and the last one that it has written twice.
+    probed_keys: BTreeSet<Bytes>,
+    rewritten_key: Option<Bytes>,
     /// The watchers that a compaction has ended at the revision `received`.
     compactions: Option<Refusals>,
 }
@@ -112,6 +118,9 @@ impl Outage {
         revision: i64,
         is_by_probe: bool,
     ) {
+        if is_by_probe {
+            self.note_probed_key(key);
+        }
         if self.is_over() {
             self.unseen.note_event(key);
         } else if self.received < Some(revision) {
@@ -119,6 +128,14 @@ impl Outage {
             if is_by_probe {
                 self.unseen.add(key, context.now, revision);
             }
+        }
+    }
+
+    fn note_probed_key(&mut self, key: &[u8]) {
+        if let Some(known) = self.probed_keys.get(key) {
+            self.rewritten_key = Some(known.clone());
+        } else if self.probed_keys.len() < PROBED_KEYS_MAX {
+            self.probed_keys.insert(Bytes::copy_from_slice(key));
         }
     }
 
@@ -147,8 +164,12 @@ impl Outage {
             let is_certain = is_position_known && matters;
             // The first gap is kept, unless a later one is more certain.
             if self.gap.as_ref().is_none_or(|earlier| is_certain && !earlier.is_certain) {
-                let symptom =
-                    Symptom::WatchGap { resumed: context.now, gap, unseen_writes: Vec::new() };
+                let symptom = Symptom::WatchGap {
+                    resumed: context.now,
+                    gap,
+                    unseen_writes: Vec::new(),
+                    rewritten_key: None,
+                };
                 self.gap =
                     Some(Problem { is_certain, ..context.problem(&self.since, key, symptom) });
             }
@@ -204,8 +225,9 @@ impl Outage {
     /// `key` is the first one of the range.
     pub(super) fn assess(&self, context: Context<'_>, key: &Bytes, assessment: &mut Assessment) {
         if let Some(mut problem) = self.gap.clone() {
-            if let Symptom::WatchGap { unseen_writes, .. } = &mut problem.symptom {
+            if let Symptom::WatchGap { unseen_writes, rewritten_key, .. } = &mut problem.symptom {
                 *unseen_writes = self.unseen.write_times();
+                rewritten_key.clone_from(&self.rewritten_key);
             }
             assessment.problems.push(problem);
         }
