@@ -12,7 +12,7 @@
 //! POST /start                     begins the faults of `kvorum run`
 //! POST /starting, POST /ready     lets them begin with the second; `?kubernetes=PID` marks a control plane
 //! POST /download/started          a control plane downloads Kubernetes, until `/download/done` or `/download/failed`
-//! POST /exited?code=1             a control plane restarts its command for `failover --supervised`
+//! POST /exited?code=1&instance=a  a control plane restarts its command for `failover --supervised`
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
 //! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
@@ -20,7 +20,7 @@
 //! Answers are JSON, unless a report has another `format`. One that is not 200 has an `error`. Browsers tell which site a request comes from, so
 //! that a web page cannot cause faults.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
@@ -32,6 +32,7 @@ use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
+use kvorum::testing::failover::InstanceExit;
 use kvorum::testing::{
     Action, Cluster, DownloadEvent, Downloads, Error, Exception, Raised, Schedule, Target,
 };
@@ -324,13 +325,15 @@ async fn respond(
             Ok(())
         }
         (&Method::POST, "exited") => {
-            let Some(code) = query.strip_prefix("code=").and_then(|code| code.parse().ok()) else {
+            let mut parameters: HashMap<String, String> =
+                url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
+            let Some(code) = parameters.get("code").and_then(|code| code.parse().ok()) else {
                 return failure(
                     StatusCode::BAD_REQUEST,
                     &"give the exit code, as in /exited?code=1",
                 );
             };
-            cluster.journal().ended(Some(code), String::new());
+            cluster.journal().exited(InstanceExit { name: parameters.remove("instance"), code });
             cluster.journal().started();
             Ok(())
         }

@@ -23,7 +23,7 @@ mod report;
 pub(crate) mod request;
 mod run;
 pub(crate) mod single;
-mod store;
+pub(crate) mod store;
 pub(crate) mod supervisor;
 
 use std::io::IsTerminal as _;

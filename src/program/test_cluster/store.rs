@@ -16,6 +16,9 @@ const CLIENT: &str = "api-server";
 /// The variable that always has the endpoints of `run`, and that of its directory.
 pub(super) const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
 pub(super) const DIRECTORY: &str = "KVORUM_TEST_DIRECTORY";
+/// The variable with the name of a process in `--clients`, and its value without that flag.
+pub(super) const INSTANCE: &str = "KVORUM_TEST_CLIENT";
+pub(crate) const DEFAULT_INSTANCE: &str = "command";
 
 /// The variables with the CA, the certificate and the key for clients.
 pub(super) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
@@ -126,6 +129,18 @@ pub(super) fn announce_download<T>(
         if result.is_ok() { "download/done" } else { "download/failed" },
     );
     result
+}
+
+/// Tells `failover --supervised` that the command of this control plane has exited.
+pub(super) fn report_exit(control: &str, code: u8) -> Result<(), String> {
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    query.append_pair("code", &code.to_string());
+    if let Ok(name) = std::env::var(INSTANCE)
+        && name != DEFAULT_INSTANCE
+    {
+        query.append_pair("instance", &name);
+    }
+    request::post(control, &format!("exited?{}", query.finish()))
 }
 
 /// With the ID of this process, `run` notices if the control plane ends before it is ready.

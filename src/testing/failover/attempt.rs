@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::scenario::{ScenarioFault, Victim};
 use super::survey;
-use super::texts::last_words;
+use super::texts::last_output;
 use super::{Exit, Failover, Service};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
@@ -74,7 +74,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let result = |observed: &ServiceModel, now| match &observed.invariant {
             Invariant::Violated(output) => Some(Err(Error::Untested(format!(
                 "--invariant has failed without a fault{}; fix the service or the check first",
-                last_words(output)
+                last_output(output)
             )))),
             _ => survey::profile(observed, now).map(Ok),
         };
@@ -116,7 +116,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let Some(script) = &self.settings.setup else { return Ok(()) };
         self.shell(script, self.settings.start_max).await.map_err(|exit| {
             Error::Untested(exit.cannot_run("--setup").unwrap_or_else(|| {
-                format!("--setup has failed{}; fix it first", last_words(&exit.output))
+                format!("--setup has failed{}; fix it first", last_output(&exit.output))
             }))
         })
     }
@@ -214,18 +214,18 @@ impl<'a, S: Service> Attempt<'a, S> {
         loop {
             journal.started();
             self.service.start()?;
-            let code = loop {
+            let exit = loop {
                 let began = Instant::now();
                 sleep(INTERVAL).await;
                 let late = began.elapsed().saturating_sub(INTERVAL);
                 if late >= STALL_MIN {
                     journal.write(&Event::Stalled(late));
                 }
-                if let Some(code) = self.service.exit_code() {
-                    break code;
+                if let Some(exit) = self.service.exited() {
+                    break exit;
                 }
             };
-            journal.ended(Some(code), String::new());
+            journal.exited(exit);
             match self.settings.is_supervised {
                 true => sleep(RESTART_PAUSE).await,
                 false => std::future::pending().await,
@@ -297,7 +297,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                 is_note_due = false;
                 (self.settings.say)(Line::caution(
                     "note",
-                    format!("{flag} still fails{}", last_words(&exit.output)),
+                    format!("{flag} still fails{}", last_output(&exit.output)),
                 ));
             }
         }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Map, Value, json};
 
 use super::summary::{Label, Outcome, Summary};
-use super::texts::seconds;
+use super::texts::{last_lines, seconds};
 use crate::testing::report::chart::{self, BlamedWatch};
 use crate::testing::report::document::{
     Block, Cell, Column, Document, Field, Row, Section, Status, Table, TestCase,
@@ -126,6 +126,10 @@ impl Summary {
         for (label, text) in self.parts(outcome) {
             match label {
                 Label::Checked => {}
+                Label::Printed => {
+                    let lines = text.lines().map(str::to_owned).collect();
+                    fields.push(Field::new(label.word(), Layout::Fixed, lines));
+                }
                 Label::Repeat => fields.push(Field::new(label.word(), Layout::Command, vec![text])),
                 _ => fields.push(Field::prose(label.word(), text)),
             }
@@ -142,9 +146,12 @@ impl Summary {
             ),
         ];
         // For these causes, only the service itself can tell what has happened.
-        if let Some(Cause::Exit(_) | Cause::Silent | Cause::Probe { .. }) = outcome.verdict.cause()
+        if let Some(Cause::Exit(_) | Cause::Silent | Cause::Invariant(_) | Cause::Probe { .. }) =
+            outcome.verdict.cause()
         {
-            blocks.push(Block::OnTerminal(vec![Block::Output(last_lines(&outcome.output))]));
+            blocks.push(Block::OnTerminal(vec![Block::Output(
+                last_lines(&outcome.output, OUTPUT_LINES_MAX).join("\n"),
+            )]));
         }
         let fields = self.fields(outcome);
         let is_worth_reading =
@@ -201,10 +208,4 @@ fn blamed_watches(verdict: &ScenarioVerdict) -> Vec<BlamedWatch> {
             key: quoted(&problem.key),
         })
         .collect()
-}
-
-fn last_lines(output: &str) -> String {
-    let mut lines: Vec<&str> = output.lines().rev().take(OUTPUT_LINES_MAX).collect();
-    lines.reverse();
-    lines.join("\n")
 }

@@ -8,13 +8,14 @@
 //! | `scenario` | the scenarios, and their faults |
 //! | `runner`, `attempt` | the runs and repetitions of each scenario; one run of the service |
 //! | `survey` | judges the time before the faults: whether the service works, and what it usually does |
-//! | `texts`, `advice` | the causes and the hints in words |
+//! | `texts`, `diagnosis`, `advice` | the causes, their times and the hints in words |
 //! | `summary`, `document` | the result, and its formats |
 //!
 //! The verdict of a scenario comes from `testing::rules`.
 
 mod advice;
 mod attempt;
+mod diagnosis;
 mod document;
 mod runner;
 mod scenario;
@@ -32,6 +33,7 @@ pub use self::summary::Summary;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::error::Error;
 use crate::testing::text::Line;
+pub use crate::testing::trace::InstanceExit;
 
 /// The settings. See the [module](self).
 pub struct Failover {
@@ -73,8 +75,8 @@ pub trait Service {
     /// [`Error::Io`].
     fn start(&self) -> Result<(), Error>;
 
-    /// The exit code of one that has ended.
-    fn exit_code(&self) -> Option<u8>;
+    /// One that has ended.
+    fn exited(&self) -> Option<InstanceExit>;
 
     /// Runs a shell command with these endpoints.
     fn shell(&self, script: &str, endpoints: Vec<String>)

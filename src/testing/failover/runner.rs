@@ -145,7 +145,10 @@ impl<S: Service, P: AsyncFn(&Arc<Cluster>) -> Result<S, Error>> Runner<'_, P> {
                 Attempt::new(self.settings, &cluster, &service, Profile::default()).survey(),
             )
             .await;
-        let exit = Exit { code: service.exit_code(), output: self.stop(cluster, service).await };
+        let exit = Exit {
+            code: service.exited().map(|exit| exit.code),
+            output: self.stop(cluster, service).await,
+        };
         profile.transpose().map_err(|error| {
             let output: String = exit.output.lines().map(|line| format!("\n| {line}")).collect();
             Error::Untested(exit.cannot_run("the service").unwrap_or(format!("{error}{output}")))

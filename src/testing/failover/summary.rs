@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::advice::{Advisor, GivenFlags};
+use super::diagnosis::time_of_failure;
 use super::scenario::Scenario;
-use super::texts::{last_words, seconds, sentence};
+use super::texts::{CHECK_LINES_MAX, last_lines, last_words, seconds, sentence};
 use crate::testing::model::hints::Circumstances;
 use crate::testing::model::{FailedProbes, Problem, Symptom};
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
@@ -55,6 +56,9 @@ pub(super) struct Outcome {
 pub(super) enum Label {
     Checked,
     Cause,
+    When,
+    /// The last lines of a failed probe or invariant.
+    Printed,
     Reason,
     Warning,
     Hint,
@@ -68,6 +72,8 @@ impl Label {
         match self {
             Label::Checked => "checked",
             Label::Cause => "cause",
+            Label::When => "when",
+            Label::Printed => "printed",
             Label::Reason => "reason",
             Label::Warning => "warning",
             Label::Hint => "hint",
@@ -216,14 +222,22 @@ impl Summary {
         {
             parts.push((Label::Note, note));
         }
-        if let Some(FailedProbes { count, last_output }) = &outcome.probes_during_fault {
+        if let Some(FailedProbes { count, first_after, last_output }) = &outcome.probes_during_fault
+        {
             let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
-            let mut text =
-                format!("The probe failed {times} during the fault{}.", last_words(last_output));
+            let mut text = format!(
+                "The probe failed {times} during the fault, first {} after it began{}.",
+                seconds(*first_after),
+                last_words(last_output)
+            );
             if !self.given.invariant {
                 text += " If that must never happen, check it with --invariant.";
             }
             parts.push((Label::Probe, text));
+            // The output of the check that has failed the scenario matters more.
+            if outcome.verdict.cause().and_then(Cause::check_output).is_none() {
+                parts.extend(printed(last_output));
+            }
         }
         if parts.iter().any(|(label, _)| *label != Label::Checked) {
             let name = outcome.scenario.name;
@@ -255,6 +269,10 @@ impl Summary {
             }
             ScenarioVerdict::Failed(cause) => {
                 parts.push((Label::Cause, self.cause_text(outcome, cause)));
+                parts.extend(
+                    time_of_failure(cause, &outcome.timeline).map(|text| (Label::When, text)),
+                );
+                parts.extend(cause.check_output().and_then(printed));
                 if let Cause::Probe { suspects, .. } = cause
                     && !suspects.is_empty()
                 {
@@ -299,4 +317,10 @@ impl Summary {
         let finding = findings.find(|one| one.client != UNNAMED && !one.symptom.is_of_watch())?;
         Some(format!("{} {}.", outcome.sentence(Some(&finding.client), &finding.text), finding.fix))
     }
+}
+
+/// The last lines of a check. A single line is left out, because the sentence about the check quotes it.
+fn printed(output: &str) -> Option<(Label, String)> {
+    let lines = last_lines(output, CHECK_LINES_MAX);
+    if lines.len() > 1 { Some((Label::Printed, lines.join("\n"))) } else { None }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::scenario::MEMBERS;
-use super::texts::last_words;
+use super::texts::{exited, last_output};
 use crate::testing::error::GIVE_ENDPOINTS;
 use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
 use crate::testing::rules::failover::busy_machine;
@@ -146,14 +146,13 @@ pub(super) fn obstacle(service: &ServiceModel, now: Duration) -> Option<String> 
 
 fn exits_early(service: &ServiceModel) -> Option<String> {
     let process = &service.model.process;
-    let code = process.last_exit?.code;
+    let exit = &process.last_exit.as_ref()?.instance;
+    let exited = exited(exit);
     if process.first_answer.is_none() && !process.is_operator() {
-        return Some(format!(
-            "the service exited with {code} before its first request; {GIVE_ENDPOINTS}"
-        ));
+        return Some(format!("the {exited} before its first request; {GIVE_ENDPOINTS}"));
     }
-    let advice = if code == 0 { ". Test a short script with `kvorum explore`" } else { "" };
-    Some(format!("the service exited with {code} before any fault; it must keep running{advice}"))
+    let advice = if exit.code == 0 { ". Test a short script with `kvorum explore`" } else { "" };
+    Some(format!("the {exited} before any fault; it must keep running{advice}"))
 }
 
 fn has_bad_probe(service: &ServiceModel) -> Option<String> {
@@ -166,7 +165,7 @@ fn has_bad_probe(service: &ServiceModel) -> Option<String> {
         "{} of {} probes failed without a fault{}; fix the probe first",
         probes.failure_count,
         probes.count,
-        last_words(&probes.failure_output)
+        last_output(&probes.failure_output)
     ))
 }
 
@@ -177,7 +176,7 @@ fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     if process.ready.is_some() || now <= process.started? + limit {
         return None;
     }
-    let output = last_words(&probes.failure_output);
+    let output = last_output(&probes.failure_output);
     Some(match process.first_answer {
         None if !process.is_operator() && !expected.has_probe => format!(
             "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \

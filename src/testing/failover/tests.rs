@@ -14,7 +14,7 @@ use crate::testing::rules::failover::{Cause, verdict};
 use crate::testing::state::State;
 use crate::testing::timeline::Timeline;
 use crate::testing::trace::seen::Library;
-use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
+use crate::testing::trace::{Event, Expected, InstanceExit, Profile, Reader, RequestGroup};
 
 #[test]
 fn a_fault_waits_for_the_lock_that_the_service_usually_takes() {
@@ -80,12 +80,13 @@ fn no_hint_asks_for_what_the_user_has_done_or_cannot_do() {
     let none = GivenFlags::default();
     let all = GivenFlags { probe: true, ready: true, invariant: true, supervised: true };
     let probe = Cause::Probe { failed: 3, all: 3, output: String::new(), suspects: Vec::new() };
+    let exit = Cause::Exit(InstanceExit { name: None, code: 1 });
     let setting = "WithRequireLeader";
     assert!(advisor(Library::Go, false, none).for_cause(&probe).contains(setting));
     assert!(!advisor(Library::Go, true, none).for_cause(&probe).contains(setting));
     for library in [Library::Go, Library::Operator] {
-        assert!(advisor(library, true, none).for_cause(&Cause::Exit(1)).contains("--supervised"));
-        assert!(!advisor(library, true, all).for_cause(&Cause::Exit(1)).contains("--supervised"));
+        assert!(advisor(library, true, none).for_cause(&exit).contains("--supervised"));
+        assert!(!advisor(library, true, all).for_cause(&exit).contains("--supervised"));
     }
     assert!(
         !advisor(Library::Go, true, all).for_missing(&MissingEvidence::Start).contains("--ready")
@@ -167,4 +168,21 @@ fn the_warning_and_the_summary_name_a_probe_that_repairs_a_gap() {
         );
         assert!(!text.contains("harmless"), "{text}");
     }
+}
+
+#[test]
+fn a_failed_check_has_its_time_its_last_lines_and_a_mark_in_the_picture() {
+    let summary = summary_of("list 2, holds, kill 1, holds", "violated");
+    for text in [summary.to_string(), summary.to_json(), summary.to_junit()] {
+        assert!(text.contains("UTC, 0.5 s after `kill m1`") && text.contains("a leads"), "{text}");
+    }
+    let page = summary.to_html();
+    assert!(
+        page.contains(">invariant</text>") && page.contains("failed at 1.25 s: a leads"),
+        "{page}"
+    );
+    assert!(!page.contains("<leads>"), "{page}");
+
+    let text = summary_of("list 2, kill 1, list 2", "bad").to_string();
+    assert!(text.contains("UTC, 0.5 s after `kill m1`. It last failed at"), "{text}");
 }

@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use crate::testing::rules::failover::{Cause, Checked, ScenarioVerdict};
 use crate::testing::text::Tone;
+use crate::testing::trace::InstanceExit;
 use crate::testing::trace::seen::Library;
+
+/// A result shows this many lines of a script that has failed.
+pub(super) const CHECK_LINES_MAX: usize = 10;
 
 impl ScenarioVerdict {
     pub(super) fn word(&self) -> (Tone, &'static str) {
@@ -58,6 +62,30 @@ pub(super) fn last_words(output: &str) -> String {
     output.trim().lines().last().map(|line| format!(" (last output: {line:?})")).unwrap_or_default()
 }
 
+/// Like [`last_words`], with several lines. An error has no other place for them.
+pub(super) fn last_output(output: &str) -> String {
+    let lines = last_lines(output, CHECK_LINES_MAX);
+    if lines.is_empty() {
+        return String::new();
+    }
+    let quoted: Vec<String> = lines.iter().map(|line| format!("{line:?}")).collect();
+    format!(" (last output: {})", quoted.join(", "))
+}
+
+pub(super) fn last_lines(output: &str, count: usize) -> Vec<&str> {
+    let mut lines: Vec<&str> = output.trim_end().lines().rev().take(count).collect();
+    lines.reverse();
+    lines
+}
+
+/// Who has exited with which code. The text follows the word "the".
+pub(super) fn exited(InstanceExit { name, code }: &InstanceExit) -> String {
+    match name {
+        Some(name) => format!("instance {name} exited with {code}"),
+        None => format!("service exited with {code}"),
+    }
+}
+
 pub(super) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }
@@ -81,7 +109,7 @@ impl Cause {
             Cause::Late(time) => {
                 format!("The service needed {} to recover, and had {within:?}.", seconds(*time))
             }
-            Cause::Exit(code) => format!("The service exited with {code}."),
+            Cause::Exit(exit) => format!("The {}.", exited(exit)),
             Cause::NotReady(output) => {
                 format!(
                     "The service was not ready after three times its normal start time plus {within:?}{}.",

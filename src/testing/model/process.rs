@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::faults::Faults;
 use crate::testing::trace::download::Downloads;
 use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, UNNAMED};
+use crate::testing::trace::{Event, InstanceExit, UNNAMED};
 
 const LEASE_OBJECTS: &[u8] = b"/registry/leases/";
 /// The Leases of API servers and of nodes.
@@ -32,10 +32,10 @@ pub(crate) struct Process {
     has_probe: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct ProcessExit {
     pub(crate) at: Duration,
-    pub(crate) code: u8,
+    pub(crate) instance: InstanceExit,
 }
 
 /// How the program uses the store.
@@ -64,8 +64,9 @@ impl Process {
                 }
             }
             Event::Ready => self.ready = Some(now),
-            Event::Ended { code: Some(code), .. } => {
-                self.last_exit = Some(ProcessExit { at: now, code: *code });
+            Event::Ended { code: Some(code), instance, .. } => {
+                let instance = InstanceExit { name: instance.clone(), code: *code };
+                self.last_exit = Some(ProcessExit { at: now, instance });
             }
             Event::ControlPlane { is_ready } => {
                 self.role = if *is_ready { Role::Operator } else { Role::WaitingOperator };

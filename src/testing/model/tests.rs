@@ -191,13 +191,13 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
         "holds" => check(0, CheckResult::Succeeded),
         "holds-slowly" => check(60, CheckResult::Succeeded),
         "hangs" => check(10, CheckResult::TimedOut),
-        "violated" => check(0, CheckResult::Failed("two primaries".to_owned())),
+        "violated" => check(0, CheckResult::Failed("a leads\nb <leads>\ntwo primaries".to_owned())),
         "good" => probe(None),
         "bad" => probe(Some("stale".to_owned())),
         "bad-slowly" => {
             vec![Event::Probe { took: Duration::from_secs(1), failure: Some("stale".to_owned()) }]
         }
-        "exit" => vec![Event::Ended { code: Some(2), output: String::new() }],
+        "exit" => vec![Event::Ended { code: Some(2), output: String::new(), instance: None }],
         "start" => vec![Event::Started],
         "stall" => vec![Event::Stalled(Duration::from_secs(10))],
         "wait" => vec![],

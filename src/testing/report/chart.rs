@@ -8,7 +8,9 @@ use super::markup::escaped;
 use super::times::{clock, length, seconds};
 use crate::testing::state::State;
 use crate::testing::timeline::clients::{Client, Held, Span};
-use crate::testing::timeline::{Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
+use crate::testing::timeline::{
+    CheckRun, Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline,
+};
 
 /// The width of the chart, of the names at its left, and of the margin at its right.
 const WIDTH: f64 = 1000.0;
@@ -21,6 +23,8 @@ const THIN_ROW: f64 = 9.0;
 const SPACE: f64 = 8.0;
 /// The height of a row with faults.
 const BAND: f64 = 12.0;
+/// The smallest width of a failed probe or invariant.
+const FAILED_CHECK_WIDTH_MIN: f64 = 6.0;
 
 /// The height of a line with the names of actions, and the most such lines.
 const LABELS: f64 = 19.0;
@@ -71,7 +75,8 @@ pub(crate) fn svg(timeline: &Timeline, blamed: &[BlamedWatch]) -> String {
     let mut chart = Chart { timeline, blamed, length, y: 6.0 };
     let actions = chart.actions();
     let top = chart.y;
-    let mut rows = chart.probes();
+    let mut rows = chart.checks("probe", timeline.probes.as_deref().unwrap_or_default());
+    rows += &chart.checks("invariant", &timeline.invariant_checks);
     rows.extend(timeline.clients().iter().map(|client| chart.client(client)));
     for kind in timeline.kinds() {
         rows.push_str(&chart.outages(kind));
@@ -198,17 +203,22 @@ impl Chart<'_> {
         row + "\n"
     }
 
-    /// A row with each run of the probe, if there is one.
-    fn probes(&mut self) -> String {
-        let Some(probes) = self.timeline.probes.as_ref().filter(|probes| !probes.is_empty()) else {
+    /// A row with the runs of the probe or the invariant, if there are any.
+    fn checks(&mut self, name: &str, runs: &[CheckRun]) -> String {
+        if runs.is_empty() {
             return String::new();
-        };
-        let mut row = self.name("probe", "name", ROW);
+        }
+        let mut row = self.name(name, "name", ROW);
         row.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
-        for probe in probes {
-            let (class, title) =
-                probe.failure.as_deref().map_or(("held", ""), |output| ("failed", output));
-            row.push_str(&self.bar(class, probe.from, probe.to, ROW, title));
+        for run in runs.iter().filter(|run| run.failure.is_none()) {
+            row.push_str(&self.bar("held", run.from, run.to, ROW, ""));
+        }
+        // A failure must be visible even if it was short, and the last thing that happened.
+        for run in runs {
+            let Some(output) = &run.failure else { continue };
+            let title = format!("failed at {}: {output}", seconds(run.to));
+            let width = (self.x(run.to) - self.x(run.from)).max(FAILED_CHECK_WIDTH_MIN);
+            row.push_str(&self.rectangle("failed", self.x(run.from), width, ROW, &title));
         }
         self.y += ROW + SPACE;
         row + "\n"
@@ -396,8 +406,12 @@ impl Chart<'_> {
 
     /// A rectangle in the current row. It is wide enough to be seen.
     fn bar(&self, class: &str, from: Duration, to: Duration, height: f64, title: &str) -> String {
-        let (x, y) = (self.x(from), self.y);
-        let width = (self.x(to) - x).max(1.5);
+        let x = self.x(from);
+        self.rectangle(class, x, (self.x(to) - x).max(1.5), height, title)
+    }
+
+    fn rectangle(&self, class: &str, x: f64, width: f64, height: f64, title: &str) -> String {
+        let y = self.y;
         let place = format!("x=\"{x:.1}\" y=\"{y:.1}\" width=\"{width:.1}\" height=\"{height}\"");
         if title.is_empty() {
             return format!("<rect class=\"{class}\" {place}/>");

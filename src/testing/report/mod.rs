@@ -20,4 +20,4 @@ pub(crate) mod terminal;
 mod tests;
 mod times;
 
-pub(crate) use self::times::ms;
+pub(crate) use self::times::{clock, ms};

@@ -14,7 +14,7 @@ pub(super) fn seconds(time: Duration) -> String {
 }
 
 /// A time of the run on the clock, in UTC: `13:05:09.250`.
-pub(super) fn clock(timeline: &Timeline, time: Duration) -> String {
+pub(crate) fn clock(timeline: &Timeline, time: Duration) -> String {
     let began = timeline.began().and_then(|began| began.duration_since(UNIX_EPOCH).ok());
     let time = began.unwrap_or_default() + time;
     let secs = time.as_secs();

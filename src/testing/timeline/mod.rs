@@ -63,7 +63,9 @@ pub struct Timeline {
     pub(crate) began: Option<SystemTime>,
     pub(crate) clients: Clients,
     /// The probes of a service, from the time at which it was ready.
-    pub(crate) probes: Option<Vec<Probe>>,
+    pub(crate) probes: Option<Vec<CheckRun>>,
+    /// The checks of `--invariant` that have ended in time.
+    pub(crate) invariant_checks: Vec<CheckRun>,
     faults: Vec<Fault>,
     /// The indexes of the faults that have not ended.
     open_faults: Vec<usize>,
@@ -86,9 +88,9 @@ pub struct Timeline {
     kinds: Vec<RequestKind>,
 }
 
-/// One run of a probe. A failure has the end of its output.
+/// One run of a probe or an invariant. A failure has the end of its output.
 #[derive(Debug, Clone)]
-pub(crate) struct Probe {
+pub(crate) struct CheckRun {
     pub(crate) from: Duration,
     pub(crate) to: Duration,
     pub(crate) failure: Option<String>,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::{MAX_ENTRIES, MemberState, Probe, Timeline};
+use super::{CheckRun, MAX_ENTRIES, MemberState, Timeline};
 use crate::testing::trace::journal::Recording;
-use crate::testing::trace::{Event, Member, Reader};
+use crate::testing::trace::{CheckResult, Event, Member, Reader};
 
 impl Reader for Timeline {
     fn read(&mut self, now: Duration, event: &Event) {
@@ -15,12 +15,24 @@ impl Reader for Timeline {
             Event::Ready => self.probes = Some(Vec::new()),
             Event::Probe { took, failure } => {
                 let probe =
-                    Probe { from: now.saturating_sub(*took), to: now, failure: failure.clone() };
+                    CheckRun { from: now.saturating_sub(*took), to: now, failure: failure.clone() };
                 if let Some(probes) =
                     self.probes.as_mut().filter(|probes| probes.len() < MAX_ENTRIES)
                 {
                     probes.push(probe);
                 }
+            }
+            Event::Invariant { took, result } if self.invariant_checks.len() < MAX_ENTRIES => {
+                let failure = match result {
+                    CheckResult::Succeeded => None,
+                    CheckResult::Failed(output) => Some(output.clone()),
+                    CheckResult::TimedOut => return,
+                };
+                self.invariant_checks.push(CheckRun {
+                    from: now.saturating_sub(*took),
+                    to: now,
+                    failure,
+                });
             }
             Event::Situation(situation) => {
                 for &Member { ref name, state, is_leader, term, .. } in &situation.members {

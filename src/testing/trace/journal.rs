@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::download::DownloadEvent;
-use super::{Event, Exception, Reader, Situation};
+use super::{Event, Exception, InstanceExit, Reader, Situation};
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
@@ -103,7 +103,16 @@ impl Journal {
 
     /// Records its exit code, or that it hangs, and the end of its output.
     pub fn ended(&self, code: Option<u8>, output: String) {
-        self.write(&Event::Ended { code, output });
+        self.write(&Event::Ended { code, output, instance: None });
+    }
+
+    /// Records that an instance of a service has exited.
+    pub fn exited(&self, exit: InstanceExit) {
+        self.write(&Event::Ended {
+            code: Some(exit.code),
+            output: String::new(),
+            instance: exit.name,
+        });
     }
 }
 

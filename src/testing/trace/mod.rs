@@ -123,9 +123,21 @@ pub(crate) enum Event {
     Ended {
         code: Option<u8>,
         output: String,
+        /// See [`InstanceExit::name`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        instance: Option<String>,
     },
     /// These keys are in the store afterwards.
     Stored(Vec<Entry>),
+}
+
+/// The exit of one instance of a service.
+#[derive(Debug, Clone, PartialEq)]
+pub struct InstanceExit {
+    /// Its name in `--clients`, if the user has given it one.
+    pub name: Option<String>,
+    /// Its exit code.
+    pub code: u8,
 }
 
 /// How a check of the user has ended.

@@ -89,6 +89,13 @@ fn what_cannot_be_judged_does_not_fail_or_pass() {
             "exited with 3 before any fault; it must keep running\n| wrong flag",
         ),
         (&[], "exit 3", 125, "exited with 3 before its first request; let it use"),
+        (
+            &["--clients=a,b"],
+            "[ $KVORUM_TEST_CLIENT = a ] && sleep 600",
+            125,
+            "the instance b exited with 1",
+        ),
+        (&["--setup=echo one; echo two; exit 4"], "true", 125, "\"one\", \"two\""),
         (&["--setup=echo no schema; exit 4"], "ctl watch a", 125, "no schema"),
         (&["--probe=./no-such-probe"], "ctl watch a", 125, "no-such-probe"),
         (&["--invariant=./no-such-check"], "ctl watch a", 125, "--invariant cannot run"),
@@ -112,4 +119,15 @@ fn what_cannot_be_judged_does_not_fail_or_pass() {
             "{flags:?}: {output:?}"
         );
     }
+}
+
+#[test]
+fn run_sends_a_service_that_no_fault_has_affected_to_failover() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--faults=cancel-watch", "--duration=1s", "--quiet-time=1s"];
+    let output = with_script("run", directory.path(), &flags, "ctl put a 1; sleep 600");
+    assert!(
+        output.status.code() == Some(125) && text(&output.stderr).contains("`kvorum failover`"),
+        "{output:?}"
+    );
 }

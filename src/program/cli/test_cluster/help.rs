@@ -13,6 +13,7 @@ use super::super::arguments::{Flag, duration, list, string, switch, uint};
 use super::super::help::{columns, example, narrow};
 use super::{Mode, test_commands};
 use crate::program::test_cluster::request;
+use crate::program::test_cluster::store::DEFAULT_INSTANCE;
 
 /// For a new cluster. `failover` does not take the first two.
 pub(super) const OF_START: &[Flag] = &[
@@ -65,7 +66,7 @@ const START: Flag = string(
     "first-request",
     "with request, faults begin after `kvorum test-cluster start`",
 );
-const CLIENTS: Flag = list("clients", "command", "start COMMAND for each name");
+const CLIENTS: Flag = list("clients", DEFAULT_INSTANCE, "start COMMAND for each name");
 const VARIABLE: Flag =
     string("endpoints-variable", "ETCDCTL_ENDPOINTS", "variable for the endpoints");
 

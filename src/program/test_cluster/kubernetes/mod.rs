@@ -47,9 +47,9 @@ pub(crate) use self::programs::WantedVersion;
 use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
 use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
-use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages};
+use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages, report_exit};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{api, block_on, request, write_line};
+use super::{api, block_on, write_line};
 use crate::program::failure::Failure;
 use crate::program::terminal::{say, warn};
 
@@ -264,7 +264,7 @@ async fn run_command(
                 if stopped.is_some() || env::var_os(SUPERVISED).is_none() {
                     return exit(code);
                 }
-                request::post(control, &format!("exited?code={code}")).map_err(trouble)?;
+                report_exit(control, code).map_err(trouble)?;
                 sleep(RESTART_PAUSE).await;
                 command = start()?;
                 continue;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::super::api::Control;
 use super::super::certificate_link::remove_link_into;
 use super::super::process::{INTERVAL, Variables};
-use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, SUPERVISED};
+use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, INSTANCE, SUPERVISED};
 use super::super::{Options, request};
 use super::Runs;
 
@@ -169,7 +169,7 @@ impl Environment<'_> {
             let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
             let own = names
                 .map(|name| (name, endpoints.join(",").into()))
-                .chain([("KVORUM_TEST_CLIENT", client.into())]);
+                .chain([(INSTANCE, client.into())]);
             let all = own.chain(common.clone()).map(|(name, value)| (name.to_owned(), Some(value)));
             [(ETCDCTL_ENDPOINTS.to_owned(), None)].into_iter().chain(all).collect()
         };

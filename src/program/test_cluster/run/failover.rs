@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum::testing::failover::{self, Exit, Failover, Summary};
+use kvorum::testing::failover::{self, Exit, Failover, InstanceExit, Summary};
 use kvorum::testing::{Cluster, Error};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
 use super::super::process::{Output, Process};
+use super::super::store::DEFAULT_INSTANCE;
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots};
@@ -92,8 +93,12 @@ impl failover::Service for Service<'_> {
         Ok(())
     }
 
-    fn exit_code(&self) -> Option<u8> {
-        self.processes.borrow_mut().iter_mut().find_map(Process::code)
+    fn exited(&self) -> Option<InstanceExit> {
+        let mut processes = self.processes.borrow_mut();
+        let mut instances = self.runs.clients.iter().zip(processes.iter_mut());
+        let (name, code) = instances.find_map(|(name, process)| Some((name, process.code()?)))?;
+        let name = if name == DEFAULT_INSTANCE { None } else { Some(name.clone()) };
+        Some(InstanceExit { name, code })
     }
 
     async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), Exit> {

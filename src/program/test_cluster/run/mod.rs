@@ -168,9 +168,16 @@ impl Runner<'_> {
                 Err(Failure::with_code(timeline.verdict().reason, code))
             }
             (None, Some(signal)) => Err(interrupted(signal)),
-            (None, None) if untested == ended => Err(trouble(
-                "nothing was tested, because no fault affected the command; test a short script with `kvorum explore`",
-            )),
+            (None, None) if untested == ended => {
+                let advice = if runs.duration.is_some() || runs.ready.is_some() {
+                    "test a service with `kvorum failover`"
+                } else {
+                    "test a short script with `kvorum explore`"
+                };
+                Err(trouble(format!(
+                    "nothing was tested, because no fault affected the command; {advice}"
+                )))
+            }
             (None, _) if runs.count > 1 => {
                 say(&format!(
                     "runs that passed: {}; runs that no fault affected: {untested}",

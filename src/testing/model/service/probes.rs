@@ -49,6 +49,8 @@ pub(crate) struct Probes {
 #[derive(Debug, Clone)]
 pub(crate) struct FailedProbes {
     pub(crate) count: u32,
+    /// How long after the beginning of the fault the first one failed.
+    pub(crate) first_after: Duration,
     pub(crate) last_output: String,
 }
 
@@ -87,7 +89,7 @@ impl Probes {
                 match (faults.recovery_start, failure) {
                     (Some(start), _) if has_met_fault && began < start => return,
                     (None, Some(output)) if !has_met_fault => {
-                        self.note_if_during_fault(began, output)
+                        self.note_if_during_fault(began, now, output)
                     }
                     _ => {}
                 }
@@ -101,12 +103,12 @@ impl Probes {
         }
     }
 
-    fn note_if_during_fault(&mut self, began: Duration, output: &str) {
-        if self.fault_start.is_some_and(|start| start <= began) {
-            let earlier = self.failed_during_fault.as_ref().map_or(0, |failed| failed.count);
-            self.failed_during_fault =
-                Some(FailedProbes { count: earlier + 1, last_output: output.to_owned() });
-        }
+    fn note_if_during_fault(&mut self, began: Duration, now: Duration, output: &str) {
+        let Some(start) = self.fault_start.filter(|start| *start <= began) else { return };
+        let first = FailedProbes { count: 0, first_after: now - start, last_output: String::new() };
+        let failed = self.failed_during_fault.get_or_insert(first);
+        failed.count += 1;
+        output.clone_into(&mut failed.last_output);
     }
 
     fn note_success(&mut self, now: Duration, took: Duration, usual: Duration) {

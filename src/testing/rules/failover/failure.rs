@@ -28,7 +28,7 @@ fn exits_without_supervisor(service: &ServiceModel) -> Option<Cause> {
     if service.expected.is_supervised {
         return None;
     }
-    service.model.process.last_exit.map(|exit| Cause::Exit(exit.code))
+    service.model.process.last_exit.as_ref().map(|exit| Cause::Exit(exit.instance.clone()))
 }
 
 /// Two instances have done the work of one lock at the same time. Stopping later does not undo that.
@@ -44,11 +44,11 @@ fn has_two_lock_holders(service: &ServiceModel) -> Option<Cause> {
 
 /// A supervisor helps only if the service stays up after the deadline.
 fn keeps_exiting(recovery: &Recovery<'_>) -> Option<Cause> {
-    let exit = recovery.service.model.process.last_exit?;
+    let exit = recovery.service.model.process.last_exit.as_ref()?;
     if exit.at < recovery.deadline {
         return None;
     }
-    Some(Cause::Exit(exit.code))
+    Some(Cause::Exit(exit.instance.clone()))
 }
 
 /// The service has had its time to repair a watch, a lease or its requests.

@@ -149,7 +149,7 @@ fn recovery_time(recovery: &Recovery<'_>) -> Duration {
         vec![recovery.last_repair, periodic.last_resumption, recovery.service.probes.last_trouble];
     times.extend(process.ready);
     // A service that was restarted works again with its first answer.
-    if let Some(exit) = process.last_exit {
+    if let Some(exit) = &process.last_exit {
         times.push(exit.at);
         times.extend(process.first_answer);
     }

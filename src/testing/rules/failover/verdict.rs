@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::testing::model::{MissingEvidence, Problem};
 use crate::testing::rules::kind::Kind;
+use crate::testing::trace::InstanceExit;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ScenarioVerdict {
@@ -47,7 +48,7 @@ pub(crate) enum Cause {
     /// With the output of the check.
     Invariant(String),
     Client(Problem),
-    Exit(u8),
+    Exit(InstanceExit),
     /// With the last output of `--ready` or of the probe.
     NotReady(String),
     Silent,
@@ -98,6 +99,16 @@ impl Cause {
             Cause::Silent => Kind::NoRequests,
             Cause::Probe { .. } => Kind::Probe,
             Cause::Late(_) => Kind::Late,
+        }
+    }
+
+    /// The end of what the failed probe or invariant has printed.
+    pub(crate) fn check_output(&self) -> Option<&str> {
+        match self {
+            Cause::Invariant(output) | Cause::NotReady(output) | Cause::Probe { output, .. } => {
+                Some(output)
+            }
+            _ => None,
         }
     }
 

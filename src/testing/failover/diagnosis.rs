@@ -1,0 +1,43 @@
+//! Says when a probe or an invariant has failed, so that the user can find that moment in the service's log.
+
+use std::time::Duration;
+
+use super::texts::seconds;
+use crate::testing::actions::Action;
+use crate::testing::report::clock;
+use crate::testing::rules::failover::Cause;
+use crate::testing::timeline::{CheckRun, Timeline};
+
+/// `None` if the cause is not a check of the user.
+pub(super) fn time_of_failure(cause: &Cause, timeline: &Timeline) -> Option<String> {
+    match cause {
+        Cause::Invariant(_) => {
+            let first = failure_times(&timeline.invariant_checks).next()?;
+            Some(format!("The check failed {}.", describe(timeline, first)))
+        }
+        Cause::Probe { .. } => {
+            let mut times = failure_times(timeline.probes.as_ref()?);
+            let first = describe(timeline, times.next()?);
+            let last = describe(timeline, times.last()?);
+            Some(format!("The probe first failed {first}. It last failed {last}."))
+        }
+        _ => None,
+    }
+}
+
+fn failure_times(runs: &[CheckRun]) -> impl Iterator<Item = Duration> {
+    runs.iter().filter(|run| run.failure.is_some()).map(|run| run.to)
+}
+
+/// A time on the clock, and relative to the last action before it.
+fn describe(timeline: &Timeline, time: Duration) -> String {
+    let clock = clock(timeline, time);
+    let mut earlier = timeline.actions().iter().filter(|action| action.at <= time);
+    // A leader transfer only prepares a scenario.
+    match earlier.rfind(|action| !matches!(action.typed, Action::MoveLeader(_))) {
+        Some(action) => {
+            format!("at {clock} UTC, {} after `{}`", seconds(time - action.at), action.action)
+        }
+        None => format!("at {clock} UTC, before the fault"),
+    }
+}
