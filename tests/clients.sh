@@ -127,7 +127,7 @@ echo '{}' >package.json
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 npm install etcd3@1.1.2
 if [ -n "$from_git" ]; then
-    as_in_readme 'npm config set'
+    as_in_readme printf
 else
     npm install --save-dev "$files/kvorum-$version-any-npm.tgz" "$files/kvorum-$version-$platform-npm.tgz"
     # The lock file lacks the binaries of the other platforms.
