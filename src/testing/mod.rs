@@ -103,6 +103,6 @@ pub use self::timeline::{READS, Timeline, WRITES};
 #[doc(hidden)]
 pub use self::trace::{
     Exception, Raised,
-    download::{DownloadEvent, Downloads},
+    download::{DOWNLOAD_WAIT_MAX, DownloadEvent},
     journal::Journal,
 };

@@ -34,16 +34,17 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use kvorum::config::{decode_text, parse_duration};
 use kvorum::testing::failover::InstanceExit;
 use kvorum::testing::{
-    Action, Cluster, DownloadEvent, Downloads, Error, Exception, Raised, Schedule, Target,
+    Action, Cluster, DownloadEvent, Error, Exception, Journal, Raised, Schedule, Target,
 };
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
-use rustix::process::Pid;
+use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use super::members;
+use super::process::INTERVAL;
 use super::report::{check_limit, format};
 
 /// The hosts that this API answers to. A web page can give any other name the address 127.0.0.1.
@@ -80,7 +81,9 @@ pub(super) struct Planes {
     pub(super) is_kubernetes: bool,
     /// The processes of the control planes that have sent only the first. They may have ended since.
     pub(super) starting: HashSet<Pid>,
-    pub(super) downloads: Downloads,
+    /// The processes that download Kubernetes, and whether the last download has failed.
+    pub(super) downloading: HashSet<Pid>,
+    pub(super) has_failed_download: bool,
 }
 
 /// A request with which a test leaves its set-up, begins its clean-up, or starts a control plane.
@@ -92,6 +95,29 @@ pub(super) enum Turn {
 }
 
 impl Told {
+    fn note_download(&self, journal: &Journal, plane: Pid, event: DownloadEvent) {
+        self.planes.send_modify(|planes| {
+            let is_news = match event {
+                DownloadEvent::Started => planes.downloading.insert(plane),
+                DownloadEvent::Done | DownloadEvent::Failed => planes.downloading.remove(&plane),
+            };
+            if is_news {
+                planes.has_failed_download = event == DownloadEvent::Failed;
+                journal.download(event);
+            }
+        });
+    }
+
+    /// Ends the download of a process that is killed, which cannot report that itself.
+    async fn watch_download(self: Arc<Told>, journal: Journal, plane: Pid) {
+        while self.planes.borrow().downloading.contains(&plane) {
+            tokio::time::sleep(INTERVAL).await;
+            if test_kill_process(plane).is_err() {
+                self.note_download(&journal, plane, DownloadEvent::Failed);
+            }
+        }
+    }
+
     async fn wait(&self, turn: Turn) {
         // The sender exists, so this does not fail.
         let _ = self.held.subscribe().wait_for(|held| *held != Some(turn)).await;
@@ -103,6 +129,12 @@ impl Drop for Control {
     fn drop(&mut self) {
         self.told.held.send_replace(None);
     }
+}
+
+/// The process in the query `kubernetes=PID`.
+fn plane_in(query: &str) -> Option<Pid> {
+    let id: u32 = query.strip_prefix("kubernetes=")?.parse().ok()?;
+    Pid::from_raw(id.try_into().ok()?)
 }
 
 /// What requests need.
@@ -293,9 +325,7 @@ async fn respond(
         }
         (&Method::POST, path @ ("starting" | "ready")) => {
             let is_ready = path == "ready";
-            let plane = query
-                .strip_prefix("kubernetes=")
-                .and_then(|id| Pid::from_raw(id.parse::<u32>().ok()?.try_into().ok()?));
+            let plane = plane_in(query);
             if plane.is_some() {
                 cluster.journal().control_plane(is_ready);
             }
@@ -320,8 +350,15 @@ async fn respond(
                 "download/done" => DownloadEvent::Done,
                 _ => DownloadEvent::Failed,
             };
-            cluster.journal().download(event);
-            context.told.planes.send_modify(|planes| planes.downloads.record(event));
+            let Some(plane) = plane_in(query) else {
+                return failure(StatusCode::BAD_REQUEST, &"name the process with ?kubernetes=PID");
+            };
+            context.told.note_download(cluster.journal(), plane, event);
+            if event == DownloadEvent::Started {
+                tokio::spawn(
+                    Arc::clone(&context.told).watch_download(cluster.journal().clone(), plane),
+                );
+            }
             Ok(())
         }
         (&Method::POST, "exited") => {

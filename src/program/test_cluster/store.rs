@@ -122,12 +122,9 @@ pub(super) fn announce_download<T>(
 ) -> Result<T, String> {
     let Some(run) = OuterRun::from_environment() else { return download() };
     // An older kvorum refuses these requests. The download works without them.
-    let _ = request::post(&run.control, "download/started");
+    let _ = tell(&run.control, "download/started");
     let result = download();
-    let _ = request::post(
-        &run.control,
-        if result.is_ok() { "download/done" } else { "download/failed" },
-    );
+    let _ = tell(&run.control, if result.is_ok() { "download/done" } else { "download/failed" });
     result
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::scenario::{ScenarioFault, Victim};
 use super::survey;
-use super::texts::last_output;
+use super::texts::quote_last_lines;
 use super::{Exit, Failover, Service};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
@@ -74,7 +74,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let result = |observed: &ServiceModel, now| match &observed.invariant {
             Invariant::Violated(output) => Some(Err(Error::Untested(format!(
                 "--invariant has failed without a fault{}; fix the service or the check first",
-                last_output(output)
+                quote_last_lines(output)
             )))),
             _ => survey::profile(observed, now).map(Ok),
         };
@@ -116,7 +116,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let Some(script) = &self.settings.setup else { return Ok(()) };
         self.shell(script, self.settings.start_max).await.map_err(|exit| {
             Error::Untested(exit.cannot_run("--setup").unwrap_or_else(|| {
-                format!("--setup has failed{}; fix it first", last_output(&exit.output))
+                format!("--setup has failed{}; fix it first", quote_last_lines(&exit.output))
             }))
         })
     }
@@ -203,7 +203,7 @@ impl<'a, S: Service> Attempt<'a, S> {
             Err(error) = self.supervise() => Err(error),
             Err(error) = self.probe() => Err(error),
             Err(error) = self.check_invariant() => Err(error),
-            never = self.announce_download() => match never {},
+            never = self.explain_wait() => match never {},
             done = work => done,
         }
     }
@@ -288,28 +288,32 @@ impl<'a, S: Service> Attempt<'a, S> {
     async fn until_it_passes(&self, flag: &str, script: &str) -> Result<(), Error> {
         // Only the run without faults, which has no profile yet, writes the note.
         let mut is_note_due = self.profile.start.is_zero();
-        let began = Instant::now();
         while let Err(exit) = self.try_once(script).await {
             if let Some(reason) = exit.cannot_run(flag) {
                 return Err(Error::Untested(reason));
             }
-            if is_note_due && began.elapsed() >= NOTE_AFTER && !self.is_downloading() {
+            if is_note_due && self.is_start_slow() {
                 is_note_due = false;
                 (self.settings.say)(Line::caution(
                     "note",
-                    format!("{flag} still fails{}", last_output(&exit.output)),
+                    format!("{flag} still fails{}", quote_last_lines(&exit.output)),
                 ));
             }
         }
         Ok(())
     }
 
+    fn is_start_slow(&self) -> bool {
+        let Some(started) = self.observed.reader().model.process.started else { return false };
+        !self.is_downloading() && self.observed.elapsed() >= started + NOTE_AFTER
+    }
+
     fn is_downloading(&self) -> bool {
-        self.observed.reader().model.process.downloads.is_running()
+        self.observed.reader().model.process.downloads > 0
     }
 
     /// Explains a long wait, because the output of the service is hidden.
-    async fn announce_download(&self) -> Infallible {
+    async fn explain_wait(&self) -> Infallible {
         while !self.is_downloading() {
             sleep(INTERVAL).await;
         }

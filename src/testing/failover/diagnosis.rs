@@ -1,10 +1,11 @@
-//! Says when a probe or an invariant has failed, so that the user can find that moment in the service's log.
+//! Says when a probe or an invariant has failed, and what it has printed.
 
 use std::time::Duration;
 
 use super::texts::seconds;
 use crate::testing::actions::Action;
 use crate::testing::report::clock;
+use crate::testing::rules::Kind;
 use crate::testing::rules::failover::Cause;
 use crate::testing::timeline::{CheckRun, Timeline};
 
@@ -15,14 +16,32 @@ pub(super) fn time_of_failure(cause: &Cause, timeline: &Timeline) -> Option<Stri
             let first = failure_times(&timeline.invariant_checks).next()?;
             Some(format!("The check failed {}.", describe(timeline, first)))
         }
-        Cause::Probe { .. } => {
-            let mut times = failure_times(timeline.probes.as_ref()?);
-            let first = describe(timeline, times.next()?);
-            let last = describe(timeline, times.last()?);
+        _ if is_shown_by_probe(cause) => {
+            let probes = timeline.probes.as_ref()?;
+            let first = describe(timeline, failure_times(probes).next()?);
+            let last = describe(timeline, failure_times(probes).last()?);
             Some(format!("The probe first failed {first}. It last failed {last}."))
         }
         _ => None,
     }
+}
+
+/// The end of what the failed probe or invariant has printed.
+pub(super) fn check_output<'a>(cause: &'a Cause, timeline: &'a Timeline) -> Option<&'a str> {
+    match cause {
+        Cause::Invariant(output) | Cause::NotReady(output) | Cause::Probe { output, .. } => {
+            Some(output)
+        }
+        _ if is_shown_by_probe(cause) => {
+            timeline.probes.as_ref()?.iter().rev().find_map(|run| run.failure.as_deref())
+        }
+        _ => None,
+    }
+}
+
+/// A gap in a watch fails a scenario only if a probe has failed because of it.
+fn is_shown_by_probe(cause: &Cause) -> bool {
+    matches!(cause.kind(), Kind::Probe | Kind::WatchGap)
 }
 
 fn failure_times(runs: &[CheckRun]) -> impl Iterator<Item = Duration> {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::advice::{Advisor, GivenFlags};
-use super::diagnosis::time_of_failure;
+use super::diagnosis::{check_output, time_of_failure};
 use super::scenario::Scenario;
-use super::texts::{CHECK_LINES_MAX, last_lines, last_words, seconds, sentence};
+use super::texts::{CHECK_LINES_MAX, last_lines, quote_last_line, seconds, sentence};
 use crate::testing::model::hints::Circumstances;
 use crate::testing::model::{FailedProbes, Problem, Symptom};
 use crate::testing::rules::failover::{Cause, ScenarioVerdict};
@@ -228,14 +228,15 @@ impl Summary {
             let mut text = format!(
                 "The probe failed {times} during the fault, first {} after it began{}.",
                 seconds(*first_after),
-                last_words(last_output)
+                quote_last_line(last_output)
             );
             if !self.given.invariant {
                 text += " If that must never happen, check it with --invariant.";
             }
             parts.push((Label::Probe, text));
             // The output of the check that has failed the scenario matters more.
-            if outcome.verdict.cause().and_then(Cause::check_output).is_none() {
+            let has_output = parts.iter().any(|(label, _)| *label == Label::Printed);
+            if !has_output && last_output.lines().count() > 1 {
                 parts.extend(printed(last_output));
             }
         }
@@ -272,7 +273,7 @@ impl Summary {
                 parts.extend(
                     time_of_failure(cause, &outcome.timeline).map(|text| (Label::When, text)),
                 );
-                parts.extend(cause.check_output().and_then(printed));
+                parts.extend(check_output(cause, &outcome.timeline).and_then(printed));
                 if let Cause::Probe { suspects, .. } = cause
                     && !suspects.is_empty()
                 {
@@ -319,8 +320,8 @@ impl Summary {
     }
 }
 
-/// The last lines of a check. A single line is left out, because the sentence about the check quotes it.
+/// The last lines of a check.
 fn printed(output: &str) -> Option<(Label, String)> {
     let lines = last_lines(output, CHECK_LINES_MAX);
-    if lines.len() > 1 { Some((Label::Printed, lines.join("\n"))) } else { None }
+    if lines.is_empty() { None } else { Some((Label::Printed, lines.join("\n"))) }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::scenario::MEMBERS;
-use super::texts::{exited, last_output};
+use super::texts::{exited, quote_last_lines};
 use crate::testing::error::GIVE_ENDPOINTS;
 use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
 use crate::testing::rules::failover::busy_machine;
-use crate::testing::trace::download::Downloads;
+use crate::testing::trace::download::DOWNLOAD_WAIT_MAX;
 use crate::testing::trace::{Profile, RequestGroup};
 
 /// The run without faults lasts at least this long after the start, so that it sees requests that are sent every ten seconds.
@@ -132,12 +132,6 @@ pub(super) fn obstacle(service: &ServiceModel, now: Duration) -> Option<String> 
     let reason = exits_early(service)
         .or_else(|| has_bad_probe(service))
         .or_else(|| does_not_start(service, now))?;
-    let downloads = service.model.process.downloads;
-    if downloads.has_failed || downloads.is_running() {
-        return Some(
-            "the download of Kubernetes did not finish; see the output of the service".to_owned(),
-        );
-    }
     Some(match busy_machine(service) {
         Some(busy) => format!("{reason}; or {busy}"),
         None => reason,
@@ -149,6 +143,9 @@ fn exits_early(service: &ServiceModel) -> Option<String> {
     let exit = &process.last_exit.as_ref()?.instance;
     let exited = exited(exit);
     if process.first_answer.is_none() && !process.is_operator() {
+        if process.has_failed_download {
+            return Some(format!("the {exited} after its download of Kubernetes had failed"));
+        }
         return Some(format!("the {exited} before its first request; {GIVE_ENDPOINTS}"));
     }
     let advice = if exit.code == 0 { ". Test a short script with `kvorum explore`" } else { "" };
@@ -165,19 +162,27 @@ fn has_bad_probe(service: &ServiceModel) -> Option<String> {
         "{} of {} probes failed without a fault{}; fix the probe first",
         probes.failure_count,
         probes.count,
-        last_output(&probes.failure_output)
+        quote_last_lines(&probes.failure_output)
     ))
 }
 
 fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     let ServiceModel { model: Model { process, .. }, expected, probes, .. } = service;
-    let limit =
-        if process.downloads.is_running() { Downloads::WAIT_MAX } else { expected.start_max };
+    let mut limit = expected.start_max;
+    if process.downloads > 0 {
+        limit += DOWNLOAD_WAIT_MAX;
+    }
     if process.ready.is_some() || now <= process.started? + limit {
         return None;
     }
-    let output = last_output(&probes.failure_output);
+    let output = quote_last_lines(&probes.failure_output);
+    let lacks_kubernetes = process.downloads > 0 || process.has_failed_download;
     Some(match process.first_answer {
+        None if !process.is_operator() && lacks_kubernetes => {
+            format!(
+                "the download of Kubernetes did not succeed within {limit:?}; check the network and the mirror"
+            )
+        }
         None if !process.is_operator() && !expected.has_probe => format!(
             "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \
              give a --probe that asks it. Otherwise {GIVE_ENDPOINTS}"

@@ -58,12 +58,12 @@ fn counted(count: usize, singular: &str, plural: &str) -> Option<String> {
 }
 
 /// The last line of an output, in parentheses.
-pub(super) fn last_words(output: &str) -> String {
+pub(super) fn quote_last_line(output: &str) -> String {
     output.trim().lines().last().map(|line| format!(" (last output: {line:?})")).unwrap_or_default()
 }
 
-/// Like [`last_words`], with several lines. An error has no other place for them.
-pub(super) fn last_output(output: &str) -> String {
+/// Like [`quote_last_line`], with several lines. An error has no other place for them.
+pub(super) fn quote_last_lines(output: &str) -> String {
     let lines = last_lines(output, CHECK_LINES_MAX);
     if lines.is_empty() {
         return String::new();
@@ -104,7 +104,7 @@ impl Cause {
         match self {
             Cause::Client(problem) => sentence(has_several.then_some(&problem.client), problem),
             Cause::Invariant(output) => {
-                format!("The check of --invariant failed{}.", last_words(output))
+                format!("The check of --invariant failed{}.", quote_last_line(output))
             }
             Cause::Late(time) => {
                 format!("The service needed {} to recover, and had {within:?}.", seconds(*time))
@@ -113,7 +113,7 @@ impl Cause {
             Cause::NotReady(output) => {
                 format!(
                     "The service was not ready after three times its normal start time plus {within:?}{}.",
-                    last_words(output)
+                    quote_last_line(output)
                 )
             }
             Cause::Silent if library == Library::Operator => {
@@ -125,8 +125,8 @@ impl Cause {
             }
             Cause::Probe { failed, all, output, .. } => {
                 format!(
-                    "The probe still failed after {within:?} ({failed} of {all} runs failed){}.",
-                    last_words(output)
+                    "The probe still failed after {within:?}, in {failed} of {all} runs{}.",
+                    quote_last_line(output)
                 )
             }
         }

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use super::faults::Faults;
-use crate::testing::trace::download::Downloads;
+use crate::testing::trace::download::DownloadEvent;
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, InstanceExit, UNNAMED};
 
@@ -21,9 +21,11 @@ const LEASE_OBJECTS_OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-n
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
-    /// The time of its first start. After a download, the start counts from the end of that.
+    /// When its start began: at its first launch, or after its download of Kubernetes.
     pub(crate) started: Option<Duration>,
-    pub(crate) downloads: Downloads,
+    /// The number of its downloads of Kubernetes that are running, and whether the last one has failed.
+    pub(crate) downloads: usize,
+    pub(crate) has_failed_download: bool,
     pub(crate) ready: Option<Duration>,
     pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
@@ -56,10 +58,11 @@ impl Process {
                 self.started.get_or_insert(now);
                 self.first_answer = None;
             }
-            Event::Download(download) => {
-                self.downloads.record(*download);
-                // A script that retries a failed download for ever must still reach its timeout.
-                if self.ready.is_none() && !self.downloads.has_failed {
+            Event::Download(DownloadEvent::Started) => self.downloads += 1,
+            Event::Download(end) => {
+                self.downloads = self.downloads.saturating_sub(1);
+                self.has_failed_download = *end == DownloadEvent::Failed;
+                if *end == DownloadEvent::Done && self.ready.is_none() {
                     self.started = Some(now);
                 }
             }

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+/// The most that downloads add to a timeout.
+pub const DOWNLOAD_WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+
 /// What a control plane reports about its download.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub enum DownloadEvent {
@@ -11,34 +14,6 @@ pub enum DownloadEvent {
     Started,
     /// All programs are in the cache.
     Done,
-    /// The control plane has given up.
+    /// The control plane has given up, or was killed.
     Failed,
-}
-
-/// The downloads of all control planes of one run.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Downloads {
-    running: usize,
-    /// Whether the last one that has ended has failed.
-    pub has_failed: bool,
-}
-
-impl Downloads {
-    /// The longest wait for a download. A process that is killed does not report the end of its download.
-    pub const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
-
-    /// Counts the start or the end of a download.
-    pub fn record(&mut self, event: DownloadEvent) {
-        if event == DownloadEvent::Started {
-            self.running += 1;
-        } else {
-            self.running = self.running.saturating_sub(1);
-            self.has_failed = event == DownloadEvent::Failed;
-        }
-    }
-
-    /// Whether a download has started and not ended.
-    pub fn is_running(&self) -> bool {
-        self.running > 0
-    }
 }

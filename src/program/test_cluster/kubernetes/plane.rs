@@ -21,6 +21,8 @@ use super::{Kubernetes, unwritable, variables};
 
 /// The API server cannot choose a free port itself, and another program may take the one that it gets.
 const PORTS_MAX: usize = 3;
+/// The exit codes after SIGILL, SIGBUS and SIGSEGV. An intact Go program handles these signals.
+const CRASH_CODES: [u8; 3] = [132, 135, 139];
 /// An error has this many lines of a log.
 const LOG_LINES_MAX: usize = 5;
 /// The time for one request that asks whether a server is ready, and the pause between two.
@@ -184,8 +186,17 @@ impl Plane {
         sleep(time).await;
         for (name, process, output) in &mut self.servers {
             if let Some(code) = process.code() {
+                let advice = if CRASH_CODES.contains(&code) {
+                    let directory = self.programs.api_server.with_file_name("");
+                    format!(
+                        "\nThe program may be damaged; delete it from {}, and get it again",
+                        directory.display()
+                    )
+                } else {
+                    String::new()
+                };
                 return Err(format!(
-                    "{name} has ended with the exit code {code}: {}",
+                    "{name} has ended with the exit code {code}: {}{advice}",
                     last_lines(&output.all().await)
                 ));
             }

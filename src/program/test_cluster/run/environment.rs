@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::testing::{Cluster, Downloads, Error};
+use kvorum::testing::{Cluster, DOWNLOAD_WAIT_MAX, Error};
 use rustix::process::test_kill_process;
 use tokio::time::timeout;
 
@@ -79,7 +79,7 @@ impl Environment<'_> {
 
     /// Whether the command could not download Kubernetes.
     pub(super) fn has_failed_download(&self) -> bool {
-        self.control.told.planes.borrow().downloads.has_failed
+        self.control.told.planes.borrow().has_failed_download
     }
 
     /// Returns `None` if the work does not end within the limit. Downloads of Kubernetes extend the limit.
@@ -88,21 +88,26 @@ impl Environment<'_> {
         limit: Duration,
         work: impl Future<Output = T>,
     ) -> Option<T> {
-        let longest = limit.saturating_add(Downloads::WAIT_MAX);
         tokio::select! {
             biased;
-            done = timeout(longest, work) => done.ok(),
-            () = self.sleep_outside_downloads(limit) => None,
+            done = work => Some(done),
+            () = self.sleep(limit) => None,
         }
+    }
+
+    /// Sleeps for this time, plus that of the downloads of Kubernetes.
+    pub(super) async fn sleep(&self, time: Duration) {
+        let _ = timeout(time.saturating_add(DOWNLOAD_WAIT_MAX), self.sleep_outside_downloads(time))
+            .await;
     }
 
     async fn sleep_outside_downloads(&self, mut remaining: Duration) {
         let mut planes = self.control.told.planes.subscribe();
         loop {
             // The sender exists, so this does not fail.
-            let _ = planes.wait_for(|planes| !planes.downloads.is_running()).await;
+            let _ = planes.wait_for(|planes| planes.downloading.is_empty()).await;
             let began = Instant::now();
-            let next_download = planes.wait_for(|planes| planes.downloads.is_running());
+            let next_download = planes.wait_for(|planes| !planes.downloading.is_empty());
             if timeout(remaining, next_download).await.is_err() {
                 return;
             }

@@ -308,8 +308,10 @@ impl Running<'_> {
             set(&self.has_begun).await;
         }
         // A service does not end. Its timeout is for `--ready` and `--check`.
-        let (Some(limit), None) = (runs.timeout, runs.duration) else { return pending().await };
-        self.environment.within(limit, pending::<()>()).await;
+        match runs.timeout {
+            Some(limit) if runs.duration.is_none() => self.environment.sleep(limit).await,
+            _ => pending().await,
+        }
         if *self.has_begun.borrow() && self.trial.schedule.as_ref().is_none_or(Schedule::has_faults)
         {
             self.trial

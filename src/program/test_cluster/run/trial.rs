@@ -90,7 +90,7 @@ impl Trial<'_> {
         let has_client =
             timeline.clients().iter().any(|one| !has_scripts || runs.clients.contains(&one.name));
         reason.push_str(&match faults {
-            _ if environment.has_failed_download() => {
+            _ if !has_client && environment.has_failed_download() => {
                 " after the download of Kubernetes had failed".to_owned()
             }
             _ if !has_client => format!(", but sent no request; {GIVE_ENDPOINTS}"),

@@ -37,8 +37,6 @@ const EXPIRY_RECORDING_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct Locks {
     contenders: BTreeMap<Arc<str>, Contender>,
     queues: Queues,
-    /// The last keys that have left the queue of a lock, with the times. The newest comes first.
-    dequeued: VecDeque<(Bytes, Duration)>,
     /// The stems of the keys that named clients have written without holding a lock, each with the first time.
     unlocked_writes: BTreeMap<Bytes, Duration>,
     /// The ranges that named clients have begun to watch before the faults, without holding a lock.
@@ -56,6 +54,8 @@ struct Contender {
     work: BTreeSet<Bytes>,
     /// The ranges that it has begun to watch as a holder.
     watches: BTreeSet<Range>,
+    /// The last keys whose end has given it a lock, with the times. The newest comes first.
+    predecessors: VecDeque<(Bytes, Duration)>,
     /// The last lease whose renewal was refused.
     refused_lease: Option<i64>,
     expired: Option<ExpiredLock>,
@@ -160,10 +160,12 @@ impl Locks {
             && !self.is_holder(client)
     }
 
-    /// Whether a key has left the queue of its lock in this period.
-    pub(super) fn was_dequeued_during(&self, key: &[u8], period: Period) -> bool {
+    /// Whether the end of this key has given the client a lock in this period. If that end was an expiry, it can be
+    /// recorded a moment later.
+    pub(super) fn got_turn_after(&self, client: &str, key: &[u8], period: Period) -> bool {
+        let Some(contender) = self.contenders.get(client) else { return false };
         let times = period.first..=period.last + EXPIRY_RECORDING_DELAY;
-        self.dequeued.iter().any(|(dequeued, at)| dequeued == key && times.contains(at))
+        contender.predecessors.iter().any(|(ended, at)| ended == key && times.contains(at))
     }
 
     fn contender(&mut self, context: Context<'_>) -> &mut Contender {
@@ -196,9 +198,13 @@ impl Locks {
         let Some((key, lease)) = self.contender(context).keys.remove_entry(key) else { return };
         self.queues.remove(&key, lease, context.client);
         // A lock that is a single key has no queue. Its next holder creates the same key again.
-        if lock_name(&key, lease) != key {
-            self.dequeued.push_front((key.clone(), context.now));
-            self.dequeued.truncate(KEYS_MAX);
+        let name = lock_name(&key, lease);
+        if name != key
+            && let Some(holder) = self.queues.holder(name)
+            && let Some(Contender { predecessors, .. }) = self.contenders.get_mut(holder)
+        {
+            predecessors.push_front((key.clone(), context.now));
+            predecessors.truncate(KEYS_MAX);
         }
         // The watches that a client keeps after a normal unlock do not depend on the lock. It may have guarded only its start.
         if reason.is_none()

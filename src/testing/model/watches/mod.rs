@@ -303,11 +303,38 @@ impl Watches {
         assessment.note_repair(self.last_repair);
         for (range, outage) in &self.outages {
             if !locks.has_ended_with_lock(context.client, range)
-                && !is_finished_wait(range, outage, locks)
+                && !self.is_finished_wait(context, range, outage, locks)
             {
                 outage.assess(context, &range.0, assessment);
             }
         }
+    }
+
+    /// A waiter for a lock watches the key before its own, and closes the watch when that key is deleted. Its next requests
+    /// can arrive before the close.
+    fn is_finished_wait(
+        &self,
+        context: Context<'_>,
+        range: &Range,
+        outage: &Outage,
+        locks: &Locks,
+    ) -> bool {
+        if outage.state != WatchState::ClosedByClient || !is_single_key(range) || outage.has_gap() {
+            return false;
+        }
+        let key = &range.0;
+        let Some(lifetime) = outage.last_watcher else { return false };
+        if locks.got_turn_after(context.client, key, lifetime) {
+            return true;
+        }
+        // It still waits, and has begun to watch another key of the queue.
+        let similar = self.open.iter().filter(|((other, _), _)| stem(other) == stem(key));
+        let mut watchers = similar.flat_map(|(_, watchers)| watchers.values());
+        locks.has_similar_key(context.client, key)
+            && watchers.any(|watcher| {
+                watcher.created > lifetime.first
+                    && !context.faults.is_before_faults(watcher.created)
+            })
     }
 
     pub(super) fn forget_faults(&mut self) {
@@ -340,15 +367,6 @@ impl Watches {
     pub(super) fn count(&self) -> usize {
         self.open.len()
     }
-}
-
-/// A waiter for a lock watches the key before its own, and closes the watch when that key is deleted. Its next read of the
-/// queue can arrive before the close.
-fn is_finished_wait(range: &Range, outage: &Outage, locks: &Locks) -> bool {
-    if outage.state != WatchState::ClosedByClient || !is_single_key(range) {
-        return false;
-    }
-    outage.last_watcher.is_some_and(|lifetime| locks.was_dequeued_during(&range.0, lifetime))
 }
 
 fn holding(number: u64, range: &Range) -> Holding {

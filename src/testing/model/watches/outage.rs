@@ -217,6 +217,10 @@ impl Outage {
         self.received.is_some() && (self.first_missed.is_some() || self.compactions.is_some())
     }
 
+    pub(super) fn has_gap(&self) -> bool {
+        self.gap.is_some()
+    }
+
     /// Whether the outage has done no harm so far.
     pub(super) fn is_harmless(&self) -> bool {
         !self.has_missed_event() && self.gap.is_none()

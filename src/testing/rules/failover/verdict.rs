@@ -102,16 +102,6 @@ impl Cause {
         }
     }
 
-    /// The end of what the failed probe or invariant has printed.
-    pub(crate) fn check_output(&self) -> Option<&str> {
-        match self {
-            Cause::Invariant(output) | Cause::NotReady(output) | Cause::Probe { output, .. } => {
-                Some(output)
-            }
-            _ => None,
-        }
-    }
-
     /// Whether a busy machine can explain it. A repetition that passes then forgives it.
     pub(crate) fn depends_on_timing(&self) -> bool {
         matches!(

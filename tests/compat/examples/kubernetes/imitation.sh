@@ -7,6 +7,7 @@ warns() { repeat grep -q "warning: $1" "$LOGS/kvorum"; }
 is_empty() { value=$(kubectl get "$1" -o jsonpath="{$2}") && [ -z "$value" ]; }
 
 kubectl apply -f imitation.yaml
+echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "large-1"}, "spec": {"unschedulable": true}}' | kubectl create -f -
 kubectl run elsewhere --image=none --overrides='{"spec": {"nodeName": "large-1"}}'
 warns 'no node starts the container main of the pod shop/typo: "shop/web:" is no valid name'
 becomes 'jsonpath=.status.containerStatuses[0].state.waiting.reason=InvalidImageName' pod/typo
@@ -28,7 +29,7 @@ else
 fi
 
 warns 'the pod shop/elsewhere stays pending on the node large-1'
-kubectl delete pod elsewhere --force --ignore-not-found
+kubectl delete pod/elsewhere node/large-1 --force
 
 # The node fails, and returns.
 node=$(kubectl get pod typo -o jsonpath='{.spec.nodeName}')

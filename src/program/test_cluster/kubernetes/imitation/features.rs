@@ -3,9 +3,12 @@
 
 use serde_json::Value;
 
+use crate::program::terminal::warn;
 use crate::program::test_cluster::json::text;
-use crate::program::test_cluster::kubernetes::client::{Client, Error};
+use crate::program::test_cluster::kubernetes::client::Client;
 
+/// The beginning of the metric of a feature gate, up to its name.
+const GATE_SERIES: &str = "kubernetes_feature_enabled{name=\"";
 /// The first minor version in which a feature gate lets nodes declare features.
 const FIRST_MINOR: u32 = 35;
 /// Only this first version has the feature. A kubelet with the default CPU manager always declares it.
@@ -26,19 +29,28 @@ const GATED: [&str; 9] = [
 
 /// The features of a kubelet that has the version and the feature gates of the API server. `version` is the response
 /// of `/version`.
-pub(super) async fn declared(client: &Client, version: &Value) -> Result<Vec<&'static str>, Error> {
+pub(super) async fn declared(client: &Client, version: &Value) -> Vec<&'static str> {
     // Distributions write versions such as "36+".
-    match text(version, "/minor").trim_end_matches('+').parse() {
-        Ok(minor @ FIRST_MINOR..) => Ok(enabled(minor, &client.get_text("/metrics").await?)),
-        _ => Ok(Vec::new()),
-    }
+    let Ok(minor @ FIRST_MINOR..) = text(version, "/minor").trim_end_matches('+').parse() else {
+        return Vec::new();
+    };
+    let cause = match client.get_text("/metrics").await {
+        Ok(metrics) if metrics.contains(GATE_SERIES) => return enabled(minor, &metrics),
+        Ok(_) => "kubernetes_feature_enabled is missing".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    warn(&format!(
+        "the nodes declare no features, because the API server's metrics do not show its feature gates ({cause}); \
+         check --api-server-flags"
+    ));
+    Vec::new()
 }
 
 /// The API server shows its feature gates only in its metrics.
 fn enabled(minor: u32, metrics: &str) -> Vec<&'static str> {
     let mut features = Vec::new();
     for line in metrics.lines() {
-        if let Some(rest) = line.strip_prefix("kubernetes_feature_enabled{name=\"")
+        if let Some(rest) = line.strip_prefix(GATE_SERIES)
             && let Some((gate, _)) = rest.split_once('"')
             && line.ends_with(" 1")
         {

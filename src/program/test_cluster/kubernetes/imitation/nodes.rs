@@ -77,7 +77,7 @@ pub(in super::super) async fn create(client: &Client, count: usize) -> Result<()
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let version = client.get("/version").await?;
     // An older API server ignores the field with this list.
-    let features = features::declared(client, &version).await?;
+    let features = features::declared(client, &version).await;
     let info = json!({ "kubeletVersion": field(&version, "/gitVersion"), "operatingSystem": "linux", "architecture": architecture });
     for index in 0..count {
         let (name, zone) = (name(index), format!("zone-{}", index % ZONES + 1));

@@ -27,10 +27,18 @@ use crate::program::test_cluster::store::announce_download;
 pub(super) fn directory_with(wanted: &WantedVersion, programs: &[&str]) -> Result<PathBuf, String> {
     let architecture = official_architecture(consts::OS, consts::ARCH)?;
     let cache = Cache { directory: root()?.join(format!("linux-{architecture}")), architecture };
-    if let Some(release) = cache.find(wanted, programs)
-        && cache.unusable(&release, programs)?.is_empty()
-    {
-        return Ok(cache.directory_of(&release));
+    if let Some(release) = cache.find(wanted, programs) {
+        let directory = cache.directory_of(&release);
+        let damaged = cache.unusable(&release, programs)?;
+        if damaged.is_empty() {
+            return Ok(directory);
+        }
+        for program in damaged {
+            say(&format!(
+                "{} is damaged, so it is downloaded again",
+                directory.join(program).display()
+            ));
+        }
     }
     announce_download(|| cache.fill(wanted, programs))
 }
@@ -122,7 +130,7 @@ impl Cache {
     ) -> Result<Vec<&'a str>, String> {
         let mut unusable = Vec::new();
         for program in programs {
-            if !integrity::check(&self.directory_of(release).join(program))? {
+            if !integrity::make_usable(&self.directory_of(release).join(program))? {
                 unusable.push(*program);
             }
         }
@@ -150,9 +158,6 @@ impl Cache {
         let directory = self.directory_of(release);
         fs::create_dir_all(&directory).map_err(|error| self.unwritable(&error))?;
         let file = directory.join(program);
-        if file.exists() {
-            say(&format!("{} is damaged, so it is downloaded again", file.display()));
-        }
         let partial = file.with_extension("partial");
         let path = format!("{release}/bin/linux/{}/{program}", self.architecture);
         if let Err(error) = download::save(mirror, &path, &partial) {
@@ -161,9 +166,10 @@ impl Cache {
             let _ = fs::remove_dir(&directory);
             return Err(error);
         }
-        fs::rename(&partial, &file).map_err(|error| self.unwritable(&error))?;
-        integrity::record_checksum(&file).map_err(|error| self.unwritable(&error))?;
-        integrity::make_executable(&file)
+        // Other runs use the program as soon as it has its name, so that comes last.
+        integrity::record_checksum(&partial).map_err(|error| self.unwritable(&error))?;
+        integrity::make_executable(&partial)?;
+        fs::rename(&partial, &file).map_err(|error| self.unwritable(&error))
     }
 
     fn unwritable(&self, error: &io::Error) -> String {

@@ -13,8 +13,8 @@ use rustix::fs::{Access, access};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Whether a program exists with its original content. It is then also executable.
-pub(super) fn check(program: &Path) -> Result<bool, String> {
+/// Restores the mode and the checksum file of a program. Returns `false` if it is missing or damaged.
+pub(super) fn make_usable(program: &Path) -> Result<bool, String> {
     let Ok(found) = checksum(program) else { return Ok(false) };
     make_executable(program)?;
     if let Some(expected) = recorded_checksum(program) {
@@ -50,9 +50,12 @@ pub(super) fn make_executable(program: &Path) -> Result<(), String> {
 }
 
 fn recorded_checksum(program: &Path) -> Option<u32> {
-    u32::from_str_radix(fs::read_to_string(checksum_file(program)).ok()?.trim(), 16).ok()
+    let text = fs::read_to_string(checksum_file(program)).ok()?;
+    // A file without the end of its line was cut short.
+    u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
 }
 
+/// A `.partial` file has the same one as its program.
 fn checksum_file(program: &Path) -> PathBuf {
     program.with_extension("crc32c")
 }

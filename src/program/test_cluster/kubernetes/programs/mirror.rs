@@ -159,6 +159,7 @@ impl Mirror {
             Err(ureq::Error::BadUri(_) | ureq::Error::Http(_)) => {
                 Err(self.permanent(path, &"its URL is invalid", url))
             }
+            // ureq would write "io:" before the cause.
             Err(ureq::Error::Io(error)) => Err(self.transient(path, &error, url)),
             Err(error) => Err(self.transient(path, &error, url)),
         }
