@@ -186,8 +186,6 @@ pub struct Faults {
     pub gate: Gate,
     /// The same in each run.
     pub disk: Disk,
-    /// Whether clients' requests that meet a change of leader fail as in etcd, instead of being repeated.
-    pub has_etcd_errors: bool,
 }
 
 /// A connection through a [`Gate`]: silent while it is held, and broken once it is closed.

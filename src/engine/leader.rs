@@ -66,8 +66,8 @@ impl Engine {
         let deadline = Instant::now() + self.request_timeout();
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
-        // etcd waits for a leader that is silent, even if there is another one.
-        let (waits, mut silent) = (self.parts.proposer.has_etcd_errors, None);
+        let waits = !self.parts.shared.policies.abandon_unresponsive_leader;
+        let mut silent = None;
         loop {
             let has_stopped = *stopped.borrow();
             // In this order, a call that need not wait sets no timer.

@@ -59,8 +59,6 @@ pub(crate) struct Settings {
     pub resident_bytes: usize,
     /// Pause before a checkpoint whose disk was full is tried again.
     pub full_retry: Duration,
-    /// See [`Faults::has_etcd_errors`](crate::faults::Faults::has_etcd_errors).
-    pub has_etcd_errors: bool,
 }
 
 /// The data read from disk, or created for a new member, except the state.
@@ -150,7 +148,10 @@ pub(crate) fn assemble(
     let stored_bytes = storage.size_compressed().map_err(|error| Fatal::new(error.to_string()))?;
     shared.published.set_checkpoint_bytes(checkpoint_bytes, stored_bytes);
     let replay = Replay::take_from(&mut start);
-    let node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
+    let mut node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
+    if !shared.policies.replace_leader_on_one_way_link {
+        node.keep_leader_despite_one_way_links();
+    }
 
     let (to_log, log_tasks) = mpsc::channel();
     let (to_apply, apply_tasks) = mailbox::mailbox();
@@ -168,7 +169,7 @@ pub(crate) fn assemble(
         metrics: Arc::clone(&shared.metrics),
         max_request_bytes: settings.max_request_bytes,
         election_timeout: settings.election_timeout,
-        has_etcd_errors: settings.has_etcd_errors,
+        policies: Arc::clone(&shared.policies),
     });
     let busy = Arc::new(AtomicBool::new(false));
     let mut checkpointer = Checkpointer::new(

@@ -70,7 +70,7 @@ impl LeaseDuty {
             self.expire(now.term).await;
             let leases = &self.shared.leases;
             if leases.now() >= next_checkpoint
-                && !self.proposer.has_etcd_errors
+                && self.proposer.policies.checkpoint_lease_ttls
                 && leases.commit_due_remainders(now.term, &self.proposer).await
             {
                 next_checkpoint = leases.now().saturating_add(CHECKPOINT_PAUSE);

@@ -46,6 +46,7 @@ pub(crate) mod mailbox;
 pub(crate) mod membership_watch;
 pub(crate) mod messages;
 pub(crate) mod outbox;
+pub(crate) mod policies;
 pub(crate) mod proposer;
 pub(crate) mod published;
 pub(crate) mod raft_thread;

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::drain::RefusableCall;
 use super::mailbox::Mailbox;
 use super::messages::{Proposal, RaftInput, Traced};
+use super::policies::Policies;
 use super::published::Published;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
 use crate::error::Error;
@@ -67,8 +68,7 @@ pub(crate) trait Forwarder: Send + Sync {
 enum Origin<'a> {
     /// A client, with its call if this member can drain.
     Client(Option<&'a RefusableCall>),
-    /// This member. No client would see etcd's errors for such a proposal. They would only delay the member's own work,
-    /// such as its start or the expiry of leases.
+    /// This member, for example at its start or when a lease expires.
     Member,
 }
 
@@ -82,8 +82,7 @@ pub(crate) struct Proposer {
     /// Limits the size of a command in etcd's encoding.
     pub(super) max_request_bytes: usize,
     pub(super) election_timeout: Duration,
-    /// See [`Faults::has_etcd_errors`](crate::faults::Faults::has_etcd_errors).
-    pub(crate) has_etcd_errors: bool,
+    pub(super) policies: Arc<Policies>,
 }
 
 impl Proposer {
@@ -161,7 +160,6 @@ impl Proposer {
             self.wait_for_level(level).await?;
         }
         let change = change_of(&request);
-        let has_etcd_errors = self.has_etcd_errors && matches!(origin, Origin::Client(_));
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
         let mut asked_in = None;
@@ -208,51 +206,64 @@ impl Proposer {
                 let input = RaftInput::Propose { proposal, term: role.term };
                 self.mailbox.handle(vec![input]).map_err(|_| Error::Stopped)?;
             }
-            let mut answer = tokio::time::timeout_at(deadline, answer).await.map_err(drop);
-            if has_etcd_errors
-                && let Ok(Ok(Answer::Overtaken | Answer::Refused(Refused::NotLeader))) = answer
-            {
-                let is_refused = matches!(answer, Ok(Ok(Answer::Refused(_))));
-                if is_refused && role.is_leader && *self.published.role.borrow() == role {
-                    return Err(Error::ProposalDropped);
-                }
-                // etcd does not notice that a proposal is lost.
-                if self.wait_for(&self.published.role, |_| false, deadline).await
-                    == Err(Error::Stopped)
-                {
-                    return Err(Error::Stopped);
-                }
-                answer = Err(());
-            }
+            let answer = match tokio::time::timeout_at(deadline, answer).await {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(_)) => return Err(Error::Stopped),
+                Err(_) => return Err(self.timeout_error(asked_in)),
+            };
             match answer {
-                Ok(Ok(Answer::Applied(outcome))) => {
+                Answer::Applied(outcome) => {
                     if let Some(trace) = trace {
                         trace.event("Receive raft result");
                     }
                     return Ok(outcome);
                 }
-                Ok(Ok(Answer::Refused(Refused::Full))) => return Err(Error::TooManyRequests),
-                Ok(Ok(Answer::Refused(Refused::Busy))) => {
-                    self.pause(deadline, |_| false).await?;
-                }
-                Ok(Ok(Answer::Refused(Refused::NotLeader))) => {
-                    self.pause(deadline, |now| *now != role).await?;
-                }
-                Ok(Ok(Answer::Overtaken)) => {}
-                Ok(Ok(Answer::Lost(error))) => return Err(error),
-                Ok(Err(_)) => return Err(Error::Stopped),
-                Err(()) => {
-                    // As in etcd, the error names the lost leader only if a new one was elected
-                    // since.
-                    let now = *self.published.role.borrow();
-                    let was_elected = now.leader != 0 && now.term != asked_in;
-                    return Err(if was_elected {
-                        Error::TimeoutLeaderFail
+                Answer::Lost(error) => return Err(error),
+                Answer::Refused(Refused::Full) => return Err(Error::TooManyRequests),
+                Answer::Refused(Refused::Busy) => self.pause(deadline, |_| false).await?,
+                Answer::Refused(Refused::NotLeader) => {
+                    if self.retries_after_leader_change(origin) {
+                        self.pause(deadline, |now| *now != role).await?;
+                    } else if role.is_leader && *self.published.role.borrow() == role {
+                        // A leader refuses proposals while it transfers its leadership.
+                        return Err(Error::ProposalDropped);
                     } else {
-                        Error::Timeout
-                    });
+                        return Err(self.wait_for_timeout(deadline, asked_in).await);
+                    }
+                }
+                Answer::Overtaken => {
+                    if !self.retries_after_leader_change(origin) {
+                        return Err(self.wait_for_timeout(deadline, asked_in).await);
+                    }
                 }
             }
+        }
+    }
+
+    fn retries_after_leader_change(&self, origin: Origin<'_>) -> bool {
+        match origin {
+            Origin::Client(_) => self.policies.retry_proposals_after_leader_change,
+            // No client would see the error. It would only delay the member's own work.
+            Origin::Member => true,
+        }
+    }
+
+    /// Lets a dropped proposal time out as in etcd, which does not notice that a proposal is lost.
+    async fn wait_for_timeout(&self, deadline: Instant, first_term: u64) -> Error {
+        match self.wait_for(&self.published.role, |_| false, deadline).await {
+            Err(Error::Stopped) => Error::Stopped,
+            _ => self.timeout_error(first_term),
+        }
+    }
+
+    /// The error for a proposal that was first sent in `first_term`, and has timed out. As in etcd, the error names
+    /// the lost leader only if a new one was elected since.
+    fn timeout_error(&self, first_term: u64) -> Error {
+        let role = *self.published.role.borrow();
+        if role.leader != 0 && role.term != first_term {
+            Error::TimeoutLeaderFail
+        } else {
+            Error::Timeout
         }
     }
 
@@ -341,7 +352,11 @@ impl Proposer {
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let (reply, confirmed) = oneshot::channel();
-        let before = self.has_etcd_errors.then(|| *self.published.role.borrow());
+        let before = if self.policies.retry_reads_after_leader_change {
+            None
+        } else {
+            Some(*self.published.role.borrow())
+        };
         self.mailbox.handle(vec![RaftInput::ReadIndex(reply)]).map_err(|_| Error::Stopped)?;
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
         if let Some(before) = before {
@@ -540,7 +555,7 @@ impl Proposer {
             metrics: Arc::clone(&shared.metrics),
             max_request_bytes: 1024,
             election_timeout: Duration::from_secs(1),
-            has_etcd_errors: false,
+            policies: Arc::clone(&shared.policies),
         }
     }
 }
@@ -566,7 +581,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_etcd_errors_only_the_members_own_requests_are_repeated_for_a_new_leader() {
+    async fn the_members_own_proposals_are_retried_even_if_those_of_clients_are_not() {
         for (origin, expected) in [(Origin::Member, vec![2, 3]), (Origin::Client(None), vec![2])] {
             let shared = Shared::new(
                 StateMachine::of_new_member(),
@@ -577,7 +592,10 @@ mod tests {
             let terms = Arc::new(Terms::default());
             let mut proposer =
                 Proposer::for_test(&shared, mailbox().0, Arc::<Terms>::clone(&terms));
-            proposer.has_etcd_errors = true;
+            proposer.policies = Arc::new(Policies {
+                retry_proposals_after_leader_change: false,
+                ..Policies::default()
+            });
             let request = Request::Alarm(Default::default());
             let mut proposing = match origin {
                 Origin::Member => proposer.propose(request).boxed_local(),

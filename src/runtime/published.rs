@@ -56,9 +56,6 @@ pub(crate) struct Published {
     caught_up: AtomicBool,
     removed: RwLock<BTreeSet<u64>>,
     auth_enabled: AtomicBool,
-    /// A test cluster sets this while no fault concerns this member or its leader. A late message then means
-    /// that the machine is busy, and is no reason for an election.
-    pub is_steady: AtomicBool,
 }
 
 impl Published {
@@ -84,7 +81,6 @@ impl Published {
             caught_up: AtomicBool::new(false),
             removed: RwLock::default(),
             auth_enabled: AtomicBool::new(false),
-            is_steady: AtomicBool::new(false),
             size_bytes: AtomicU64::new(0),
             checkpoint_bytes: watch::Sender::new(0),
             checkpoint_stored_bytes: AtomicU64::new(0),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::fatal::FatalCell;
 use super::lease_keys::LeaseKeys;
 use super::leases::LeaseClock;
+use super::policies::Policies;
 use super::published::Published;
 use super::space::Shortage;
 use super::waiters::Waiters;
@@ -36,6 +37,8 @@ const LOWEST_ESTIMATE_EVERY: u64 = 7;
 pub(crate) struct Shared {
     /// The IDs of this member and its cluster.
     pub identity: Identity,
+    /// The behaviours that are turned on.
+    pub policies: Arc<Policies>,
     /// The state machine. Other threads read it under a shared lock; only the apply thread writes.
     pub state: Arc<StateLock>,
     /// The progress of the raft, apply and checkpoint threads.
@@ -88,6 +91,7 @@ impl Shared {
         };
         Shared {
             identity,
+            policies: Arc::default(),
             lease_keys,
             state: Arc::new(StateLock::of_member(state, stop)),
             waiters: Arc::new(Waiters::new(identity.member_id, boot)),

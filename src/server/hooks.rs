@@ -8,12 +8,15 @@ use super::Server;
 use crate::faults::{Faults, Gate};
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::messages::RaftInput;
+use crate::runtime::policies::Policies;
 use crate::transport::connector::Wire;
 use crate::transport::in_process::Restartable;
 use crate::transport::listener::Grpc;
 
 /// How a test cluster reaches into a server that it starts.
 pub(crate) struct Hooks {
+    /// The member's policies, instead of the default ones.
+    pub(crate) policies: Arc<Policies>,
     /// Faults of the member's disk and threads.
     pub(crate) faults: Faults,
     /// Faults of its connections to peers.

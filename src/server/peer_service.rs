@@ -13,7 +13,6 @@ use tonic::{Status, Streaming};
 use crate::config::Config;
 use crate::engine::{Credentials, Engine, RaftStatus};
 use crate::error::Error;
-use crate::faults::Gate;
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::etcdserverpb::*;
@@ -71,15 +70,12 @@ pub(super) struct PeerService {
     pub(super) fatal: FatalCell,
     /// `None` for a member in memory.
     pub(super) member_dir: Option<PathBuf>,
-    /// The gate of a test cluster's member with etcd's errors.
-    pub(super) etcd_gate: Option<Gate>,
     /// See [`lacks_certificates`].
     pub(super) lacks_certificates: bool,
 }
 
 /// Gives a proposal to the current leader, in any term, as etcd does with those that it reads after a pause. So a
-/// write can be applied after later ones of its client. It is applied at most once, because with etcd's errors no
-/// member proposes a command again in another term.
+/// write can be applied after later ones of its client. See the policy `forward_stale_proposals_after`.
 async fn pass_on(engine: Engine, raft: Mailbox<RaftInput>, proposal: Proposal, refusals: Refusals) {
     // This ends, also with an error, when the member knows who leads now.
     let _ = engine.linearizable_barrier().await;
@@ -193,7 +189,8 @@ impl Receiver for PeerService {
             let change = decoded.request.as_ref().and_then(change_of);
             let proposal =
                 Proposal { command, change, sequence, traced: self.traced(&traceparent) };
-            if self.etcd_gate.as_ref().is_some_and(|gate| gate.was_held(AFTER_PAUSE)) {
+            let gate = &self.engine.shared().policies.forward_stale_proposals_after;
+            if gate.as_ref().is_some_and(|gate| gate.was_held(AFTER_PAUSE)) {
                 task::spawn(pass_on(
                     self.engine.clone(),
                     self.raft.clone(),

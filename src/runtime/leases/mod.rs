@@ -277,8 +277,7 @@ impl LeaseClock {
     /// Commits the remaining time of leases that nobody renews, before this member transfers
     /// leadership or stops, if it leads. [`HANDOVER_MAX`] limits its time.
     pub(crate) async fn hand_over(&self, proposer: &Proposer) {
-        if proposer.has_etcd_errors {
-            // In etcd, a new leader gives each lease its whole TTL again.
+        if !proposer.policies.checkpoint_lease_ttls {
             return;
         }
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive

@@ -35,8 +35,7 @@ impl Unconfirmed {
     /// # Errors
     /// Those of [`Proposer::confirm_leadership`].
     pub(crate) async fn confirm(self, proposer: &Proposer) -> Result<i64, Error> {
-        // etcd renews a lease without asking the others.
-        if proposer.has_etcd_errors
+        if !proposer.policies.confirm_lease_renewals
             && let Some(ttl_secs) = self.ttl_secs
         {
             return Ok(ttl_secs);

@@ -327,10 +327,9 @@ impl RaftThread {
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded"
             );
         }
-        let is_steady =
-            self.parts.shared.published.is_steady.load(std::sync::atomic::Ordering::Relaxed);
+        let keeps_leader = self.parts.shared.policies.keep_leader.is_on();
         let RaftParts { node, tick, .. } = &mut self.parts;
-        if !leads || is_steady {
+        if !leads || keeps_leader {
             self.slow_disk = SlowDisk::default();
         } else if self.slow_disk.is_too_slow(now, *tick, node.committed(), node.logged())
             && node.resign()
@@ -342,9 +341,9 @@ impl RaftThread {
         }
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
-            // This also ends the silence of a member that has become steady.
-            let is_fit = self.is_fit_to_lead(if is_steady { Duration::ZERO } else { hangs_for });
-            if is_steady {
+            // With that policy, a leader whose disk hangs also resumes its heartbeats.
+            let is_fit = self.is_fit_to_lead(if keeps_leader { Duration::ZERO } else { hangs_for });
+            if keeps_leader {
                 self.parts.node.tick_and_keep_leader();
             } else if is_fit {
                 self.parts.node.tick();
@@ -442,7 +441,7 @@ impl RaftThread {
                 node.resign();
             }
             RaftInput::Wait { gate, arrived } => {
-                // The test that pauses the member may have given up.
+                // The sender may have given up.
                 let _ = arrived.send(());
                 gate.wait();
             }

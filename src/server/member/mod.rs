@@ -31,7 +31,6 @@ use super::stop::{Stop, end_on_fatal, spawn_task};
 use crate::auth::passwords::Passwords;
 use crate::config::{Config, Url};
 use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
-use crate::faults::Gate;
 use crate::log::LogWithFaults;
 use crate::os::boot_clock::BootClock;
 use crate::os::runtime::WeakRuntime;
@@ -87,40 +86,36 @@ impl Member {
         data: Data,
         signal: watch::Sender<bool>,
     ) -> Result<Member, StartError> {
-        let Prepared { place, connector, limits, metrics, tokens, faults, peer_runtime, .. } =
-            prepared;
+        let Prepared {
+            place,
+            connector,
+            limits,
+            metrics,
+            tokens,
+            faults,
+            policies,
+            peer_runtime,
+            ..
+        } = prepared;
         let Recovery { state, start, mut log, storage, generations, .. } = data.recovery;
-        let has_etcd_errors = faults.as_ref().is_some_and(|faults| faults.has_etcd_errors);
-        let is_in_test_cluster = faults.is_some();
-        let mut etcd_gate = None;
         let segments = log.open_segments();
         if let Some(faults) = faults {
-            etcd_gate = has_etcd_errors.then(|| faults.gate.clone());
             log = Box::new(LogWithFaults::new(log, faults));
         }
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
         let shared = Shared::new(state, random()?, BootClock::System, metrics);
-        let shared = Shared { member_dir: place.member_dir(), ..shared };
+        let shared = Shared { member_dir: place.member_dir(), policies, ..shared };
 
-        let links = Links {
-            directories: data.directories,
-            proofs: data.proofs,
-            connector,
-            has_etcd_errors,
-        };
+        let links = Links { directories: data.directories, proofs: data.proofs, connector };
         let (network, membership, snapshots) =
             peer_runtime.enter(|| links.connect(config, &shared));
         let to_raft = network.to_raft.clone();
         let recovered_commit = start.hard_state.commit;
-        let settings = settings(config, &limits, &place, has_etcd_errors)?;
+        let settings = settings(config, &limits, &place)?;
         let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
         let durable = Durable { start, log, storage, generations };
-        let mut assembled = assemble(shared.clone(), durable, network, settings)?;
-        if is_in_test_cluster {
-            // A test that cuts one direction of a link must see what etcd does.
-            assembled.raft.node.keep_leader_despite_one_way_links();
-        }
+        let assembled = assemble(shared.clone(), durable, network, settings)?;
 
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();
@@ -156,7 +151,7 @@ impl Member {
             limits,
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
-        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots, etcd_gate)?);
+        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots)?);
 
         let pipeline = Pipeline {
             raft: assembled.raft,
@@ -205,7 +200,6 @@ struct Links {
     directories: Directories,
     proofs: Proofs,
     connector: Connector,
-    has_etcd_errors: bool,
 }
 
 impl Links {
@@ -224,7 +218,7 @@ impl Links {
             self.proofs,
             peer_timeouts(config),
             self.connector,
-            peer_events(to_raft.clone(), shared, is_hasty, self.has_etcd_errors),
+            peer_events(to_raft.clone(), shared, is_hasty),
             Arc::clone(&shared.metrics),
         );
         let membership = MembershipWatch {
@@ -255,7 +249,6 @@ fn peer_service(
     engine: &Engine,
     to_raft: &Mailbox<RaftInput>,
     snapshots: Arc<OutgoingSnapshots>,
-    etcd_gate: Option<Gate>,
 ) -> Result<PeerService, StartError> {
     let Shared { fatal, member_dir, identity, .. } = engine.shared();
     let responder = Responder {
@@ -274,7 +267,6 @@ fn peer_service(
         pulls: Arc::new(Semaphore::new(PULLS_MAX)),
         fatal: fatal.clone(),
         member_dir: member_dir.clone(),
-        etcd_gate,
         lacks_certificates: lacks_certificates(config),
     })
 }

@@ -12,14 +12,9 @@ use crate::runtime::shared::Shared;
 use crate::runtime::stop_file::StopFile;
 
 /// `is_hasty`: the first election need not wait for the election timeout.
-pub(super) fn peer_events(
-    raft: Mailbox<RaftInput>,
-    shared: &Shared,
-    is_hasty: bool,
-    has_etcd_errors: bool,
-) -> Events {
+pub(super) fn peer_events(raft: Mailbox<RaftInput>, shared: &Shared, is_hasty: bool) -> Events {
     // Links can outlive the member, and must not keep its state open.
-    let Shared { identity, waiters, fatal, member_dir, .. } = shared.clone();
+    let Shared { identity, policies, waiters, fatal, member_dir, .. } = shared.clone();
     // An error means that the raft thread has stopped.
     let tell = move |input| _ = raft.send(input);
     Arc::new(move |event| match event {
@@ -27,8 +22,10 @@ pub(super) fn peer_events(
         PeerEvent::Connected(_) => {}
         PeerEvent::Broken(id) => {
             waiters.connection_broke();
-            // etcd waits for its election timeout.
-            tell(RaftInput::Unreachable { id, is_broken: !has_etcd_errors });
+            tell(RaftInput::Unreachable {
+                id,
+                is_broken: policies.campaign_early_after_disconnect,
+            });
         }
         PeerEvent::Unreachable(id) => tell(RaftInput::Unreachable { id, is_broken: false }),
         PeerEvent::Refused { sequence, reason } => waiters.refuse(sequence, reason),

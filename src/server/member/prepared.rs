@@ -14,6 +14,7 @@ use crate::faults::Faults;
 use crate::metrics::Metrics;
 use crate::os::runtime::WeakRuntime;
 use crate::peer::Connector;
+use crate::runtime::policies::Policies;
 use crate::server::blocking::blocking;
 use crate::server::sockets::peer_connector;
 use crate::server::{Hooks, StartError};
@@ -30,6 +31,7 @@ pub(in crate::server) struct Prepared {
     pub(super) tokens: Tokens,
     /// Only the members of a test cluster have faults.
     pub(super) faults: Option<Faults>,
+    pub(super) policies: Arc<Policies>,
     /// It has all traffic between members.
     pub(super) peer_runtime: WeakRuntime,
 }
@@ -45,7 +47,10 @@ impl Prepared {
             let place = place.clone();
             blocking(move || recover::is_new(&place)).await??
         };
-        let (faults, wire) = hooks.map(|Hooks { faults, wire, .. }| (faults, wire)).unzip();
+        let (policies, faults, wire) = match hooks {
+            Some(hooks) => (hooks.policies, Some(hooks.faults), Some(hooks.wire)),
+            None => (Arc::default(), None, None),
+        };
         let connector: Connector = {
             let (connect, runtime) = (peer_connector(config, is_new, wire)?, peer_runtime.clone());
             Arc::new(move |url| runtime.enter(|| connect(url)))
@@ -58,6 +63,16 @@ impl Prepared {
         let token_ttl = Duration::from_secs(config.auth_token_ttl);
         let tokens = Tokens::load(&config.auth_token, token_ttl, parse_duration)?;
         let limits = limits(config);
-        Ok(Prepared { place, is_new, connector, limits, metrics, tokens, faults, peer_runtime })
+        Ok(Prepared {
+            place,
+            is_new,
+            connector,
+            limits,
+            metrics,
+            tokens,
+            faults,
+            policies,
+            peer_runtime,
+        })
     }
 }

@@ -75,10 +75,8 @@ pub(super) fn settings(
     config: &Config,
     limits: &Limits,
     place: &Place,
-    has_etcd_errors: bool,
 ) -> Result<Settings, StartError> {
     Ok(Settings {
-        has_etcd_errors,
         heartbeat: limits.heartbeat,
         election_timeout: limits.election_timeout,
         snapshot_entries: config.snapshot_entries(),

@@ -245,7 +245,6 @@ impl Life {
         // From no value in memory to all of them.
         let resident_bytes = [0, 0, 500, 2000, 1 << 20][random.index(5)];
         let settings = Settings {
-            has_etcd_errors: false,
             heartbeat: timing.tick,
             election_timeout: timing.tick * u32::try_from(timing.election_ticks).unwrap_or(1),
             snapshot_entries: timing.snapshot_entries,

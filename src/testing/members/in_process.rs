@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 
 use super::admin::Admin;
 use super::directory::Ports;
+use super::policies::policies;
 use super::{Change, Common, Identity, Member, Simulated, View};
 use crate::client::Client;
 use crate::config::{ClusterState, Config, Url};
@@ -223,7 +224,8 @@ impl Member for InProcess {
         let forgotten = if forgets { self.seen.lock().last_token } else { 0 };
         let (index, paused) = (self.identity.index, gate.clone());
         let hooks = Hooks {
-            faults: Faults { gate: gate.clone(), disk: self.disk.clone(), has_etcd_errors },
+            policies: Arc::new(policies(has_etcd_errors, &gate)),
+            faults: Faults { gate: gate.clone(), disk: self.disk.clone() },
             wire: network.wire(self.identity.index, gate.clone()),
             layer: Arc::new(move |services| {
                 layer.wrap(behind(paused.clone(), services), index, forgotten)
@@ -396,7 +398,7 @@ impl Simulated for InProcess {
     fn set_steady(&self, is_steady: bool, members: usize) {
         if let Some(engine) = self.engine() {
             let is_steady = is_steady && engine.member_records().len() == members;
-            engine.shared().published.is_steady.store(is_steady, Ordering::Relaxed);
+            engine.shared().policies.keep_leader.set(is_steady);
         }
     }
 

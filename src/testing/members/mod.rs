@@ -6,6 +6,7 @@ mod cleaner;
 pub(super) mod directory;
 pub(super) mod in_process;
 pub(super) mod own_runtime;
+mod policies;
 pub(super) mod process;
 
 use std::collections::BTreeMap;
