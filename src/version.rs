@@ -25,15 +25,15 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
 /// Members tell each other their levels, so a number never changes its meaning.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Level(pub u32);
+pub struct ProtocolVersion(pub u32);
 
-impl Level {
+impl ProtocolVersion {
     /// Keys, leases, alarms and members.
-    pub const FIRST: Level = Level(1);
+    pub const FIRST: ProtocolVersion = ProtocolVersion(1);
     /// Users and roles, the cluster version and downgrades.
-    pub const AUTH: Level = Level(2);
+    pub const AUTH: ProtocolVersion = ProtocolVersion(2);
     /// The level of this build.
-    pub const OWN: Level = Level::AUTH;
+    pub const OWN: ProtocolVersion = ProtocolVersion::AUTH;
 }
 
 /// A version without its patch level, like the cluster version.

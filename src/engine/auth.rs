@@ -309,7 +309,7 @@ impl Engine {
         }
         let request = Request::Auth(AuthChange { change: Some(change) });
         let commit = |engine: Engine, identity| async move {
-            engine.use_auth_level().await?;
+            engine.use_auth_protocol().await?;
             response!(Auth, engine.commit(identity, request).await?)
         };
         self.audited(kind, subject, identity, commit).await

@@ -138,8 +138,8 @@ impl Engine {
             return Err(Error::BadLeaderTransferee);
         }
         if target != self.member_id() {
-            self.hand_over_leases().await?;
-            self.parts.proposer.transfer_leader(target).await?;
+            self.checkpoint_leases().await?;
+            self.parts.proposer.transfer_leadership_to(target).await?;
         }
         // etcd sends no header either.
         Ok(MoveLeaderResponse::default())
@@ -147,15 +147,18 @@ impl Engine {
 
     /// Called before the server stops. If this member is the leader, it commits the remaining TTLs
     /// of the leases and transfers leadership to a suitable voter.
-    pub(crate) async fn resign(&self) {
+    pub(crate) async fn transfer_leadership(&self) {
         // After an error, the member has stopped.
-        let _ = self.hand_over_leases().await;
-        self.parts.proposer.resign().await;
+        let _ = self.checkpoint_leases().await;
+        self.parts.proposer.transfer_leadership().await;
     }
 
-    async fn hand_over_leases(&self) -> Result<(), Error> {
+    async fn checkpoint_leases(&self) -> Result<(), Error> {
         Error::check_runtime()?;
         let shared = &self.parts.shared;
-        shared.fatal.guard_future("leases", shared.leases.hand_over(&self.parts.proposer)).await
+        shared
+            .fatal
+            .guard_future("leases", shared.leases.checkpoint_before_transfer(&self.parts.proposer))
+            .await
     }
 }

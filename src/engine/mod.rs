@@ -75,7 +75,7 @@ use crate::runtime::gauges::Gauges;
 use crate::runtime::mailbox::QUICK_BYTES_MAX;
 use crate::runtime::messages::CheckpointTask;
 use crate::runtime::proposer::Proposer;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::watch_hub::{Check, HubHandle};
 pub use crate::runtime::watch_hub::{Requests, Responses, StreamEnded, WatchStream};
 use crate::snapshot::hashes::CompactionHashes;
@@ -157,7 +157,7 @@ pub struct RaftStatus {
 
 /// The components that an engine uses. The server creates them.
 pub(crate) struct Parts {
-    pub(crate) shared: Shared,
+    pub(crate) shared: MemberHandles,
     pub(crate) proposer: Arc<Proposer>,
     /// A semaphore with `SAVES_MAX` permits.
     pub(crate) saves: Arc<Semaphore>,
@@ -225,7 +225,7 @@ impl Engine {
     }
 
     /// The member's shared data, for tests that cause faults.
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &MemberHandles {
         &self.parts.shared
     }
 
@@ -342,7 +342,7 @@ impl Engine {
 
     /// Whether writes are in progress that need no other member, and are small together.
     pub(crate) fn has_small_local_write(&self) -> bool {
-        let Shared { published, waiters, .. } = &self.parts.shared;
+        let MemberHandles { published, waiters, .. } = &self.parts.shared;
         published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())
     }
 

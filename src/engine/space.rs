@@ -11,7 +11,7 @@ use crate::pb::etcdserverpb::AlarmType;
 /// Free space is measured only from time to time.
 const PAUSE: Duration = Duration::from_millis(10);
 /// A write that the disk has no space for is refused after this time.
-const ROOM_PATIENCE: Duration = Duration::from_millis(500);
+const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Checks that a write of this cost fits on the disk and into the quota. If it exceeds the
@@ -79,7 +79,7 @@ impl Engine {
     /// Reserves the disk space for a write of this cost.
     async fn take_room(&self, cost: u64) -> Result<(), Error> {
         let shortage = &self.parts.shared.shortage;
-        let patience = Instant::now() + ROOM_PATIENCE;
+        let patience = Instant::now() + DISK_SPACE_TIMEOUT;
         while !shortage.is_present() {
             if shortage.admit(cost) {
                 return Ok(());

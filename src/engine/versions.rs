@@ -35,7 +35,7 @@ use crate::peer::identity::responder_of;
 use crate::snapshot::outline::Outline;
 use crate::state::downgrade::{Agreed, check, is_complete, next_cluster_version, to_repeat};
 use crate::state::{Access, Response};
-use crate::version::{ETCD_VERSION, Level, Minor};
+use crate::version::{ETCD_VERSION, Minor, ProtocolVersion};
 
 /// Time between two checks whether the versions have to change.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -153,14 +153,14 @@ impl Engine {
             downgrade_target: state.downgrade_target.clone().unwrap_or_default(),
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
-            level: Level::OWN.0,
+            level: ProtocolVersion::OWN.0,
             responder: None,
         }
     }
 
     /// Sets the versions to what they are, unless they have been set before. The state then shows that
-    /// [`Level::AUTH`] is in use, also while authentication is disabled.
-    pub(super) async fn use_auth_level(&self) -> Result<(), Error> {
+    /// [`ProtocolVersion::AUTH`] is in use, also while authentication is disabled.
+    pub(super) async fn use_auth_protocol(&self) -> Result<(), Error> {
         let state = self.outline();
         if state.versions_set_at > 0 {
             return Ok(());

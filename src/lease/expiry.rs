@@ -105,7 +105,7 @@ impl Entry {
 /// The wait is never longer than `checkpoint_interval`. So leases that are kept alive cost no
 /// writes, unless their keepalive interval is longer than `checkpoint_interval`. If a leader
 /// crashes, the next leader counts at least half of the time that had elapsed. The times are
-/// rounded up to a fifth of the wait, so that many leases share a log entry. [`Expiry::handover`]
+/// rounded up to a fifth of the wait, so that many leases share a log entry. [`Expiry::final_checkpoints`]
 /// commits the rest when a leader stops in an orderly way.
 ///
 /// Each operation takes O(log n). [`Expiry::expired`] and [`Expiry::due_checkpoints`] take O(log n)
@@ -268,7 +268,7 @@ impl Expiry {
     /// ids above `after`, ascending. It skips leases with a recent keepalive whose next keepalive
     /// is expected: the next leader gives them the whole TTL, and their next keepalive costs no
     /// write.
-    pub(crate) fn handover(
+    pub(crate) fn final_checkpoints(
         &mut self,
         now: Duration,
         after: Option<i64>,

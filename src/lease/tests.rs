@@ -207,7 +207,7 @@ fn a_lease_that_is_kept_alive_costs_no_writes() {
         assert_eq!(expiry.due_checkpoints(now, 9), []);
     }
     // A leadership transfer commits none either.
-    assert_eq!(expiry.handover(secs(10_000), None, 9), []);
+    assert_eq!(expiry.final_checkpoints(secs(10_000), None, 9), []);
 }
 
 #[test]
@@ -230,14 +230,18 @@ fn a_client_that_renews_late_costs_one_write() {
 fn a_leader_that_stops_hands_over_what_is_left() {
     let lessor = lessor(&[(-5, 10), (6, 10), (7, 100), (8, 100), (9, 100)]);
     let mut expiry = leading(&lessor, INTERVAL);
-    assert_eq!(expiry.handover(Duration::from_millis(999), None, 9), [], "nothing is over");
+    assert_eq!(
+        expiry.final_checkpoints(Duration::from_millis(999), None, 9),
+        [],
+        "nothing is over"
+    );
     expiry.renew(8, secs(20));
     expiry.renew(9, secs(10));
     let now = Duration::from_millis(44_500);
     // Leases -5 and 6 have expired, but their revocation may not be committed any more. The client
     // of lease 8 is expected to renew it. The client of lease 9 is late with its keepalive.
-    assert_eq!(expiry.handover(now, None, 3), [(-5, 1), (6, 1), (7, 56)]);
-    assert_eq!(expiry.handover(now, Some(7), 3), [(9, 66)]);
+    assert_eq!(expiry.final_checkpoints(now, None, 3), [(-5, 1), (6, 1), (7, 56)]);
+    assert_eq!(expiry.final_checkpoints(now, Some(7), 3), [(9, 66)]);
     assert!(matches!(expiry.renew(7, now), Renewal::CommitFirst { .. }));
     assert_eq!(expiry.renew(8, now), Renewal::Renewed { ttl_secs: 100 });
 }
@@ -264,7 +268,7 @@ fn lives_for(ttl_secs: i64, extend: Duration, uptime: Duration, in_order: bool) 
             }
         }
         if in_order {
-            for (id, left) in expiry.handover(now, None, 9) {
+            for (id, left) in expiry.final_checkpoints(now, None, 9) {
                 lessor.set_remaining(id, left);
             }
         }

@@ -26,7 +26,7 @@ const LOCK: &str = "LOCK";
 
 /// Points at which a crash can happen. Tests inspect the directory at each of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum CrashPoint {
     HeaderWritten,
     HeaderSynced,
     SegmentNamed,
@@ -47,9 +47,9 @@ pub(super) struct Directory {
     pub(super) observer: parking_lot::Mutex<Option<Observer>>,
 }
 
-/// The callback of a test for each [`Step`].
+/// The callback of a test for each [`CrashPoint`].
 #[cfg(test)]
-pub(super) type Observer = Box<dyn FnMut(Step) + Send>;
+pub(super) type Observer = Box<dyn FnMut(CrashPoint) + Send>;
 
 impl std::fmt::Debug for Directory {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -156,7 +156,7 @@ impl Directory {
             return Ok(());
         }
         self.handle.sync_all().map_err(|e| LogError::io("sync directory", &self.path, e))?;
-        self.step(Step::DirectorySynced);
+        self.step(CrashPoint::DirectorySynced);
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl Directory {
 
     /// Tells the observer of a test that this step was reached.
     #[cfg(test)]
-    pub(super) fn step(&self, step: Step) {
+    pub(super) fn step(&self, step: CrashPoint) {
         if let Some(observer) = self.observer.lock().as_mut() {
             observer(step);
         }
@@ -178,5 +178,5 @@ impl Directory {
 
     /// Does nothing outside tests.
     #[cfg(not(test))]
-    pub(super) fn step(&self, _: Step) {}
+    pub(super) fn step(&self, _: CrashPoint) {}
 }

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::dir::{Directory, Listing, Step};
+use super::dir::{CrashPoint, Directory, Listing};
 use super::format::{
-    Batch, Place, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, continuation,
+    Batch, RECORD_HEADER_BYTES, RecordPosition, SEGMENT_HEADER_BYTES, SegmentHeader, continuation,
     segment_numbers,
 };
 use super::guard;
@@ -18,8 +18,8 @@ use super::replay::Bounds;
 use super::spans::Spans;
 use super::spares::Spares;
 use super::{
-    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, OpenSegment, OpenSegments,
-    Options, Recovered, Span, SyncStats, read_last,
+    AppendReceipt, Entry, HardState, Identity, LogError, LogId, LogStore, OpenSegment,
+    OpenSegments, Options, Recovered, Span, SyncStats, read_last,
 };
 use crate::invariant::invariant;
 use crate::os::disk_space::DiskSpace;
@@ -173,7 +173,7 @@ impl Log {
             let Some(new) = new.filter(|new| new != path) else { continue };
             fs::rename(&*path, &new).map_err(|e| LogError::io("rename", path, e))?;
             *path = new;
-            self.dir.step(Step::SegmentNamed);
+            self.dir.step(CrashPoint::SegmentNamed);
             self.dir.sync()?;
         }
         self.publish_segments();
@@ -233,7 +233,7 @@ impl Log {
     fn push(
         &mut self,
         hard_state: Option<HardState>,
-        start: Option<Mark>,
+        start: Option<LogId>,
         resets: bool,
         entries: &[Entry],
     ) -> Result<(), LogError> {
@@ -269,17 +269,17 @@ impl Log {
         // Zeros after the last record mark the end, even if the file still contains data from its
         // previous use.
         let zeros = capacity.saturating_sub(end).min(RECORD_HEADER_BYTES) as usize;
-        let batch = self.batch.seal(Place { salt, sequence, offset }, synced, zeros);
+        let batch = self.batch.seal(RecordPosition { salt, sequence, offset }, synced, zeros);
         self.current
             .file
             .write_all_at(batch, offset)
             .map_err(|e| LogError::io("write", &self.current.path, e))?;
-        self.dir.step(Step::BatchWritten);
+        self.dir.step(CrashPoint::BatchWritten);
         let write_duration = began.elapsed();
         let began = Instant::now();
         if syncs {
             self.dir.sync_file(&self.current.file, &self.current.path)?;
-            self.dir.step(Step::BatchSynced);
+            self.dir.step(CrashPoint::BatchSynced);
         }
         let fsync_duration = began.elapsed();
 
@@ -323,7 +323,7 @@ impl Log {
         self.sealed.push_back(Sealed { open: before.open(), sequence, last_index });
         self.publish_segments();
         // From now on, the log is incomplete without the next segment.
-        file.write_all_at(&continuation(Place { salt, sequence, offset }), offset)
+        file.write_all_at(&continuation(RecordPosition { salt, sequence, offset }), offset)
             .map_err(|e| LogError::io("write", path, e))?;
         self.dir.sync_file(file, path)
     }
@@ -350,7 +350,7 @@ impl LogStore for Log {
         self.write(true)
     }
 
-    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
+    fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         self.check()?;
         if self.appended.check_truncate(to)? {
             self.push(None, Some(to), false, &[])?;
@@ -362,7 +362,7 @@ impl LogStore for Log {
         Ok(())
     }
 
-    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
+    fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.check()?;
         self.appended.check_install(start)?;
         self.push(Some(hard_state), Some(start), true, &[])?;
@@ -519,12 +519,12 @@ fn begin_segment(
     let zeros = vec![0; (written_bytes as usize).saturating_sub(header_page.len())];
     let page = [header_page, zeros].concat();
     file.write_all_at(&page, 0).map_err(|e| LogError::io("write", &unnamed, e))?;
-    dir.step(Step::HeaderWritten);
+    dir.step(CrashPoint::HeaderWritten);
     dir.sync_file(&file, &unnamed)?;
-    dir.step(Step::HeaderSynced);
+    dir.step(CrashPoint::HeaderSynced);
     let path = dir.segment(sequence, bounds.next_index);
     fs::rename(&unnamed, &path).map_err(|e| LogError::io("rename", &unnamed, e))?;
-    dir.step(Step::SegmentNamed);
+    dir.step(CrashPoint::SegmentNamed);
     dir.sync()?;
     Ok(FoundSegment { path, header, file, file_bytes, end: SEGMENT_HEADER_BYTES, last_index: 0 })
 }

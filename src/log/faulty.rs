@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use super::replay::Bounds;
-use super::{AppendReceipt, Entry, HardState, LogError, LogStore, Mark, Recovered, SyncStats};
+use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Recovered, SyncStats};
 
 /// When to fail. The calls of each kind are counted separately, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,7 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
         self.inner.sync()
     }
 
-    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
+    fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         self.check()?;
         if !self.bounds.check_truncate(to)? {
             return Ok(());
@@ -144,7 +144,7 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
         self.inner.truncate_prefix(to)
     }
 
-    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
+    fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.check()?;
         self.bounds.check_install(start)?;
         self.installs += 1;

@@ -11,7 +11,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::{Entry, HardState, Identity, LogError, Mark};
+use super::{Entry, HardState, Identity, LogError, LogId};
 use crate::invariant::Must as _;
 
 /// Format version, stored in every segment header.
@@ -85,7 +85,7 @@ pub(super) struct SegmentHeader {
     /// Index of the next entry to be appended.
     pub(super) next_index: u64,
     pub(super) hard_state: HardState,
-    pub(super) start: Mark,
+    pub(super) start: LogId,
     /// Size of the file when the segment was created. The file can grow, but never shrinks. 0 in
     /// logs from before 0.1.0, which did not store it.
     pub(super) file_bytes: u64,
@@ -157,7 +157,7 @@ impl SegmentHeader {
             previous_end: word(),
             next_index: word(),
             hard_state: HardState { term: word(), vote: word(), commit: word() },
-            start: Mark { index: word(), term: word() },
+            start: LogId { index: word(), term: word() },
             file_bytes: word(),
         })
     }
@@ -165,7 +165,7 @@ impl SegmentHeader {
 
 /// The position of a record. The record's checksum covers it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct RecordPosition {
     pub(super) salt: u64,
     pub(super) sequence: u64,
     pub(super) offset: u64,
@@ -184,7 +184,10 @@ pub(super) struct RecordHeader {
 
 impl RecordHeader {
     /// Decodes the header at `place`; `None` if it is invalid.
-    pub(super) fn decode(bytes: &[u8; RECORD_HEADER], place: Place) -> Option<RecordHeader> {
+    pub(super) fn decode(
+        bytes: &[u8; RECORD_HEADER],
+        place: RecordPosition,
+    ) -> Option<RecordHeader> {
         let mut rest = bytes.as_slice();
         let word = rest.try_get_u32_le().ok()?;
         if word & !FLAGS != RECORD_MAGIC {
@@ -225,7 +228,7 @@ impl RecordHeader {
             });
         }
         if self.flags & HAS_START != 0 {
-            record.start = Some(Mark {
+            record.start = Some(LogId {
                 index: payload.try_get_u64_le().ok()?,
                 term: payload.try_get_u64_le().ok()?,
             });
@@ -258,7 +261,7 @@ const HAS_HEADER: &str = "a record begins with its header";
 
 /// The marker written after the last record of a segment, at `place`, once the next segment is on
 /// disk. It includes the zeros that mark the end.
-pub(super) fn continuation(place: Place) -> [u8; 2 * RECORD_HEADER] {
+pub(super) fn continuation(place: RecordPosition) -> [u8; 2 * RECORD_HEADER] {
     let mut bytes = [0; 2 * RECORD_HEADER];
     let header = bytes.first_chunk_mut::<RECORD_HEADER>().must(HAS_HEADER);
     let mut fields = header.as_mut_slice();
@@ -271,13 +274,13 @@ pub(super) fn continuation(place: Place) -> [u8; 2 * RECORD_HEADER] {
 }
 
 /// Writes the checksum into an otherwise complete header.
-fn complete_header(header: &mut [u8; RECORD_HEADER], place: Place) {
+fn complete_header(header: &mut [u8; RECORD_HEADER], place: RecordPosition) {
     let checksum = header_checksum(header, place);
     header[RECORD_HEADER - 4..].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// The checksum of the header's position and of the header without its last four bytes.
-fn header_checksum(bytes: &[u8; RECORD_HEADER], place: Place) -> u32 {
+fn header_checksum(bytes: &[u8; RECORD_HEADER], place: RecordPosition) -> u32 {
     let mut checksum = crc32c::crc32c(&place.salt.to_le_bytes());
     checksum = crc32c::crc32c_append(checksum, &place.sequence.to_le_bytes());
     checksum = crc32c::crc32c_append(checksum, &place.offset.to_le_bytes());
@@ -289,7 +292,7 @@ fn header_checksum(bytes: &[u8; RECORD_HEADER], place: Place) -> u32 {
 pub(super) struct Record {
     pub(super) hard_state: Option<HardState>,
     /// The log now starts after this mark.
-    pub(super) start: Option<Mark>,
+    pub(super) start: Option<LogId>,
     /// A snapshot replaced the log: all earlier records are obsolete.
     pub(super) resets: bool,
     /// Consecutive entries. They replace existing entries from the first one's index on.
@@ -321,7 +324,7 @@ impl Batch {
     pub(super) fn push(
         &mut self,
         hard_state: Option<HardState>,
-        start: Option<Mark>,
+        start: Option<LogId>,
         resets: bool,
         entries: &[Entry],
     ) -> Result<(), LogError> {
@@ -376,12 +379,12 @@ impl Batch {
 
     /// Completes the headers and returns the bytes to write at `place`, followed by `zeros` zero
     /// bytes.
-    pub(super) fn seal(&mut self, place: Place, synced: u64, zeros: usize) -> &[u8] {
+    pub(super) fn seal(&mut self, place: RecordPosition, synced: u64, zeros: usize) -> &[u8] {
         let mut offset = place.offset;
         let mut rest = self.bytes.as_mut_slice();
         while let Some((header, tail)) = rest.split_first_chunk_mut::<RECORD_HEADER>() {
             header[8..16].copy_from_slice(&synced.to_le_bytes());
-            complete_header(header, Place { offset, ..place });
+            complete_header(header, RecordPosition { offset, ..place });
             let length = (&header[4..8]).get_u32_le() as usize;
             offset += (RECORD_HEADER + length) as u64;
             rest = tail.get_mut(length..).must("a batch has the payload of each record");

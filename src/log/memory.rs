@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::format::Record;
 use super::replay::{Bounds, Replay};
 use super::{
-    AppendReceipt, Entry, HardState, Identity, LogError, LogStore, Mark, Recovered, SyncStats,
+    AppendReceipt, Entry, HardState, Identity, LogError, LogId, LogStore, Recovered, SyncStats,
 };
 
 /// The data that survives a [`MemoryLog`]. Clones share the same disk.
@@ -32,7 +32,7 @@ impl MemoryDisk {
 
     /// Whether the disk contains this entry, or the log starts after it.
     #[cfg(test)]
-    pub(crate) fn holds(&self, entry: Mark) -> bool {
+    pub(crate) fn holds(&self, entry: LogId) -> bool {
         let replay = self.synced.lock();
         entry.index <= replay.bounds.start.index
             || replay.entry(entry.index).is_some_and(|held| held.term == entry.term)
@@ -110,7 +110,7 @@ impl LogStore for MemoryLog {
         true
     }
 
-    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
+    fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         if self.bounds.check_truncate(to)? {
             self.push(Record { start: Some(to), ..Record::default() });
             self.sync()?;
@@ -118,7 +118,7 @@ impl LogStore for MemoryLog {
         Ok(())
     }
 
-    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
+    fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.bounds.check_install(start)?;
         self.push(Record {
             hard_state: Some(hard_state),

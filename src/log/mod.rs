@@ -134,7 +134,7 @@ pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// which each of them knows from its configuration. A member that joins later starts with an empty
 /// log at (0, 0). Its log does not have this start, so it receives a snapshot that contains the
 /// members.
-pub const BOOTSTRAP: Mark = Mark { index: 1, term: 1 };
+pub const BOOTSTRAP: LogId = LogId { index: 1, term: 1 };
 
 /// The durable state of raft. All zero in a log that was never written to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -149,7 +149,7 @@ pub struct HardState {
 
 impl HardState {
     /// The initial hard state of a log that starts at `start`.
-    pub fn of_start(start: Mark) -> HardState {
+    pub fn of_start(start: LogId) -> HardState {
         HardState { term: start.term, vote: 0, commit: start.index }
     }
 }
@@ -157,7 +157,7 @@ impl HardState {
 /// A position in the log. If it is the start of the log, the checkpoint contains everything up to
 /// and including `index`. (0, 0) is before the first entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Mark {
+pub struct LogId {
     /// Index of an entry.
     pub index: u64,
     /// The term of that entry.
@@ -220,7 +220,7 @@ pub struct Recovered {
     /// The last hard state.
     pub hard_state: HardState,
     /// The log contains only entries after this mark.
-    pub start: Mark,
+    pub start: LogId,
     /// The entries after `start` that are only on disk, without gaps.
     pub unread: Vec<Span>,
     /// All entries after those, without gaps.
@@ -232,8 +232,8 @@ pub struct Recovered {
 
 impl Recovered {
     /// The last entry, or the start if there is none.
-    pub fn last(&self) -> Mark {
-        let read = self.entries.last().map(|entry| Mark { index: entry.index, term: entry.term });
+    pub fn last(&self) -> LogId {
+        let read = self.entries.last().map(|entry| LogId { index: entry.index, term: entry.term });
         read.or(self.unread.last().map(|span| span.last)).unwrap_or(self.start)
     }
 
@@ -250,11 +250,11 @@ impl Recovered {
 
     /// Whether the log contains anything except the start of a new cluster.
     pub fn was_written_to(&self) -> bool {
-        !self.is_empty_at(Mark::default()) && !self.is_empty_at(BOOTSTRAP)
+        !self.is_empty_at(LogId::default()) && !self.is_empty_at(BOOTSTRAP)
     }
 
     /// Whether the log begins at `start`, and has neither an entry nor a vote.
-    pub(crate) fn is_empty_at(&self, start: Mark) -> bool {
+    pub(crate) fn is_empty_at(&self, start: LogId) -> bool {
         self.start == start && self.hard_state == HardState::of_start(start) && self.last() == start
     }
 }
@@ -329,11 +329,11 @@ pub trait LogStore: Send {
     /// Removes everything up to and including `to`, which must be an index in the log. Has no
     /// effect if it was already removed. On return, this and all earlier appends are durable.
     /// Blocks.
-    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError>;
+    fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError>;
 
     /// Replaces the whole log with a snapshot that ends at `start`. The log is then empty and
     /// continues after `start`. Durable on return. Blocks.
-    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError>;
+    fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError>;
 
     /// Reads the entries of a span of [`Recovered::unread`], which must still be in the log. Blocks.
     fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {

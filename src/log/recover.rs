@@ -56,8 +56,8 @@ use bytes::Bytes;
 
 use super::dir::Directory;
 use super::format::{
-    BadHeader, FORMAT_VERSION, Place, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, RecordHeader,
-    SEGMENT_HEADER_BYTES, SegmentHeader,
+    BadHeader, FORMAT_VERSION, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, RecordHeader,
+    RecordPosition, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
 use super::replay::Bounds;
 use super::spans::{Span, Spans};
@@ -256,8 +256,8 @@ impl Reader {
         damaged(&self.path, offset, what)
     }
 
-    fn place(&self, offset: u64) -> Place {
-        Place { salt: self.header.salt, sequence: self.header.sequence, offset }
+    fn place(&self, offset: u64) -> RecordPosition {
+        RecordPosition { salt: self.header.salt, sequence: self.header.sequence, offset }
     }
 
     /// At least `wanted` bytes from `offset`, or fewer at the end of the file.
@@ -334,7 +334,7 @@ impl Reader {
                     continue;
                 }
                 for at in (block..stop.min(starts)).step_by(RECORD_ALIGN_BYTES) {
-                    let place = Place { offset: offset + at as u64, ..place };
+                    let place = RecordPosition { offset: offset + at as u64, ..place };
                     let bytes = window.get(at..).and_then(|rest| rest.first_chunk());
                     if let Some(header) = bytes.and_then(|b| RecordHeader::decode(b, place)) {
                         remains = true;

@@ -4,13 +4,13 @@
 //! log uses a [`Replay`] as its disk.
 
 use super::format::{Record, SegmentHeader};
-use super::{Entry, HardState, LogError, Mark};
+use super::{Entry, HardState, LogError, LogId};
 
 /// The state of the log without its entries, which are those after `start` and before `next_index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bounds {
     pub(super) hard_state: HardState,
-    pub(super) start: Mark,
+    pub(super) start: LogId,
     pub(super) next_index: u64,
 }
 
@@ -18,7 +18,7 @@ impl Bounds {
     /// The bounds of a log that was never written to.
     pub(super) const EMPTY: Bounds = Bounds {
         hard_state: HardState { term: 0, vote: 0, commit: 0 },
-        start: Mark { index: 0, term: 0 },
+        start: LogId { index: 0, term: 0 },
         next_index: 1,
     };
 
@@ -58,7 +58,7 @@ impl Bounds {
 
     /// Checks that the log can be truncated up to `to`. Returns `false` if `to` is not after the
     /// start, so that there is nothing to remove.
-    pub(super) fn check_truncate(&self, to: Mark) -> Result<bool, LogError> {
+    pub(super) fn check_truncate(&self, to: LogId) -> Result<bool, LogError> {
         if to.index > self.last_index() {
             return Err(LogError::Misuse(format!(
                 "cannot truncate the log up to index {}: it ends at {}",
@@ -70,7 +70,7 @@ impl Bounds {
     }
 
     /// Checks that a snapshot at `start` can replace the log.
-    pub(super) fn check_install(&self, start: Mark) -> Result<(), LogError> {
+    pub(super) fn check_install(&self, start: LogId) -> Result<(), LogError> {
         if start.index < self.start.index || start.index == u64::MAX {
             return Err(LogError::Misuse(format!(
                 "cannot install a snapshot at index {} in a log that starts after {}",
@@ -98,7 +98,7 @@ impl Bounds {
     pub(super) fn advance(
         &mut self,
         hard_state: Option<HardState>,
-        start: Option<Mark>,
+        start: Option<LogId>,
         resets: bool,
         entries: &[Entry],
     ) {

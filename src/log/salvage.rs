@@ -12,8 +12,8 @@ use bytes::Bytes;
 
 use super::dir::Listing;
 use super::format::{
-    BadHeader, FORMAT_VERSION, Place, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, Record,
-    RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    BadHeader, FORMAT_VERSION, RECORD_ALIGN_BYTES, RECORD_HEADER_BYTES, Record, RecordHeader,
+    RecordPosition, SEGMENT_HEADER_BYTES, SegmentHeader,
 };
 use super::{Entry, Identity, LogError};
 
@@ -97,7 +97,8 @@ impl Salvaged {
         let (mut at, mut invalid_at) = (SEGMENT_HEADER_BYTES as usize, None);
         while let Some((header, rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
             let offset = at as u64;
-            let Some(header) = RecordHeader::decode(header, Place { salt, sequence, offset })
+            let Some(header) =
+                RecordHeader::decode(header, RecordPosition { salt, sequence, offset })
             else {
                 invalid_at.get_or_insert(offset);
                 let is_empty = rest.starts_with(&[0; SECTOR_BYTES]) && *header == [0; 24];

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::format::Record;
 use super::replay::Bounds;
-use super::{Entry, Mark};
+use super::{Entry, LogId};
 
 /// A span of this [weight](Span::weight) takes no further record.
 const SPAN_BYTES: usize = 1 << 20;
@@ -21,7 +21,7 @@ pub struct Span {
     /// Index of the first entry.
     pub first_index: u64,
     /// The last entry.
-    pub last: Mark,
+    pub last: LogId,
     /// Size of the entries' data. It includes entries of the span that were removed from the log.
     pub bytes: usize,
     /// The sequence number of the segment.
@@ -37,7 +37,7 @@ impl Span {
             let (first_index, &Entry { index, term, .. }) =
                 (entries.first()?.index, entries.last()?);
             let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
-            Some(Span { first_index, last: Mark { index, term }, bytes, sequence, offset })
+            Some(Span { first_index, last: LogId { index, term }, bytes, sequence, offset })
         })
     }
 

@@ -22,7 +22,7 @@ use std::thread::JoinHandle;
 use parking_lot::{Condvar, Mutex};
 
 use super::LogError;
-use super::dir::{Directory, Step};
+use super::dir::{CrashPoint, Directory};
 use crate::os::disk_space::DiskSpace;
 use crate::os::large_file::{self, SYNC_EVERY_BYTES, Unlinked};
 
@@ -42,12 +42,12 @@ const FREE_SEGMENTS_MIN: u64 = 4;
 /// The ready files, and the thread that provides them. Dropping this stops the thread.
 #[derive(Debug)]
 pub(super) struct Spares {
-    shared: Arc<Shared>,
+    shared: Arc<SparesState>,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SparesState {
     dir: Arc<Directory>,
     segment_bytes: u64,
     state: Mutex<State>,
@@ -86,7 +86,7 @@ impl Spares {
             }
         }
         let state = State { ready, retired, next_number, ..State::default() };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SparesState {
             dir,
             segment_bytes,
             state: Mutex::new(state),
@@ -154,7 +154,7 @@ enum Job {
     Fill { number: u64, bytes: u64 },
 }
 
-impl Shared {
+impl SparesState {
     fn run(&self) {
         while let Some(job) = self.next_job() {
             match job {
@@ -224,7 +224,7 @@ impl Shared {
                 let unlinked = large_file::unlink(&segment);
                 useless.push(unlinked.map_err(|e| LogError::io("remove", &segment, e))?);
             }
-            self.dir.step(Step::SegmentGone);
+            self.dir.step(CrashPoint::SegmentGone);
         }
         self.dir.sync()?;
         self.state.lock().ready.append(&mut renamed);

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::dir::Step;
+use super::dir::CrashPoint;
 use super::format::{
-    Batch, Place, RECORD_HEADER_BYTES, Record, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    Batch, RECORD_HEADER_BYTES, Record, RecordHeader, RecordPosition, SEGMENT_HEADER_BYTES,
+    SegmentHeader,
 };
 use super::spares::{SPARES_MAX, Spares};
 use super::*;
@@ -124,7 +125,7 @@ fn what_was_synced_is_there_after_a_restart() {
     let (mut log, fresh) = open(dir.path());
     assert_eq!(fresh.identity, IDENTITY);
     assert_eq!(fresh.hard_state, HardState::default());
-    assert_eq!((fresh.start, fresh.entries.len()), (Mark::default(), 0));
+    assert_eq!((fresh.start, fresh.entries.len()), (LogId::default(), 0));
     assert_eq!(fresh.repaired, None);
 
     let receipt = log.append(&entries(1, 3, 1, 20), Some(hard_state(1, 7, 0))).unwrap();
@@ -229,11 +230,11 @@ fn a_conflict_replaces_the_suffix() {
     log.sync().unwrap();
 
     // The same after the first segment was deleted.
-    log.truncate_prefix(Mark { index: 26, term: 2 }).unwrap();
+    log.truncate_prefix(LogId { index: 26, term: 2 }).unwrap();
     log.spares.settle();
     drop(log);
     let (_log, found) = open(dir.path());
-    assert_eq!(found.start, Mark { index: 26, term: 2 });
+    assert_eq!(found.start, LogId { index: 26, term: 2 });
     assert_eq!(found.entries, entries(27, 1, 2, 1));
 }
 
@@ -252,7 +253,7 @@ fn a_batch_larger_than_a_segment_fits() {
     drop(log);
     let (mut log, found) = open(dir.path());
     assert_eq!(found.entries, expected);
-    log.truncate_prefix(Mark { index: 4, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 4, term: 1 }).unwrap();
     log.spares.settle();
     drop(log);
     let (_log, found) = open(dir.path());
@@ -264,24 +265,24 @@ fn misuse_changes_nothing() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     log.append(&entries(1, 10, 1, 10), None).unwrap();
-    log.truncate_prefix(Mark { index: 5, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 5, term: 1 }).unwrap();
     let mut gap = entries(11, 2, 1, 10);
     gap[1].index = 13;
     for result in [
         log.append(&entries(5, 1, 2, 10), None).map(drop),
         log.append(&entries(12, 1, 2, 10), None).map(drop),
         log.append(&gap, None).map(drop),
-        log.truncate_prefix(Mark { index: 11, term: 1 }),
-        log.install(Mark { index: 4, term: 1 }, HardState::default()),
+        log.truncate_prefix(LogId { index: 11, term: 1 }),
+        log.install(LogId { index: 4, term: 1 }, HardState::default()),
     ] {
         assert!(matches!(result, Err(LogError::Misuse(_))), "{result:?}");
     }
-    log.truncate_prefix(Mark { index: 3, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 3, term: 1 }).unwrap();
     log.append(&entries(11, 1, 1, 10), None).unwrap();
     log.sync().unwrap();
     drop(log);
     let (_log, found) = open(dir.path());
-    assert_eq!(found.start, Mark { index: 5, term: 1 });
+    assert_eq!(found.start, LogId { index: 5, term: 1 });
     assert_eq!(found.entries, entries(6, 6, 1, 10));
 }
 
@@ -302,13 +303,13 @@ fn a_vote_outlives_its_segment() {
     let (mut log, _) = open(dir.path());
     log.append(&[], Some(hard_state(5, 3, 0))).unwrap();
     fill(&mut log, 400);
-    log.truncate_prefix(Mark { index: 400, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 400, term: 1 }).unwrap();
     log.spares.settle();
     assert_eq!(names(dir.path(), "segment").len(), 1);
     drop(log);
     let (_log, found) = open(dir.path());
     assert_eq!(found.hard_state, hard_state(5, 3, 0));
-    assert_eq!((found.start, found.entries.len()), (Mark { index: 400, term: 1 }, 0));
+    assert_eq!((found.start, found.entries.len()), (LogId { index: 400, term: 1 }, 0));
 }
 
 #[test]
@@ -316,7 +317,7 @@ fn an_installed_snapshot_replaces_everything() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 400);
-    let start = Mark { index: 150, term: 2 };
+    let start = LogId { index: 150, term: 2 };
     log.append(&entries(401, 1, 1, 10), None).unwrap();
     log.install(start, hard_state(2, 0, 150)).unwrap();
     for reopened in [false, true] {
@@ -339,7 +340,7 @@ fn an_installed_snapshot_replaces_everything() {
     assert_eq!(found.entries, entries(151, 3, 2, 10));
     // The replaced entries do not keep the segment alive: its highest index is 153.
     fill(&mut log, 300);
-    log.truncate_prefix(Mark { index: 160, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 160, term: 1 }).unwrap();
     drop(log);
     let (_log, found) = open(dir.path());
     assert_eq!(found.start.index, 160);
@@ -350,9 +351,9 @@ fn entries_that_a_snapshot_replaced_keep_no_segment() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 400);
-    log.install(Mark { index: 50, term: 2 }, hard_state(2, 0, 50)).unwrap();
+    log.install(LogId { index: 50, term: 2 }, hard_state(2, 0, 50)).unwrap();
     fill(&mut log, 300);
-    log.truncate_prefix(Mark { index: 300, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 300, term: 1 }).unwrap();
     log.spares.settle();
     assert_eq!(names(dir.path(), "segment").len(), 1);
 }
@@ -362,7 +363,7 @@ fn stale_bytes_of_a_recycled_segment_never_appear() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 200);
-    log.truncate_prefix(Mark { index: 200, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 200, term: 1 }).unwrap();
     assert_eq!(log.spares.settle(), SPARES_MAX);
     assert_eq!(names(dir.path(), "spare").len(), SPARES_MAX);
     // Write into a reused file, most of whose old data remains after the new end.
@@ -410,7 +411,7 @@ fn spares_are_bounded_and_wrong_sizes_go() {
     log.append(&entries(601, 1, 1, 50_000), None).unwrap();
     fill(&mut log, 700);
     assert!(names(dir.path(), "segment").len() > 6);
-    log.truncate_prefix(Mark { index: 700, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 700, term: 1 }).unwrap();
     assert!(log.spares.settle() <= SPARES_MAX);
     for spare in names(dir.path(), "spare") {
         assert_eq!(fs::metadata(spare).unwrap().len(), SEGMENT);
@@ -453,7 +454,7 @@ fn a_missing_segment_is_missed_only_if_its_entries_are() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     fill(&mut log, 300);
-    let cut = Mark { index: 250, term: 1 };
+    let cut = LogId { index: 250, term: 1 };
     let segments = names(dir.path(), "segment");
     assert!(segments.len() >= 5);
 
@@ -507,7 +508,7 @@ fn entries_are_read_in_spans_of_limited_size() {
     append(entries(58, 2, 1, 7));
     append([entries(60, 2, 2, 7), entries(62, 1, 3, 1_100_000)].concat());
     (0..20).for_each(|nth| append(entries(63 + nth * 1000, 1000, 3, 7)));
-    log.truncate_prefix(Mark { index: 3, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 3, term: 1 }).unwrap();
     drop(log);
 
     let (log, found) = Log::open_unread(options).unwrap();
@@ -549,8 +550,8 @@ fn old_segments_are_renamed_and_a_crash_at_any_step_loses_nothing() {
     log.rename_old_segments().unwrap();
     *log.dir.observer.lock() = None;
     let crashes = std::mem::take(&mut *crashes.lock());
-    let steps: Vec<Step> = crashes.iter().map(|(step, _)| *step).collect();
-    assert_eq!(steps, [Step::SegmentNamed, Step::DirectorySynced].repeat(count));
+    let steps: Vec<CrashPoint> = crashes.iter().map(|(step, _)| *step).collect();
+    assert_eq!(steps, [CrashPoint::SegmentNamed, CrashPoint::DirectorySynced].repeat(count));
     for (_, crashed) in crashes {
         let (new, old) = (names(crashed.path(), "segment"), names(crashed.path(), "log"));
         assert!(old.iter().all(|old| new.last() < Some(old)), "{new:?} {old:?}");
@@ -562,7 +563,7 @@ fn old_segments_are_renamed_and_a_crash_at_any_step_loses_nothing() {
 
     // The log goes on under the new names.
     fill(&mut log, 400);
-    log.truncate_prefix(Mark { index: 400, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 400, term: 1 }).unwrap();
     log.spares.settle();
     assert_eq!((names(dir.path(), "segment").len(), names(dir.path(), "log").len()), (1, 0));
 }
@@ -900,7 +901,7 @@ proptest! {
         let (mut log, _) = open(dir.path());
         if recycled {
             fill(&mut log, 200);
-            log.truncate_prefix(Mark { index: 200, term: 1 }).unwrap();
+            log.truncate_prefix(LogId { index: 200, term: 1 }).unwrap();
             log.spares.settle();
             let sequence = log.current.sequence;
             while log.current.sequence == sequence {
@@ -908,7 +909,7 @@ proptest! {
                 fill(&mut log, next);
             }
             let next = log.appended.next_index;
-            log.truncate_prefix(Mark { index: next - 1, term: 1 }).unwrap();
+            log.truncate_prefix(LogId { index: next - 1, term: 1 }).unwrap();
         }
         let first = log.appended.next_index;
         log.append(&entries(first, 2, 1, 10), Some(hard_state(3, 3, 3))).unwrap();
@@ -993,7 +994,7 @@ proptest! {
         // A valid header with a payload that was never written.
         let mut batch = Batch::default();
         batch.push(None, None, false, &[entry(1, 1, &bytes)]).unwrap();
-        let place = Place { salt: 1, sequence: 1, offset: 4096 };
+        let place = RecordPosition { salt: 1, sequence: 1, offset: 4096 };
         let mut image = batch.seal(place, 4096, 0)[..24].to_vec();
         image[0] = image[0] & 0xf0 | flags as u8;
         let mut checksum = crc32c::crc32c(&1u64.to_le_bytes());
@@ -1014,9 +1015,9 @@ fn a_crash_at_any_step_keeps_what_was_synced() {
     let dir = scratch();
     let (mut log, _) = open(dir.path());
     // Each item: the step, a copy of the directory, and the data that was certainly durable then.
-    type Image = (Step, TempDir, Vec<Entry>, Mark);
+    type Image = (CrashPoint, TempDir, Vec<Entry>, LogId);
     let images: Arc<Mutex<Vec<Image>>> = Arc::default();
-    let durable: Arc<Mutex<(Vec<Entry>, Mark)>> = Arc::default();
+    let durable: Arc<Mutex<(Vec<Entry>, LogId)>> = Arc::default();
     {
         let (images, durable, path) = (images.clone(), durable.clone(), dir.path().to_owned());
         *log.dir.observer.lock() = Some(Box::new(move |step| {
@@ -1033,7 +1034,7 @@ fn a_crash_at_any_step_keeps_what_was_synced() {
         log.sync().unwrap();
         durable.lock().0.extend(some);
         if round % 8 == 7 {
-            let cut = Mark { index: first - 5, term: 1 };
+            let cut = LogId { index: first - 5, term: 1 };
             log.truncate_prefix(cut).unwrap();
             durable.lock().1 = cut;
             log.spares.settle();
@@ -1042,18 +1043,18 @@ fn a_crash_at_any_step_keeps_what_was_synced() {
     *log.dir.observer.lock() = None;
     drop(log);
     let images = std::mem::take(&mut *images.lock());
-    let steps: Vec<Step> = images.iter().map(|image| image.0).collect();
+    let steps: Vec<CrashPoint> = images.iter().map(|image| image.0).collect();
     // The order of steps that makes the change to a new segment safe.
     let roll = [
-        Step::HeaderWritten,
-        Step::HeaderSynced,
-        Step::SegmentNamed,
-        Step::DirectorySynced,
-        Step::BatchWritten,
-        Step::BatchSynced,
+        CrashPoint::HeaderWritten,
+        CrashPoint::HeaderSynced,
+        CrashPoint::SegmentNamed,
+        CrashPoint::DirectorySynced,
+        CrashPoint::BatchWritten,
+        CrashPoint::BatchSynced,
     ];
     assert!(steps.windows(roll.len()).any(|window| window == roll), "{steps:?}");
-    let recycled = [Step::SegmentGone, Step::DirectorySynced];
+    let recycled = [CrashPoint::SegmentGone, CrashPoint::DirectorySynced];
     assert!(steps.windows(recycled.len()).any(|window| window == recycled), "{steps:?}");
     for (step, image, durable, start) in &images {
         let (_log, found) = open(image.path());
@@ -1081,7 +1082,7 @@ fn a_spare_that_was_begun_is_no_segment() {
         previous_end: log.current.end,
         next_index: 21,
         hard_state: HardState::default(),
-        start: Mark::default(),
+        start: LogId::default(),
         file_bytes: SEGMENT,
     };
     drop(log);
@@ -1113,7 +1114,7 @@ fn a_failed_sync_poisons() {
         assert!(error.contains(expected), "{error}");
         // The errors persist even after the disk works again.
         log.current.file = good;
-        let mark = Mark { index: 1, term: 1 };
+        let mark = LogId { index: 1, term: 1 };
         for result in [
             log.sync().map(drop),
             log.append(&[], None).map(drop),
@@ -1159,7 +1160,7 @@ fn the_bytes_are_as_drawn() {
         previous_end: 5,
         next_index: 6,
         hard_state: hard_state(7, 8, 9),
-        start: Mark { index: 10, term: 11 },
+        start: LogId { index: 10, term: 11 },
         file_bytes: 12,
     };
     let page = header.encode();
@@ -1180,9 +1181,9 @@ fn the_bytes_are_as_drawn() {
         data: Bytes::from_static(b"data!"),
         context: Bytes::from_static(b"con"),
     };
-    let (hs, mark) = (hard_state(7, 8, 9), Mark { index: 5, term: 6 });
+    let (hs, mark) = (hard_state(7, 8, 9), LogId { index: 5, term: 6 });
     batch.push(Some(hs), Some(mark), false, std::slice::from_ref(&entry)).unwrap();
-    let place = Place { salt: 4, sequence: 3, offset: 4096 };
+    let place = RecordPosition { salt: 4, sequence: 3, offset: 4096 };
     let bytes = batch.seal(place, 0x1000, RECORD_HEADER_BYTES as usize).to_vec();
     let word = |value: u64| value.to_le_bytes().to_vec();
     let payload: Vec<u8> = [
@@ -1210,9 +1211,9 @@ fn the_bytes_are_as_drawn() {
     assert!(decoded.matches(&payload));
     assert_eq!(decoded.record(Bytes::from(payload)), Some(record));
     for elsewhere in [
-        Place { salt: 5, ..place },
-        Place { sequence: 4, ..place },
-        Place { offset: 4104, ..place },
+        RecordPosition { salt: 5, ..place },
+        RecordPosition { sequence: 4, ..place },
+        RecordPosition { offset: 4104, ..place },
     ] {
         assert_eq!(RecordHeader::decode(head, elsewhere), None);
     }
@@ -1258,7 +1259,7 @@ fn op() -> impl Strategy<Value = Op> {
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Model {
     hard_state: HardState,
-    start: Mark,
+    start: LogId,
     entries: Vec<Entry>,
 }
 
@@ -1297,7 +1298,7 @@ fn run<L: LogStore>(
             }
             Op::Truncate(percent) => {
                 let cut = now.entries.len() as u64 * percent / 100;
-                let to = Mark { index: now.start.index + cut, term: 77 };
+                let to = LogId { index: now.start.index + cut, term: 77 };
                 log.truncate_prefix(to).unwrap();
                 if cut > 0 {
                     now.start = to;
@@ -1306,7 +1307,7 @@ fn run<L: LogStore>(
                 }
             }
             Op::Install(beyond) => {
-                now.start = Mark { index: now.start.index + beyond, term: 99 };
+                now.start = LogId { index: now.start.index + beyond, term: 99 };
                 now.hard_state.commit = now.start.index;
                 now.entries.clear();
                 log.install(now.start, now.hard_state).unwrap();
@@ -1396,7 +1397,7 @@ fn a_faulty_log_fails_truncation_and_install_before_they_happen() {
         log.append(&entries(1, 5, 1, 5), None).unwrap();
         log.sync().unwrap();
         log.plan(fault);
-        let mark = Mark { index: 3, term: 1 };
+        let mark = LogId { index: 3, term: 1 };
         let result = match fault {
             Fault::Install { .. } => log.install(mark, HardState::default()),
             _ => log.truncate_prefix(mark),
@@ -1420,14 +1421,14 @@ fn an_open_log_reads_each_entry_that_it_has_and_no_other() {
             }
             log.sync().unwrap();
             let Entry { index, term, .. } = expected.remove(0);
-            log.truncate_prefix(Mark { index, term }).unwrap();
+            log.truncate_prefix(LogId { index, term }).unwrap();
             assert!(log.read_from(index).is_err() && log.read_from(first + 5).is_err());
             for (at, entry) in expected.iter().enumerate() {
                 let read = log.read_from(entry.index).unwrap();
                 assert!(!read.is_empty() && expected[at..].starts_with(&read), "{}", entry.index);
             }
         }
-        log.install(Mark { index: 30, term: 30 }, hard_state(30, 0, 30)).unwrap();
+        log.install(LogId { index: 30, term: 30 }, hard_state(30, 0, 30)).unwrap();
         assert!(log.read_from(31).is_err());
     }
     let (dir, memory, first) = (scratch(), MemoryDisk::new(IDENTITY), entries(1, 9, 1, 10));

@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{AppendReceipt, Entry, HardState, LogError, LogStore, Mark, Span, SyncStats};
+use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Span, SyncStats};
 use crate::faults::Faults;
 
 /// See the module documentation.
@@ -49,11 +49,11 @@ impl LogStore for LogWithFaults {
         Ok(stats)
     }
 
-    fn truncate_prefix(&mut self, to: Mark) -> Result<(), LogError> {
+    fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         self.inner.truncate_prefix(to)
     }
 
-    fn install(&mut self, start: Mark, hard_state: HardState) -> Result<(), LogError> {
+    fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.inner.install(start, hard_state)
     }
 

@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 /// How long to wait for another process to release the lock, for example while it exits.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to take the lock.
 pub(crate) const RETRY: Duration = Duration::from_millis(20);
 
@@ -34,7 +34,7 @@ pub(crate) enum DirectoryLock {
 }
 
 impl FileLock {
-    /// Creates the file at `path` if it does not exist, and locks it. Waits up to [`PATIENCE`] for
+    /// Creates the file at `path` if it does not exist, and locks it. Waits up to [`LOCK_TIMEOUT`] for
     /// another process to release the lock. Returns `None` if it does not.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl FileLock {
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Ok(Some(FileLock { file })),
-                Err(Errno::WOULDBLOCK) if begun.elapsed() < PATIENCE => thread::sleep(RETRY),
+                Err(Errno::WOULDBLOCK) if begun.elapsed() < LOCK_TIMEOUT => thread::sleep(RETRY),
                 Err(Errno::WOULDBLOCK) => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
@@ -93,7 +93,7 @@ mod tests {
         drop(lock);
         let begun = Instant::now();
         assert!(FileLock::acquire(&path).unwrap().is_some());
-        assert!(begun.elapsed() < PATIENCE / 2, "waited for the child");
+        assert!(begun.elapsed() < LOCK_TIMEOUT / 2, "waited for the child");
         drop(inherited);
     }
 

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::identity::{Named, level_of};
+use super::identity::{Named, protocol_of};
 use super::{Peers, refusal};
 use crate::os::task;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
@@ -62,8 +62,8 @@ impl Peers {
                 ))
             })?;
         }
-        if let Some((level, link)) = named.level.zip(self.links.read().get(&from)) {
-            link.note_level(level);
+        if let Some((protocol, link)) = named.protocol.zip(self.links.read().get(&from)) {
+            link.note_protocol(protocol);
         }
         Ok(())
     }
@@ -93,8 +93,8 @@ impl Peers {
     }
 
     fn is_too_old(&self, named: &Named) -> bool {
-        let level = named.level.or_else(|| self.links.read().get(&named.from)?.level());
-        level.is_some_and(|level| level < *self.shared.level.borrow())
+        let protocol = named.protocol.or_else(|| self.links.read().get(&named.from)?.protocol());
+        protocol.is_some_and(|protocol| protocol < *self.shared.protocol.borrow())
     }
 
     /// Has the member confirm the proof, and remembers it. The error says why it did not.
@@ -160,7 +160,7 @@ impl Peers {
                 let answer = answer.map_err(failed)?.into_inner();
                 Ok(answer.cluster_id == named.cluster_id
                     && answer.level == 0
-                    && level_of(&answer) >= *self.shared.level.borrow())
+                    && protocol_of(&answer) >= *self.shared.protocol.borrow())
             }
             Err(status) => Err(failed(status)),
         }

@@ -15,12 +15,12 @@ use super::directories::Directories;
 use crate::auth::sha256::{HASH_BYTES, Hash, Key};
 pub use crate::log::Identity;
 use crate::pb::kvorumpb::{self, ConfirmRequest, ConfirmResponse, MembersResponse};
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 const CLUSTER: &str = "kvorum-cluster";
 const FROM: &str = "kvorum-from";
 const TO: &str = "kvorum-to";
-const LEVEL: &str = "kvorum-level";
+const PROTOCOL_HEADER: &str = "kvorum-level";
 const PROOF: &str = "kvorum-proof-bin";
 const CLIENT: &str = "kvorum-client-bin";
 
@@ -34,7 +34,7 @@ pub struct Named {
     /// The intended receiver.
     pub to: u64,
     /// The level of the caller. An earlier kvorum sends none.
-    pub level: Option<Level>,
+    pub protocol: Option<ProtocolVersion>,
     /// See [`Secret`]. An earlier kvorum sends none.
     pub proof: Option<Hash>,
 }
@@ -46,9 +46,12 @@ impl Named {
         let proof = metadata.get_bin(PROOF).and_then(|proof| proof.to_bytes().ok());
         let proof = proof.and_then(|proof| proof.as_ref().try_into().ok());
         // Who may call without a proof has no level to tell.
-        let level = proof.and(number(LEVEL)).and_then(|level| level.try_into().ok()).map(Level);
+        let protocol = proof
+            .and(number(PROTOCOL_HEADER))
+            .and_then(|protocol| protocol.try_into().ok())
+            .map(ProtocolVersion);
         let (cluster_id, from, to) = (number(CLUSTER)?, number(FROM)?, number(TO)?);
-        Some(Named { cluster_id, from, to, level, proof })
+        Some(Named { cluster_id, from, to, protocol, proof })
     }
 }
 
@@ -64,11 +67,11 @@ pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Stat
 }
 
 /// The level of the member that has sent this answer.
-pub(super) fn level_of(answer: &MembersResponse) -> Level {
+pub(super) fn protocol_of(answer: &MembersResponse) -> ProtocolVersion {
     match answer.level {
-        0 if answer.server_version.is_empty() => Level::FIRST,
-        0 => Level::AUTH,
-        level => Level(level),
+        0 if answer.server_version.is_empty() => ProtocolVersion::FIRST,
+        0 => ProtocolVersion::AUTH,
+        protocol => ProtocolVersion(protocol),
     }
 }
 
@@ -123,7 +126,7 @@ pub struct Caller {
     cluster: AsciiMetadataValue,
     from: AsciiMetadataValue,
     to: AsciiMetadataValue,
-    level: AsciiMetadataValue,
+    protocol: AsciiMetadataValue,
     proof: Option<BinaryMetadataValue>,
     client: Option<BinaryMetadataValue>,
     directories: Directories,
@@ -143,7 +146,7 @@ impl Caller {
             cluster: cluster_id.into(),
             from: member_id.into(),
             to: to.into(),
-            level: Level::OWN.0.into(),
+            protocol: ProtocolVersion::OWN.0.into(),
             proof,
             client: None,
             directories: Directories::default(),
@@ -170,7 +173,7 @@ impl Interceptor for Caller {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(FROM, self.from.clone());
         metadata.insert(TO, self.to.clone());
-        metadata.insert(LEVEL, self.level.clone());
+        metadata.insert(PROTOCOL_HEADER, self.protocol.clone());
         self.directories.tell(metadata);
         for (key, value) in [(PROOF, &self.proof), (CLIENT, &self.client)] {
             if let Some(value) = value {
@@ -192,9 +195,12 @@ mod tests {
             let sent = sent.map(|user| kvorumpb::Identity { user: user.into(), auth_revision: 0 });
             let mut caller = Caller::new(identity, &Secret::random(), 8).for_client(sent.as_ref());
             let request = caller.call(Request::new(())).unwrap();
-            let Named { cluster_id, from, to, level, .. } =
+            let Named { cluster_id, from, to, protocol, .. } =
                 Named::read(request.metadata()).unwrap();
-            assert_eq!((cluster_id, from, to, level), (u64::MAX, 7, 8, Some(Level::OWN)));
+            assert_eq!(
+                (cluster_id, from, to, protocol),
+                (u64::MAX, 7, 8, Some(ProtocolVersion::OWN))
+            );
             assert_eq!(client(request.metadata()).unwrap(), sent);
         }
     }

@@ -33,7 +33,7 @@
 //!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says,
 //!   and [`directories`] that it still has the data with which it took part before.
 //! - **One direction is enough.** If the URLs of a peer fail, a link uses a [`reverse`] connection.
-//! - **Versions.** `levels` keeps commands away from members that would ignore them.
+//! - **Versions.** `protocol_versions` keeps commands away from members that would ignore them.
 //!
 //! This module never decodes raft messages, and does not handle TLS or sockets: a [`Connector`]
 //! creates the channels.
@@ -41,10 +41,10 @@
 mod admission;
 pub mod directories;
 pub mod identity;
-mod levels;
 mod link;
 mod probe;
 pub mod proofs;
+mod protocol_versions;
 pub mod pull;
 mod queue;
 mod receiver;
@@ -75,7 +75,7 @@ use crate::metrics::{Metrics, PeerMetrics};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{self, MemberRecord, MembersRequest, MembersResponse, Proposal};
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 pub use self::queue::{
     BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
@@ -186,12 +186,12 @@ pub type Client = PeerClient<InterceptedService<Channel, Caller>>;
 /// them.
 #[derive(Clone)]
 pub struct Peers {
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     links: Arc<RwLock<BTreeMap<u64, Link>>>,
 }
 
 /// Data shared by all links.
-struct Shared {
+struct LinkContext {
     identity: Identity,
     connector: Connector,
     events: Events,
@@ -204,10 +204,10 @@ struct Shared {
     timeouts: Timeouts,
     new_contact: Notify,
     /// The level that is in use.
-    level: watch::Sender<Level>,
+    protocol: watch::Sender<ProtocolVersion>,
 }
 
-impl Shared {
+impl LinkContext {
     fn caller(&self, to: u64) -> Caller {
         Caller::new(self.identity, &self.secret, to).with(self.directories.clone())
     }
@@ -229,7 +229,7 @@ impl Peers {
         events: Events,
         metrics: Arc<Metrics>,
     ) -> Peers {
-        let shared = Shared {
+        let shared = LinkContext {
             identity,
             connector,
             events,
@@ -240,7 +240,7 @@ impl Peers {
             confirmations: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)),
             timeouts,
             new_contact: Notify::new(),
-            level: watch::Sender::new(Level::FIRST),
+            protocol: watch::Sender::new(ProtocolVersion::FIRST),
         };
         Peers { shared: Arc::new(shared), links: Arc::default() }
     }

@@ -130,7 +130,7 @@ mod tests {
             cluster_id: 1,
             from,
             to: 9,
-            level: None,
+            protocol: None,
             proof: proof.map(|byte| [byte; HASH_BYTES]),
         }
     }

@@ -23,7 +23,7 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use super::Configuration;
 use super::change::{Removal, last_removal};
 use crate::invariant::{Must as _, invariant};
-use crate::log::{Entry, HardState, Mark, Span};
+use crate::log::{Entry, HardState, LogId, Span};
 
 /// In a cluster, applied entries leave the memory when the cache exceeds this size in bytes.
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -61,14 +61,14 @@ pub(super) struct OnDisk {
 
 /// Consecutive entries of one term.
 struct Group {
-    before: Mark,
-    last: Mark,
+    before: LogId,
+    last: LogId,
     bytes: u64,
 }
 
 impl OnDisk {
     /// The entries after `start` that a starting member has not read. They are kept until the limit is set.
-    pub(super) fn of_spans(start: Mark, spans: &[Span]) -> OnDisk {
+    pub(super) fn of_spans(start: LogId, spans: &[Span]) -> OnDisk {
         let mut on_disk = OnDisk::default();
         let mut before = start;
         for span in spans {
@@ -81,7 +81,7 @@ impl OnDisk {
         on_disk
     }
 
-    fn push(&mut self, before: Mark, last: Mark, bytes: u64) {
+    fn push(&mut self, before: LogId, last: LogId, bytes: u64) {
         self.bytes += bytes;
         match self.groups.back_mut() {
             Some(group) if group.last.term == last.term && group.bytes < GROUP_BYTES => {
@@ -100,7 +100,7 @@ impl OnDisk {
 /// Entries `start.index + 1 ..= last().index`, and the newest hard state.
 pub struct LogCache {
     /// The entry before the first cached one.
-    pub(super) start: Mark,
+    pub(super) start: LogId,
     /// Size of all cached entries in bytes.
     pub(super) bytes: usize,
     entries: VecDeque<eraftpb::Entry>,
@@ -112,7 +112,7 @@ pub struct LogCache {
     pub(super) hard_state: HardState,
     pub(super) configuration: ConfState,
     /// Snapshots that are ready to send, by receiving member.
-    offers: BTreeMap<u64, (Mark, ConfState)>,
+    offers: BTreeMap<u64, (LogId, ConfState)>,
     /// Members that need a snapshot when none is ready. This is a `RefCell` because raft asks
     /// through a shared reference.
     wanted: RefCell<BTreeSet<u64>>,
@@ -120,7 +120,7 @@ pub struct LogCache {
 
 impl LogCache {
     pub(super) fn new(
-        start: Mark,
+        start: LogId,
         entries: Vec<Entry>,
         hard_state: HardState,
         configuration: &Configuration,
@@ -144,7 +144,7 @@ impl LogCache {
     }
 
     /// Replaces the whole log with a snapshot.
-    pub(super) fn reset(&mut self, start: Mark, configuration: ConfState) {
+    pub(super) fn reset(&mut self, start: LogId, configuration: ConfState) {
         self.start = start;
         self.bytes = 0;
         self.entries.clear();
@@ -154,7 +154,7 @@ impl LogCache {
         self.offers.clear();
     }
 
-    pub(super) fn offer_snapshot(&mut self, to: u64, mark: Mark, configuration: &Configuration) {
+    pub(super) fn offer_snapshot(&mut self, to: u64, mark: LogId, configuration: &Configuration) {
         self.offers.insert(to, (mark, conf_state(configuration)));
     }
 
@@ -171,9 +171,9 @@ impl LogCache {
     }
 
     /// The last entry, or the start if there is none.
-    pub(super) fn last(&self) -> Mark {
+    pub(super) fn last(&self) -> LogId {
         let last = self.entries.back();
-        last.map_or(self.start, |entry| Mark { index: entry.index, term: entry.term })
+        last.map_or(self.start, |entry| LogId { index: entry.index, term: entry.term })
     }
 
     pub(super) fn set_hard_state(&mut self, new: HardState) {
@@ -194,7 +194,7 @@ impl LogCache {
         let kept_removal = self.last_removal.filter(|removal| removal.index < first.index);
         self.last_removal = last_removal(entries).or(kept_removal);
         for entry in entries.iter().map(to_raft) {
-            let (last, next) = (self.last(), Mark { index: entry.index, term: entry.term });
+            let (last, next) = (self.last(), LogId { index: entry.index, term: entry.term });
             invariant!(
                 next.index == last.index + 1 && next.term >= last.term,
                 "entries are consecutive and their terms never decrease, but {next:?} follows {last:?}"
@@ -205,7 +205,7 @@ impl LogCache {
     }
 
     /// The entry before the first one that a member can be sent, from memory or from disk.
-    pub(super) fn log_start(&self) -> Mark {
+    pub(super) fn log_start(&self) -> LogId {
         self.on_disk.groups.front().map_or(self.start, |group| group.before)
     }
 
@@ -247,7 +247,7 @@ impl LogCache {
                 first.index < applied && (first.index <= forget || is_spare || is_full)
             };
             let Some(first) = self.entries.front().filter(leaves) else { return };
-            let mark = Mark { index: first.index, term: first.term };
+            let mark = LogId { index: first.index, term: first.term };
             self.on_disk.push(self.start, mark, size(first) as u64);
             self.start = mark;
             self.bytes -= size(first);

@@ -11,7 +11,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType};
 
 use super::RaftError;
-use crate::log::{Entry, Mark};
+use crate::log::{Entry, LogId};
 
 /// A change of the voters and learners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(super) fn is_single(change: &ConfChangeV2) -> bool {
 ///
 /// # Errors
 /// The change cannot be encoded.
-pub fn change_entry(place: Mark, change: Change, command: Vec<u8>) -> Result<Entry, RaftError> {
+pub fn change_entry(place: LogId, change: Change, command: Vec<u8>) -> Result<Entry, RaftError> {
     let data = change
         .to_raft()
         .write_to_bytes()

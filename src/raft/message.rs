@@ -15,7 +15,7 @@ use super::LogCache;
 use super::change::is_single;
 use crate::advice::re_add;
 use crate::invariant::Must as _;
-use crate::log::Mark;
+use crate::log::LogId;
 
 /// Limit of terms and indexes in messages. No member reaches it. Raft adds to these numbers, and
 /// larger ones could overflow.
@@ -57,7 +57,7 @@ pub enum Kind {
     /// Sent together with the snapshot of the state as of this entry. The receiver steps the
     /// message after it has received the snapshot. The caller reports the result with
     /// [`Node::report_snapshot`](super::Node::report_snapshot).
-    Snapshot(Mark),
+    Snapshot(LogId),
 }
 
 /// Why raft must not see a message.
@@ -101,7 +101,7 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
     let kind = match message.get_msg_type() {
         MessageType::MsgSnapshot => {
             let metadata = message.get_snapshot().get_metadata();
-            Kind::Snapshot(Mark { index: metadata.index, term: metadata.term })
+            Kind::Snapshot(LogId { index: metadata.index, term: metadata.term })
         }
         MessageType::MsgAppend | MessageType::MsgAppendResponse => Kind::Log,
         _ => Kind::Urgent,

@@ -38,7 +38,7 @@ mod change;
 mod committed;
 mod election;
 mod from_disk;
-mod hand_over;
+mod leader_transfer;
 mod logger;
 mod message;
 mod one_way;
@@ -57,13 +57,13 @@ use raft::eraftpb::{self, ConfChangeV2};
 use raft::{Config as RaftConfig, RawNode, StateRole};
 
 use crate::advice::re_add;
-use crate::log::{Entry, HardState, Mark};
+use crate::log::{Entry, HardState, LogId};
 use cache::OnDisk;
 pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
 pub use change::{Change, Removal, change_entry, is_change, last_removal};
 use committed::Committed;
 use election::ElectionTimeout;
-use hand_over::HandOver;
+use leader_transfer::LeaderTransfer;
 pub use message::{Kind, Malformed, Outgoing, Promise};
 use one_way::OneWay;
 use receipt::LastReceipt;
@@ -108,7 +108,7 @@ pub struct Node {
     /// The leader's request to take over leadership (MsgTimeoutNow). It waits for
     /// [`Node::may_campaign`] and expires after this tick.
     told_to_lead: Option<(u64, eraftpb::Message)>,
-    hand_over: HandOver,
+    leader_transfer: LeaderTransfer,
     stall: Stall,
     one_way: OneWay,
     /// Committed configuration changes that the state machine has not yet accepted or refused, by
@@ -168,7 +168,7 @@ impl Node {
         if configuration.voters.len() + configuration.learners.len() > 1 {
             cache.on_disk = OnDisk::of_spans(start.start, &start.unread);
         }
-        let Mark { index: last, term } = cache.last();
+        let LogId { index: last, term } = cache.last();
         if term > hard_state.term {
             // Only imported or changed files have this. The member cannot have voted in that term.
             cache.set_hard_state(HardState { term, vote: 0, commit });
@@ -213,7 +213,7 @@ impl Node {
             },
             probed_again: BTreeSet::new(),
             told_to_lead: None,
-            hand_over: HandOver::default(),
+            leader_transfer: LeaderTransfer::default(),
             stall: Stall::default(),
             one_way: OneWay::default(),
             changes: BTreeMap::new(),
@@ -239,7 +239,7 @@ impl Node {
     fn tick_raft(&mut self) {
         let leads = self.raw.raft.state == StateRole::Leader;
         self.tick_one_way();
-        self.go_on_handing_over();
+        self.tick_leader_transfer();
         self.tick_members_on_disk();
         self.probed_again.clear();
         if !leads {
@@ -316,7 +316,7 @@ impl Node {
         }
         // A leader transfers leadership before it is removed. Stepping down after the removal is
         // applied would cost an election.
-        if change == Change::Remove(self.raw.raft.id) && self.resign() {
+        if change == Change::Remove(self.raw.raft.id) && self.transfer_leadership() {
             return Err(Refused::NotLeader);
         }
         #[cfg(test)]

@@ -109,8 +109,8 @@ impl Node {
         }
         if raft.state == StateRole::Leader {
             // The leader refuses proposals during a transfer, so it begins only one that will be quick.
-            if self.is_up_to_date(request.from) && !self.is_handing_over() {
-                self.transfer_leader(request.from);
+            if self.is_up_to_date(request.from) && !self.is_transferring() {
+                self.transfer_leadership_to(request.from);
             }
         } else if raft.leader_id != 0 {
             self.send_transfer_request(raft.leader_id);

@@ -100,7 +100,7 @@ impl Node {
             self.shorten_probe(from, said_before);
         }
         let has = match self.retention.kept_for.get(&from) {
-            Some(kept) if kept.is_in_force => Some(kept.behind),
+            Some(kept) if kept.is_installed => Some(kept.behind),
             // The member may acknowledge the snapshot before the thread that sent it gets the
             // result.
             _ => was_sent.filter(|_| self.snapshot_under_way(from).is_none()),

@@ -11,7 +11,7 @@ use raft::{ProgressState, SnapshotStatus, StateRole};
 
 use super::{Configuration, Node};
 use crate::invariant::invariant;
-use crate::log::Mark;
+use crate::log::LogId;
 
 /// The settings and members that decide which applied entries are kept.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(super) struct KeptFor {
     pub(super) behind: u64,
     /// Whether the member has installed the snapshot. If not, the snapshot is being created, or its
     /// transfer was interrupted and may resume.
-    pub(super) is_in_force: bool,
+    pub(super) is_installed: bool,
     /// The log is kept until this tick.
     until: u64,
 }
@@ -46,7 +46,7 @@ impl Node {
     /// Offers a snapshot of the state as of `mark` for a member. `configuration` is the
     /// configuration as of `mark`. Raft sends the snapshot when it next finds that the member needs
     /// one.
-    pub fn offer_snapshot(&mut self, to: u64, mark: Mark, configuration: &Configuration) {
+    pub fn offer_snapshot(&mut self, to: u64, mark: LogId, configuration: &Configuration) {
         self.raw.mut_store().offer_snapshot(to, mark, configuration);
     }
 
@@ -54,13 +54,14 @@ impl Node {
     /// this call, raft sends that member nothing else. The call also removes the offer. The log
     /// after the snapshot is kept for a while, so that the member can catch up or the transfer can
     /// resume.
-    pub fn report_snapshot(&mut self, to: u64, index: u64, is_in_force: bool) {
+    pub fn report_snapshot(&mut self, to: u64, index: u64, is_installed: bool) {
         self.raw.mut_store().withdraw_offer(to, index);
         // The member may have acknowledged the snapshot already. Or this node may have lost and
         // regained leadership and sent it another snapshot, whose result is not known yet.
         if self.snapshot_under_way(to) == Some(index) {
-            self.keep_log_for(to, index, is_in_force);
-            let status = if is_in_force { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+            self.keep_log_for(to, index, is_installed);
+            let status =
+                if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
             self.raw.report_snapshot(to, status);
         }
     }
@@ -70,9 +71,9 @@ impl Node {
         under_way(self.raw.raft.prs().get(to)?)
     }
 
-    pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_in_force: bool) {
+    pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_installed: bool) {
         let until = self.ticks + self.retention.resume_ticks;
-        self.retention.kept_for.insert(id, KeptFor { behind, is_in_force, until });
+        self.retention.kept_for.insert(id, KeptFor { behind, is_installed, until });
     }
 
     /// Reports that all entries up to `index` are applied. The cache keeps the last ones, and those
@@ -100,7 +101,7 @@ impl Node {
     }
 
     /// The entry after which the log on disk must not be truncated, because a member may need it.
-    pub fn kept_on_disk_after(&self) -> Option<Mark> {
+    pub fn kept_on_disk_after(&self) -> Option<LogId> {
         let cache = self.raw.store();
         let is_needed = self.needed_after().is_some() || cache.log_start() != cache.start;
         (is_needed && cache.on_disk.bytes_max > 0).then(|| cache.log_start())
@@ -175,7 +176,7 @@ impl Node {
         for id in &wanted {
             let waited_for = self.retention.kept_for.get(id);
             let waited_for =
-                waited_for.filter(|kept| !kept.is_in_force && kept.behind >= self.log_start());
+                waited_for.filter(|kept| !kept.is_installed && kept.behind >= self.log_start());
             let behind = waited_for.map_or(self.raw.raft.raft_log.applied, |kept| kept.behind);
             self.keep_log_for(*id, behind, false);
         }

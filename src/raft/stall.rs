@@ -113,7 +113,7 @@ impl Node {
             let received = self.stall.received.get(id).copied().unwrap_or(0);
             let has_some = progress.matched.max(received) > committed;
             let needs_snapshot = progress.state == ProgressState::Snapshot;
-            self.hand_over.has_answered(**id) && !has_some && !needs_snapshot
+            self.leader_transfer.has_answered(**id) && !has_some && !needs_snapshot
         });
         raft.prs().has_quorum(&lacking.map(|(id, _)| *id).collect())
     }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::message::Outgoing;
-use crate::log::{Entry, HardState, Mark, Span};
+use crate::log::{Entry, HardState, LogId, Span};
 
 /// The voters and learners of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub struct Start {
     /// The newest term, vote and commit index on disk.
     pub hard_state: HardState,
     /// The checkpoint contains everything up to this entry, and the log no longer does.
-    pub start: Mark,
+    pub start: LogId,
     /// The entries after `start` that are only on disk. The node needs them to be applied, and keeps them for members
     /// that are behind.
     pub unread: Vec<Span>,
@@ -49,14 +49,14 @@ pub struct Start {
 
 impl Start {
     /// The entry before the first one in `entries`.
-    pub fn before_entries(&self) -> Mark {
+    pub fn before_entries(&self) -> LogId {
         self.unread.last().map_or(self.start, |span| span.last)
     }
 
     /// The last entry of the log, or its start if it has none.
-    pub(crate) fn last_entry(&self) -> Mark {
+    pub(crate) fn last_entry(&self) -> LogId {
         match self.entries.last() {
-            Some(entry) => Mark { index: entry.index, term: entry.term },
+            Some(entry) => LogId { index: entry.index, term: entry.term },
             None => self.before_entries(),
         }
     }
@@ -120,7 +120,7 @@ pub struct ReadReady {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Install {
     /// The last entry in the snapshot.
-    pub mark: Mark,
+    pub mark: LogId,
     /// The number to pass to [`Node::persisted`](super::Node::persisted) once the snapshot is
     /// installed and the log starts after it. Until then the node returns only messages.
     pub number: u64,

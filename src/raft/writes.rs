@@ -9,7 +9,7 @@ use super::committed::Committed;
 use super::message::{self, Kind, Outgoing};
 use super::receipt::is_acknowledgement;
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
-use crate::log::{Entry, HardState, Mark};
+use crate::log::{Entry, HardState, LogId};
 
 /// Writes that are not yet on disk, and the messages that wait for them.
 #[derive(Debug, Default)]
@@ -113,7 +113,7 @@ impl Node {
             let durable = store.hard_state;
             (new.term, new.vote) != (durable.term, durable.vote)
         });
-        let mark = snapshot.map(|of| Mark { index: of.index, term: of.term });
+        let mark = snapshot.map(|of| LogId { index: of.index, term: of.term });
         let configuration = snapshot.map(|of| of.get_conf_state().clone());
         let store = self.raw.mut_store();
         if let (Some(mark), Some(configuration)) = (mark, configuration) {

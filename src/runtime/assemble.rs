@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
 use super::apply_thread::{ApplyThread, CompactionPace};
-use super::checkpoint_thread::{CheckpointThread, Checkpointer, large_log_mark};
+use super::checkpoint_thread::{CheckpointThread, Checkpointer, large_log_id};
 use super::fatal::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
@@ -21,11 +21,11 @@ use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
 use super::raft_thread::{Outbox, RaftParts, Replay};
 use super::resident::Resident;
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::timing::SyncTimes;
 use super::watch_history::StateHistory;
 use super::watch_hub::{HubHandle, WatchConfig, WatchHub};
-use crate::log::{self, LogError, LogStore, Mark, Span};
+use crate::log::{self, LogError, LogId, LogStore, Span};
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::raft::{self, Node, Start};
 use crate::snapshot::hashes::{self, CompactionHashes};
@@ -118,7 +118,7 @@ pub(crate) struct Assembled {
 /// # Errors
 /// The log and the checkpoint do not match, or the checkpoint cannot be read.
 pub(crate) fn assemble(
-    shared: Shared,
+    shared: MemberHandles,
     durable: Durable,
     network: Network,
     settings: Settings,
@@ -130,10 +130,10 @@ pub(crate) fn assemble(
         .map_err(|error| Fatal::new(error.to_string()))?;
     let unread = start.unread.iter().map(|span| (span.last, span.bytes));
     let read = start.entries.iter();
-    let read = read.map(|entry| (Mark { index: entry.index, term: entry.term }, entry.data.len()));
+    let read = read.map(|entry| (LogId { index: entry.index, term: entry.term }, entry.data.len()));
     let applied_entries = unread.chain(read).filter(|(mark, _)| mark.index <= applied.index);
     let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
-    let large_log = large_log_mark(applied_entries);
+    let large_log = large_log_id(applied_entries);
     let snapshots = places_to_truncate(&start, applied, settings.catch_up_entries, large_log);
     // The index of the last snapshot is not stored, but the log was truncated after it, so its
     // start is used instead. If the count started at the current index, a member that restarts
@@ -274,7 +274,7 @@ fn read_for_followers(
 }
 
 /// Response headers of this member.
-fn header_source(shared: &Shared) -> super::watch_hub::HeaderSource {
+fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
     let (identity, published) = (shared.identity, Arc::clone(&shared.published));
     Arc::new(move |revision| ResponseHeader {
         cluster_id: identity.cluster_id,
@@ -289,15 +289,15 @@ fn header_source(shared: &Shared) -> super::watch_hub::HeaderSource {
 /// truncated there only after the next snapshot is durable.
 fn places_to_truncate(
     start: &Start,
-    applied: Mark,
+    applied: LogId,
     catch_up_entries: u64,
-    large_log: Option<Mark>,
-) -> VecDeque<Mark> {
+    large_log: Option<LogId>,
+) -> VecDeque<LogId> {
     let behind = applied.index.saturating_sub(catch_up_entries);
     let term = log::term_at(&start.unread, &start.entries, behind);
-    let behind = term.map(|term| Mark { index: behind, term });
+    let behind = term.map(|term| LogId { index: behind, term });
     let checkpoint = (applied.index > start.start.index).then_some(applied);
-    let mut places: Vec<Mark> = [behind, large_log, checkpoint].into_iter().flatten().collect();
+    let mut places: Vec<LogId> = [behind, large_log, checkpoint].into_iter().flatten().collect();
     places.sort_by_key(|mark| mark.index);
     places.into()
 }

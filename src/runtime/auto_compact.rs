@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::proposer::Proposer;
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use crate::error::Error;
 use crate::pb::kvorumpb::{AutoCompact, command::Request};
 
@@ -93,7 +93,7 @@ impl Schedule {
 }
 
 /// Runs a [`Schedule`]: compacts while this member leads, until the future is dropped.
-pub(crate) async fn run(shared: Shared, proposer: Arc<Proposer>, retention: Retention) {
+pub(crate) async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retention: Retention) {
     let began = Instant::now();
     let mut schedule = Schedule::new(retention, Duration::ZERO);
     let interval = schedule.interval().max(Duration::from_millis(1));

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::pb::kvorumpb;
 use crate::peer::Peers;
 use crate::raft::Refused;
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// See the module documentation.
 pub(crate) struct PeerForwarder {
@@ -34,7 +34,7 @@ impl Forwarder for PeerForwarder {
         }
     }
 
-    fn check_level(&self, level: Level) -> Result<(), Error> {
-        self.peers.check_level(level)
+    fn check_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
+        self.peers.check_protocol(protocol)
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::watch_hub::HubHandle;
 use crate::os::disk_space::used_bytes;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
@@ -20,7 +20,7 @@ use crate::values::ReadCache;
 /// See the module documentation.
 pub(crate) struct Gauges {
     /// Provides the values, and the metrics to update.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// Provides the watch statistics.
     pub hub: HubHandle,
     /// Provides its size.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use crate::pb::kvorumpb::FollowerLag;
 
 /// A longer lag is logged, unless half the election timeout is longer.
@@ -40,8 +40,8 @@ impl Follower {
 }
 
 /// Runs at each tick of raft, until the future is dropped.
-pub(crate) async fn run(shared: Shared, election_timeout: Duration) {
-    let Shared { published, metrics, identity, .. } = &shared;
+pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
+    let MemberHandles { published, metrics, identity, .. } = &shared;
     let (entries_gauge, seconds_gauge) =
         (&metrics.kvorum_follower_lag_entries, &metrics.kvorum_follower_lag_seconds);
     let mut ticks = published.progress.subscribe();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::proposer::Proposer;
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use crate::error::Error;
 use crate::pb::kvorumpb::{LeaseExpire, command::Request};
 
@@ -27,7 +27,7 @@ thread_local! {
 /// See the module documentation.
 pub(crate) struct LeaseDuty {
     /// Provides the deadlines, the leases, and whether this member leads.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// Proposes the revocations.
     pub proposer: Arc<Proposer>,
     /// Added to every lease's time when this member becomes leader.
@@ -63,7 +63,7 @@ impl LeaseDuty {
                 if self.proposer.read_barrier().await.is_err() {
                     continue;
                 }
-                let Shared { leases, state, .. } = &self.shared;
+                let MemberHandles { leases, state, .. } = &self.shared;
                 leases.take_over(now.term, state, self.election_timeout).await;
                 led_term = Some(now.term);
             }

@@ -15,7 +15,7 @@ use super::fatal::FatalCell;
 use super::log_writer::SharedLogWriter;
 use super::mailbox::Mailbox;
 use super::messages::{Flow, LogTask, RaftInput};
-use crate::log::{LogError, Mark};
+use crate::log::{LogError, LogId};
 use crate::metrics::Metrics;
 use crate::raft::LogRead;
 
@@ -54,7 +54,7 @@ impl LogThread {
             };
             let flow = match first {
                 Ok(first) => self.turn(first)?,
-                Err(RecvTimeoutError::Timeout) => Flow::GoOn,
+                Err(RecvTimeoutError::Timeout) => Flow::Continue,
                 Err(RecvTimeoutError::Disconnected) => Flow::Stop,
             };
             if flow == Flow::Stop {
@@ -135,7 +135,7 @@ impl LogThread {
             self.writer.lock().change(|log| log.close())?;
             return Ok(Flow::Stop);
         }
-        Ok(Flow::GoOn)
+        Ok(Flow::Continue)
     }
 
     /// This member has applied the entries, so a failure does not stop it.
@@ -153,7 +153,7 @@ impl LogThread {
     }
 
     /// Removes the entries up to `wanted` that no member needs.
-    fn truncate(&self, wanted: Mark) -> Result<(), LogError> {
+    fn truncate(&self, wanted: LogId) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
         writer.postponed = kept.and(Some(wanted));
@@ -170,7 +170,7 @@ impl LogThread {
         Ok(())
     }
 
-    fn tell_first_index(&self, start: Mark) {
+    fn tell_first_index(&self, start: LogId) {
         self.metrics.kvorum_raft_log_first_index.set(start.index as i64 + 1);
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::timing::SyncTimes;
-use crate::log::{Entry, LogError, LogStore, Mark, Span};
+use crate::log::{Entry, LogError, LogId, LogStore, Span};
 use crate::metrics::Metrics;
 use crate::raft::{Append, LogRead};
 
@@ -34,9 +34,9 @@ pub(crate) struct LogWriter {
     /// Whether the log is in memory. Even without fsync, the kernel can make a write wait for a disk.
     pub(crate) is_quick: bool,
     /// A member may need the entries after this one.
-    pub(super) kept_after: Option<Mark>,
+    pub(super) kept_after: Option<LogId>,
     /// The newest truncation, if `kept_after` has prevented a part of it.
-    pub(super) postponed: Option<Mark>,
+    pub(super) postponed: Option<LogId>,
     sync_times: SyncTimes,
     has_peers: Box<dyn Fn() -> bool + Send>,
     metrics: Arc<Metrics>,

@@ -51,12 +51,12 @@ pub(crate) trait Worker<T>: Send {
 }
 
 /// Passes inputs to a thread.
-pub(crate) struct Mailbox<T>(Arc<Shared<T>>);
+pub(crate) struct Mailbox<T>(Arc<MailboxState<T>>);
 
 /// The thread's end of a [`Mailbox`]. Dropping it drops the waiting inputs.
-pub(crate) struct Inbox<T>(Arc<Shared<T>>);
+pub(crate) struct Inbox<T>(Arc<MailboxState<T>>);
 
-struct Shared<T> {
+struct MailboxState<T> {
     queue: Mutex<Queue<T>>,
     changed: Condvar,
     /// `None` while the thread is awake. Locked during a quick turn.
@@ -82,7 +82,8 @@ struct Asleep<T> {
 /// Creates both ends of a mailbox.
 pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
     let queue = Mutex::new(Queue { inputs: VecDeque::new(), is_needed: false, is_closed: false });
-    let shared = Arc::new(Shared { queue, changed: Condvar::new(), asleep: Mutex::new(None) });
+    let shared =
+        Arc::new(MailboxState { queue, changed: Condvar::new(), asleep: Mutex::new(None) });
     (Mailbox(Arc::clone(&shared)), Inbox(shared))
 }
 
@@ -114,7 +115,7 @@ impl<T> Mailbox<T> {
     /// Returns the inputs unless they are handled.
     fn try_quick_turn(&self, inputs: Vec<T>) -> Option<Vec<T>> {
         let mut asleep = self.0.asleep.try_lock();
-        let Some(Some(Asleep { worker, until, flow: flow @ Ok(Flow::GoOn) })) =
+        let Some(Some(Asleep { worker, until, flow: flow @ Ok(Flow::Continue) })) =
             asleep.as_deref_mut()
         else {
             return Some(inputs);
@@ -132,7 +133,7 @@ impl<T> Mailbox<T> {
             Err(panic) => Err(panic),
         };
         let is_sooner = |due| until.is_none_or(|until| due < until);
-        if !matches!(flow, Ok(Flow::GoOn)) || worker.due_at().is_some_and(is_sooner) {
+        if !matches!(flow, Ok(Flow::Continue)) || worker.due_at().is_some_and(is_sooner) {
             drop(asleep);
             // An error means that the thread has ended meanwhile.
             let _ = self.0.change(|queue| queue.is_needed = true);
@@ -143,7 +144,7 @@ impl<T> Mailbox<T> {
     /// Lets senders use the worker of the thread. Returns when the thread must wake up by itself.
     pub(crate) fn fall_asleep(&self, worker: Box<dyn Worker<T>>) -> Option<Instant> {
         let until = worker.due_at();
-        *self.0.asleep.lock() = Some(Asleep { worker, until, flow: Ok(Flow::GoOn) });
+        *self.0.asleep.lock() = Some(Asleep { worker, until, flow: Ok(Flow::Continue) });
         until
     }
 
@@ -152,7 +153,8 @@ impl<T> Mailbox<T> {
         let Asleep { worker, flow, .. } = self.0.asleep.lock().take()?;
         // The next turn does what is due.
         self.0.queue.lock().is_needed = false;
-        (flow.unwrap_or_else(|panic| panic::resume_unwind(panic)) == Flow::GoOn).then_some(worker)
+        (flow.unwrap_or_else(|panic| panic::resume_unwind(panic)) == Flow::Continue)
+            .then_some(worker)
     }
 
     /// Whether the thread would wake up.
@@ -174,7 +176,7 @@ impl<T> Queue<T> {
     }
 }
 
-impl<T> Shared<T> {
+impl<T> MailboxState<T> {
     fn change(&self, change: impl FnOnce(&mut Queue<T>)) -> Result<(), SendError<()>> {
         let mut queue = self.queue.lock();
         if queue.is_closed {
@@ -232,7 +234,7 @@ impl<T> Drop for Inbox<T> {
 
 /// Runs the turns of a worker that has the [`Inbox`] of `mailbox` until it stops, and drops it. Blocks.
 pub(super) fn run<T>(mailbox: &Mailbox<T>, mut worker: Box<dyn Worker<T>>) {
-    while worker.turn() == Flow::GoOn {
+    while worker.turn() == Flow::Continue {
         let until = mailbox.fall_asleep(worker);
         mailbox.0.wait(until);
         let Some(woken) = mailbox.wake_up() else { return };
@@ -247,7 +249,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[derive(Debug, PartialEq)]
     enum Input {
@@ -270,7 +272,7 @@ mod tests {
         fn take(&mut self, input: Input) -> Flow {
             assert_ne!(input, Input::Panic, "on purpose");
             self.has_timer |= input == Input::SetTimer;
-            let flow = if input == Input::Stop { Flow::Stop } else { Flow::GoOn };
+            let flow = if input == Input::Stop { Flow::Stop } else { Flow::Continue };
             self.handled.send((input, thread::current().id())).unwrap();
             flow
         }
@@ -279,7 +281,7 @@ mod tests {
     impl Worker<Input> for Reporter {
         fn turn(&mut self) -> Flow {
             let timer = std::mem::take(&mut self.has_timer).then_some(Input::Timer);
-            timer.or_else(|| self.inbox.next()).map_or(Flow::GoOn, |input| self.take(input))
+            timer.or_else(|| self.inbox.next()).map_or(Flow::Continue, |input| self.take(input))
         }
 
         fn quick_turn(&mut self, mut inputs: Vec<Input>) -> Result<Flow, Vec<Input>> {
@@ -300,7 +302,7 @@ mod tests {
         });
         let began = Instant::now();
         while mailbox.0.asleep.lock().is_none() {
-            assert!(began.elapsed() < PATIENCE);
+            assert!(began.elapsed() < TIMEOUT);
             thread::yield_now();
         }
         (mailbox, reports, thread)
@@ -311,9 +313,9 @@ mod tests {
         let (mailbox, reports, thread) = start();
         mailbox.handle(vec![Input::SetTimer]).unwrap();
         assert_eq!(reports.try_recv(), Ok((Input::SetTimer, thread::current().id())));
-        assert_eq!(reports.recv_timeout(PATIENCE), Ok((Input::Timer, thread.thread().id())));
+        assert_eq!(reports.recv_timeout(TIMEOUT), Ok((Input::Timer, thread.thread().id())));
         mailbox.handle(vec![Input::Slow(0)]).unwrap();
-        assert_eq!(reports.recv_timeout(PATIENCE), Ok((Input::Slow(0), thread.thread().id())));
+        assert_eq!(reports.recv_timeout(TIMEOUT), Ok((Input::Slow(0), thread.thread().id())));
         mailbox.send(Input::Stop).unwrap();
         thread.join().unwrap();
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::replacements::Replacements;
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::peer::Peers;
 
@@ -22,7 +22,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// See the module documentation.
 pub(crate) struct MembershipWatch {
     /// Provides the members and their changes; receives the report that this member was removed.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// The connections to other members.
     pub peers: Peers,
     /// `--election-timeout`.
@@ -31,7 +31,7 @@ pub(crate) struct MembershipWatch {
 
 /// The current members, and those in a peer's list until this member has caught up with that list.
 pub(crate) fn to_connect(
-    shared: &Shared,
+    shared: &MemberHandles,
     newer: &mut Option<MembersResponse>,
 ) -> Vec<MemberRecord> {
     let outline = shared.state.outline();
@@ -92,7 +92,7 @@ impl MembershipWatch {
 
     /// Connects to the members of [`to_connect`].
     pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
-        self.peers.set_level(self.shared.state.outline().level);
+        self.peers.set_protocol(self.shared.state.outline().protocol);
         self.peers.update(&to_connect(&self.shared, newer));
     }
 

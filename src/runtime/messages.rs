@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::resident::Moved;
 use crate::error::Error;
 use crate::faults::Gate;
-use crate::log::{Entry, HardState, Mark};
+use crate::log::{Entry, HardState, LogId};
 use crate::peer::Refusals;
 use crate::peer::snapshot::Arrived;
 use crate::raft::{Append, Change, Configuration, LogRead};
@@ -54,7 +54,7 @@ pub(crate) enum RaftInput {
         /// The member.
         to: u64,
         /// The last entry that the snapshot includes.
-        mark: Mark,
+        mark: LogId,
         /// The cluster's members as of that entry.
         configuration: Configuration,
     },
@@ -100,7 +100,7 @@ pub(crate) enum RaftInput {
     /// Transfer leadership to this member.
     Transfer(u64),
     /// Transfer leadership to the most up-to-date voter, because this member is about to stop.
-    Resign,
+    TransferLeadership,
     /// Stop. Messages behind this one are dropped.
     Stop,
 }
@@ -137,9 +137,9 @@ pub(crate) enum LogTask {
     /// The raft thread has written the log itself: write the proof later, or report the failure.
     Written,
     /// Everything up to this entry is in a durable checkpoint: truncate the log.
-    Truncate(Mark),
+    Truncate(LogId),
     /// A member may need the entries after this one, so truncations end there. `None` completes them.
-    KeepAfter(Option<Mark>),
+    KeepAfter(Option<LogId>),
     /// Read entries for a member. Raft asks for one read per member at a time.
     Read(LogRead),
     /// The current checkpoint holds an installed snapshot. Restart the log after it, then report
@@ -147,7 +147,7 @@ pub(crate) enum LogTask {
     Install {
         /// The snapshot's last entry. The state is replaced already; the log thread reports the
         /// entry to raft as applied.
-        start: Mark,
+        start: LogId,
         /// Term, vote and commit index from then on.
         hard_state: HardState,
         /// The write number to report as persisted.
@@ -217,7 +217,7 @@ pub(crate) struct Install {
     /// The received snapshot, already verified.
     pub received_snapshot: ReceivedSnapshot,
     /// The last entry according to raft's message. The snapshot must end there.
-    pub mark: Mark,
+    pub mark: LogId,
     /// Raft's durable state after the installation.
     pub hard_state: HardState,
     /// The write number to report to raft as persisted at the end.
@@ -229,6 +229,6 @@ pub(crate) struct Install {
 /// Whether a thread continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flow {
-    GoOn,
+    Continue,
     Stop,
 }

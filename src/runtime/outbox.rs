@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use super::mailbox::Mailbox;
 use super::messages::RaftInput;
 use super::raft_thread::Outbox;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::os::task;
 use crate::peer::snapshot::{self, SnapshotSource as _};
 use crate::peer::{Lane, Peers};
@@ -34,10 +34,10 @@ const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Sends messages to the other members.
 pub(crate) struct PeerOutbox {
-    shared: Arc<Shared>,
+    shared: Arc<OutboxState>,
 }
 
-struct Shared {
+struct OutboxState {
     peers: Peers,
     snapshots: Arc<OutgoingSnapshots>,
     raft: Mailbox<RaftInput>,
@@ -64,7 +64,7 @@ impl PeerOutbox {
         bytes_per_sec: u64,
     ) -> PeerOutbox {
         let (runtime, sources) = (Handle::current(), Mutex::default());
-        let shared = Shared { peers, snapshots, raft, runtime, bytes_per_sec, sources };
+        let shared = OutboxState { peers, snapshots, raft, runtime, bytes_per_sec, sources };
         PeerOutbox { shared: Arc::new(shared) }
     }
 }
@@ -114,11 +114,11 @@ impl Outbox for PeerOutbox {
 
 /// The notice to raft that a source is ready.
 fn made_for(to: u64, source: &Source) -> RaftInput {
-    let mark = Mark { index: source.index(), term: source.term() };
+    let mark = LogId { index: source.index(), term: source.term() };
     RaftInput::SnapshotMade { to, mark, configuration: source.configuration() }
 }
 
-impl Shared {
+impl OutboxState {
     async fn make(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
         let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
@@ -148,7 +148,7 @@ impl Shared {
     }
 
     /// Sends the snapshot that ends at `mark`; returns whether the receiver installed it.
-    async fn send_snapshot(&self, to: u64, mark: Mark, message: Bytes) -> bool {
+    async fn send_snapshot(&self, to: u64, mark: LogId, message: Bytes) -> bool {
         let made = self.sources.lock().made.remove(&to);
         let Some(Kept { mut source, .. }) = made else { return false };
         if source.index() != mark.index {

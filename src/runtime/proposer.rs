@@ -30,9 +30,9 @@ use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
 use crate::peer::Timeouts;
 use crate::raft::{Change, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
-use crate::state::{Outcome, Response, level};
+use crate::state::{Outcome, Response, protocol};
 use crate::trace::Trace;
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 const REFUSED_PAUSE: Duration = Duration::from_millis(20);
 /// How long a command waits until all members have its level. A member that has just started, or was just
 /// updated, is connected within this time.
-const LEVEL_WAIT: Duration = Duration::from_secs(2);
+const PROTOCOL_WAIT: Duration = Duration::from_secs(2);
 /// A health check does not wait for a write that has lasted this long.
 const LONG_WRITE: Duration = Duration::from_millis(10);
 /// A write that has lasted this long counts as stuck, and fails health checks.
@@ -58,7 +58,7 @@ pub(crate) trait Forwarder: Send + Sync {
     ///
     /// # Errors
     /// [`Error::MemberTooOld`].
-    fn check_level(&self, _level: Level) -> Result<(), Error> {
+    fn check_protocol(&self, _protocol: ProtocolVersion) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -155,9 +155,9 @@ impl Proposer {
         let deadline = Instant::now() + self.request_timeout();
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
-        let level = level::required(&request);
-        if level > Level::FIRST {
-            self.wait_for_level(level).await?;
+        let protocol = protocol::required(&request);
+        if protocol > ProtocolVersion::FIRST {
+            self.wait_for_protocol(protocol).await?;
         }
         let change = change_of(&request);
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
@@ -267,11 +267,11 @@ impl Proposer {
         }
     }
 
-    /// Waits for a limited time ([`LEVEL_WAIT`]) until all members can apply a command of this level.
-    async fn wait_for_level(&self, level: Level) -> Result<(), Error> {
-        let deadline = Instant::now() + self.timeouts().exchange(LEVEL_WAIT);
+    /// Waits for a limited time ([`PROTOCOL_WAIT`]) until all members can apply a command of this level.
+    async fn wait_for_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
+        let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_WAIT);
         loop {
-            let checked = self.forwarder.check_level(level);
+            let checked = self.forwarder.check_protocol(protocol);
             if checked.is_ok() || Instant::now() >= deadline {
                 return checked;
             }
@@ -405,7 +405,7 @@ impl Proposer {
     ///
     /// # Errors
     /// [`Error::LeaderTransferTimeout`], [`Error::Stopped`].
-    pub(crate) async fn transfer_leader(&self, to: u64) -> Result<(), Error> {
+    pub(crate) async fn transfer_leadership_to(&self, to: u64) -> Result<(), Error> {
         let deadline = Instant::now() + self.request_timeout();
         self.mailbox.send(RaftInput::Transfer(to)).map_err(|_| Error::Stopped)?;
         let moved = self.wait_for(&self.published.role, |role| role.leader == to, deadline).await;
@@ -417,13 +417,13 @@ impl Proposer {
 
     /// Transfers leadership to any suitable voter before this member stops, if it leads. Waits for
     /// at most an election timeout.
-    pub(crate) async fn resign(&self) {
+    pub(crate) async fn transfer_leadership(&self) {
         let role = *self.published.role.borrow();
         if !role.is_leader || self.published.is_lone_leader() {
             return;
         }
         let deadline = Instant::now() + self.election_timeout;
-        if self.mailbox.send(RaftInput::Resign).is_ok() {
+        if self.mailbox.send(RaftInput::TransferLeadership).is_ok() {
             let other = |now: &Role| now.leader != 0 && now.leader != role.leader;
             let moved = self.wait_for(&self.published.role, other, deadline).await;
             tracing::info!(moved = moved.is_ok(), "tried to transfer leadership before stopping");
@@ -543,7 +543,7 @@ impl Drop for Pending<'_> {
 impl Proposer {
     /// The proposer of a member without threads. The test reads the other end of `mailbox`.
     pub(super) fn for_test(
-        shared: &super::shared::Shared,
+        shared: &super::shared::MemberHandles,
         mailbox: Mailbox<RaftInput>,
         forwarder: Arc<dyn Forwarder>,
     ) -> Proposer {
@@ -567,7 +567,7 @@ mod tests {
     use super::*;
     use crate::os::boot_clock::BootClock;
     use crate::runtime::mailbox::mailbox;
-    use crate::runtime::shared::Shared;
+    use crate::runtime::shared::MemberHandles;
     use crate::state::StateMachine;
 
     /// The terms of the forwarded proposals.
@@ -583,7 +583,7 @@ mod tests {
     #[tokio::test]
     async fn the_members_own_proposals_are_retried_even_if_those_of_clients_are_not() {
         for (origin, expected) in [(Origin::Member, vec![2, 3]), (Origin::Client(None), vec![2])] {
-            let shared = Shared::new(
+            let shared = MemberHandles::new(
                 StateMachine::of_new_member(),
                 1,
                 BootClock::System,

@@ -34,7 +34,7 @@ const LOWEST_ESTIMATE_EVERY: u64 = 7;
 
 /// One member's shared data. Clones are handles to the same data.
 #[derive(Clone)]
-pub(crate) struct Shared {
+pub(crate) struct MemberHandles {
     /// The IDs of this member and its cluster.
     pub identity: Identity,
     /// The behaviours that are turned on.
@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     pub member_dir: Option<PathBuf>,
 }
 
-impl Shared {
+impl MemberHandles {
     /// The handles of a member that starts with `state`. `boot` is different for every start and
     /// distinguishes this run's commands from those of earlier runs.
     pub(crate) fn new(
@@ -71,7 +71,7 @@ impl Shared {
         boot: u64,
         clock: BootClock,
         metrics: Arc<Metrics>,
-    ) -> Shared {
+    ) -> MemberHandles {
         #[cfg(test)]
         let boot = if REUSES_BOOT.get() { 0 } else { boot };
         let applied = state.applied();
@@ -89,7 +89,7 @@ impl Shared {
             let fatal = fatal.clone();
             move |violation| fatal.raise_violation("read", violation)
         };
-        Shared {
+        MemberHandles {
             identity,
             policies: Arc::default(),
             lease_keys,
@@ -127,8 +127,8 @@ impl Shared {
 
     /// The only member of a new cluster, without threads.
     #[cfg(test)]
-    pub(crate) fn of_new_member() -> Shared {
+    pub(crate) fn of_new_member() -> MemberHandles {
         let metrics = Metrics::new().expect("metrics");
-        Shared::new(StateMachine::of_new_member(), 1, BootClock::System, metrics)
+        MemberHandles::new(StateMachine::of_new_member(), 1, BootClock::System, metrics)
     }
 }

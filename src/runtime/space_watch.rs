@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::space::{INTERVAL, on_disk_bytes, reserve_bytes};
 use crate::os::disk_space::DiskSpace;
 use crate::os::task;
 
 /// Checks the disks of `directories` until the future is dropped.
-pub(crate) async fn run(directories: Vec<PathBuf>, shared: Shared) {
+pub(crate) async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -19,7 +19,7 @@ pub(crate) async fn run(directories: Vec<PathBuf>, shared: Shared) {
     }
 }
 
-fn look(directories: &[PathBuf], shared: &Shared) {
+fn look(directories: &[PathBuf], shared: &MemberHandles) {
     // Read the writes in progress first, then the applied ones: a write applied in between is
     // counted twice rather than missed.
     let under_way_bytes = on_disk_bytes(shared.waiters.bytes() as u64);

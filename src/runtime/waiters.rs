@@ -231,12 +231,12 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(7);
+    const TIMEOUT: Duration = Duration::from_secs(7);
 
     /// Registers commands until the limit is reached.
     fn fill(waiters: &Waiters) -> Vec<oneshot::Receiver<Answer>> {
         let register = || {
-            let (header, until) = (waiters.next_header(), Instant::now() + PATIENCE);
+            let (header, until) = (waiters.next_header(), Instant::now() + TIMEOUT);
             waiters.register(&header, PENDING_BYTES_MAX / 4, 1, until, None).ok()
         };
         std::iter::from_fn(register).collect()
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(fill(&waiters).len(), 4);
         waiters.connection_broke();
         assert_eq!(fill(&waiters).len(), 0);
-        tokio::time::advance(PATIENCE).await;
+        tokio::time::advance(TIMEOUT).await;
         assert_eq!(fill(&waiters).len(), 4);
     }
 
@@ -258,7 +258,7 @@ mod tests {
         let waiters = Waiters::new(1, 1);
         waiters.connection_broke();
         assert_eq!(fill(&waiters).len(), 4);
-        tokio::time::advance(2 * PATIENCE).await;
+        tokio::time::advance(2 * TIMEOUT).await;
         assert_eq!(fill(&waiters).len(), 0);
     }
 }

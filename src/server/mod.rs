@@ -362,7 +362,7 @@ impl Server {
     pub async fn shutdown(mut self) -> Result<(), Fatal> {
         let _slow = paused_clock::slow_down();
         self.closing.log("closing etcd server");
-        self.engine.resign().await;
+        self.engine.transfer_leadership().await;
         self.stop.begin();
         for listener in self.listeners.drain(..) {
             // An error means that the listener's task panicked, so it has ended too.

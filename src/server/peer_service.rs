@@ -34,7 +34,7 @@ use crate::runtime::messages::{Proposal, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
 use crate::runtime::stop_file::StopFile;
 use crate::snapshot::transfer::OutgoingSnapshots;
-use crate::state::{Access, level};
+use crate::state::{Access, protocol};
 
 /// How long a request waits for a majority to confirm the member list, or that authentication is off.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -182,7 +182,7 @@ impl Receiver for PeerService {
             // Reject a proposal that cannot be decoded: it would stop every member that applies it.
             // Derive the membership change from the command itself, not from what the sender says
             // about it.
-            let Ok(decoded) = level::decode(&command) else {
+            let Ok(decoded) = protocol::decode(&command) else {
                 refuse(sequence);
                 continue;
             };

@@ -21,7 +21,7 @@ use crate::os::task;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::waiters::Waiters;
 use crate::runtime::watch_hub::HubHandle;
 use crate::trace::Export;
@@ -135,7 +135,7 @@ impl Threads {
 
 /// After a fatal error, fails all waiting requests and refuses new ones.
 pub(super) async fn end_on_fatal(
-    shared: Shared,
+    shared: MemberHandles,
     hub: HubHandle,
     raft: Mailbox<RaftInput>,
     stop: watch::Sender<bool>,
@@ -170,7 +170,7 @@ pub(super) fn spawn(
         .map_err(StartError::Thread)
 }
 
-/// Starts a task that can reach an invariant outside of [`Shared::read`]. A violation stops the server.
+/// Starts a task that can reach an invariant outside of [`MemberHandles::read`]. A violation stops the server.
 pub(super) fn spawn_task(
     name: &'static str,
     fatal: &FatalCell,

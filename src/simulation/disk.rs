@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::Failure;
 use super::random::Random;
 use crate::log::{
-    Fault, FaultyLog, HardState, LogStore as _, Mark, MemoryDisk, MemoryLog, Recovered,
+    Fault, FaultyLog, HardState, LogId, LogStore as _, MemoryDisk, MemoryLog, Recovered,
 };
 use crate::snapshot::records;
 use crate::startup::recover;
@@ -81,7 +81,7 @@ impl Disk {
     }
 
     /// Whether a log entry is durable, or was durable before it was truncated.
-    pub(super) fn holds(&self, entry: Mark) -> bool {
+    pub(super) fn holds(&self, entry: LogId) -> bool {
         self.log.holds(entry)
     }
 

@@ -70,7 +70,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::log::Mark;
+    use crate::log::LogId;
     use crate::pb::etcdserverpb::{CompactionRequest, PutRequest};
     use crate::pb::kvorumpb::{Command, command::Request};
     use crate::state::Effects;
@@ -78,7 +78,7 @@ mod tests {
 
     fn apply(state: &StateLock, request: Request) {
         let mut state = state.write();
-        let entry = Mark { index: state.applied().index + 1, term: 1 };
+        let entry = LogId { index: state.applied().index + 1, term: 1 };
         let command = Command { request: Some(request), ..Command::default() };
         state.apply(entry, command, &mut Effects::default()).expect("applied");
     }

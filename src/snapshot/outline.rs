@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use crate::error::Error;
 use crate::lease::Lessor;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::pb::kvorumpb::Identity;
 use crate::state::auth::access;
 use crate::state::members::Members;
 use crate::state::{Access, AuthStore, StateMachine};
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// Each field has the result of the method with its name, of the state machine or of its store.
 pub(crate) struct Outline {
-    pub applied: Mark,
+    pub applied: LogId,
     pub revision: i64,
     pub compact_revision: i64,
     pub keys_total: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Outline {
     pub cluster_version: String,
     pub downgrade_target: Option<String>,
     pub versions_set_at: u64,
-    pub level: Level,
+    pub protocol: ProtocolVersion,
     pub members: Arc<Members>,
     pub auth: Arc<AuthStore>,
 }
@@ -48,7 +48,7 @@ impl Outline {
             cluster_version: state.cluster_version().to_owned(),
             downgrade_target: state.downgrade_target().map(str::to_owned),
             versions_set_at: state.versions_set_at(),
-            level: state.level(),
+            protocol: state.protocol(),
             members: same_members.map_or_else(|| Arc::new(members.clone()), Arc::clone),
             auth: same_auth.map_or_else(|| Arc::new(auth.clone()), Arc::clone),
         }

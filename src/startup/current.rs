@@ -47,7 +47,7 @@ use std::path::Path;
 
 use super::directories::OnDisk;
 use super::error::{Lost, OpenError};
-use crate::log::{Log, LogError, Mark, REACHES_UNKNOWN};
+use crate::log::{Log, LogError, LogId, REACHES_UNKNOWN};
 use crate::pb::kvorumpb::CheckpointHead;
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{DiskGenerations, SledStorage, StorageError};
@@ -150,7 +150,7 @@ fn joins(
         return Ok(false);
     }
     let identity = records::identity(head);
-    let applied = Mark { index: head.applied_index, term: head.applied_term };
+    let applied = LogId { index: head.applied_index, term: head.applied_term };
     let log = match Log::open_unread(disk.log_options(identity, reaches)) {
         Ok((_, log)) => log,
         Err(error @ (LogError::Damaged { .. } | LogError::Missing { .. })) => {

@@ -39,7 +39,7 @@ use super::stage::{NewMember, Source, StageError, StagingDirectory};
 use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::marker;
 use crate::etcd_files::wal::{self, Change, Unapplied, Wal, WalError};
-use crate::log::{BOOTSTRAP, Entry, HardState, Identity, Log, Mark};
+use crate::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId};
 use crate::os::file_lock::FileLock;
 use crate::os::files;
 use crate::storage::DiskGenerations;
@@ -318,7 +318,7 @@ fn plan(
             entries: Vec::new(),
         });
     }
-    let mark = Mark {
+    let mark = LogId {
         index: applied.max(BOOTSTRAP.index + 1),
         // Databases from before etcd 3.5 do not store the term.
         term: [contents.term, wal.term, BOOTSTRAP.term]
@@ -345,7 +345,7 @@ fn plan(
 /// in its log. If an entry cannot be applied, returns what it changes, and its index.
 fn entries(
     unapplied: Vec<Unapplied>,
-    mark: Mark,
+    mark: LogId,
     is_forced: bool,
 ) -> Result<Vec<Entry>, (&'static str, u64)> {
     let mut last = mark;
@@ -358,7 +358,7 @@ fn entries(
             Change::Members => return Err(("the members", index)),
             Change::Other => return Err(("data that this version does not know", index)),
         };
-        last = Mark { index: last.index + 1, term: last.term.max(term) };
+        last = LogId { index: last.index + 1, term: last.term.max(term) };
         entries.push(Entry {
             index: last.index,
             term: last.term,

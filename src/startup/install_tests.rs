@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::recover::{self, Bootstrap, Place, Recovery};
-use crate::log::{BOOTSTRAP, Entry, HardState, Mark};
+use crate::log::{BOOTSTRAP, Entry, HardState, LogId};
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::pb::etcdserverpb::PutRequest;
@@ -24,7 +24,7 @@ use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
 use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointReason, CheckpointTask, Install, RaftInput};
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::timing::SyncTimes;
 use crate::snapshot::records;
 use crate::snapshot::state_lock::StateLock;
@@ -62,7 +62,7 @@ fn other_state(entries: u64) -> StateMachine {
         let key = Bytes::from(format!("key {index}"));
         let put = PutRequest { key, value: "v".into(), ..PutRequest::default() };
         let command = Command { request: Some(Request::Put(put)), ..Command::default() };
-        state.apply(Mark { index, term: 2 }, command, &mut Effects::default()).expect("applied");
+        state.apply(LogId { index, term: 2 }, command, &mut Effects::default()).expect("applied");
     }
     state
 }
@@ -82,7 +82,7 @@ fn install_of(received_snapshot: ReceivedSnapshot, index: u64) -> (Install, ones
     let (done, in_force) = oneshot::channel();
     let hard_state = HardState { term: 3, vote: 9, commit: index };
     (
-        Install { received_snapshot, mark: Mark { index, term: 2 }, hard_state, number: 5, done },
+        Install { received_snapshot, mark: LogId { index, term: 2 }, hard_state, number: 5, done },
         in_force,
     )
 }
@@ -122,7 +122,7 @@ impl Bench {
         let applied = state.applied();
         let durable_revision = state.store().revision();
         let metrics = Metrics::new().expect("metrics");
-        let shared = Shared::new(state, 1, BootClock::System, metrics);
+        let shared = MemberHandles::new(state, 1, BootClock::System, metrics);
         let (raft, persisted) = mailbox();
         let (log_sender, tasks) = mpsc::channel();
         let sync_times = SyncTimes::new(Duration::from_secs(1), Duration::from_secs(10));

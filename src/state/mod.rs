@@ -9,7 +9,7 @@
 //! * `txn`: executes puts, deletes, ranges and transactions.
 //! * `chunks`: splits a streamed range into messages.
 //! * `downgrade`: the rules for the cluster version and for downgrades.
-//! * `level`: which members can apply a command.
+//! * `protocol`: which members can apply a command.
 //! * [`members`]: the members of the cluster.
 //! * `reconfig`: checks whether a membership change is safe now.
 //! * `rolling`: a hash that differs between members that applied entries differently.
@@ -21,9 +21,9 @@ mod by_value;
 pub(crate) mod check;
 pub(crate) mod chunks;
 pub(crate) mod downgrade;
-pub(crate) mod level;
 pub(crate) mod machine;
 pub mod members;
+pub(crate) mod protocol;
 pub(crate) mod reconfig;
 pub(crate) mod response;
 pub(crate) mod rolling;

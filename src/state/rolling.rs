@@ -16,7 +16,7 @@
 
 use prost::Message as _;
 
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::mvcc::Revision;
 use crate::pb::kvorumpb::MemberRecord;
 use crate::pb::leasepb;
@@ -43,7 +43,7 @@ pub struct RollingHash(pub u64);
 
 impl RollingHash {
     /// Adds an entry, whatever it does.
-    pub fn entry(&mut self, entry: Mark) {
+    pub fn entry(&mut self, entry: LogId) {
         self.fold([ENTRY, entry.index, entry.term]);
     }
 
@@ -124,9 +124,9 @@ mod tests {
         let at = |main, sub| Revision { main, sub };
         let folds: &[&dyn Fn(&mut RollingHash)] = &[
             &|_| {},
-            &|hash| hash.entry(Mark { index: 1, term: 1 }),
-            &|hash| hash.entry(Mark { index: 1, term: 2 }),
-            &|hash| hash.entry(Mark { index: 2, term: 1 }),
+            &|hash| hash.entry(LogId { index: 1, term: 1 }),
+            &|hash| hash.entry(LogId { index: 1, term: 2 }),
+            &|hash| hash.entry(LogId { index: 2, term: 1 }),
             &|hash| hash.record(at(1, 0), false, b"kv"),
             &|hash| hash.record(at(1, 0), true, b"kv"),
             &|hash| hash.record(at(1, 1), false, b"kv"),
@@ -163,7 +163,7 @@ mod tests {
     fn a_difference_never_goes_away() {
         let (mut one, mut other) = (RollingHash(1), RollingHash(1 << 63));
         for index in 1..=100_000 {
-            let entry = Mark { index, term: 1 };
+            let entry = LogId { index, term: 1 };
             one.entry(entry);
             other.entry(entry);
             assert_ne!(one, other, "after entry {index}");

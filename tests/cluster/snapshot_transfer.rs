@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kvorum::log::Mark;
+use kvorum::log::LogId;
 use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest};
 use kvorum::pb::kvorumpb::peer_client::PeerClient;
 use kvorum::pb::kvorumpb::{Command, SnapshotChunk, SnapshotProgress, command::Request};
@@ -28,7 +28,7 @@ const BYTES_PER_SEC: u64 = 256 << 20;
 
 fn apply(state: &StateLock, request: Request) {
     let mut state = state.write();
-    let entry = Mark { index: state.applied().index + 1, term: 1 };
+    let entry = LogId { index: state.applied().index + 1, term: 1 };
     let command = Command { request: Some(request), ..Command::default() };
     state.apply(entry, command, &mut Effects::default()).unwrap();
     // As the checkpoint does, now and then.

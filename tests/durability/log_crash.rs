@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use kvorum::log::{Entry, HardState, Identity, Log, LogError, LogStore, Mark, Options, Recovered};
+use kvorum::log::{Entry, HardState, Identity, Log, LogError, LogId, LogStore, Options, Recovered};
 use kvorum::random::Rng;
 
 use crate::common::process::Process;
@@ -55,7 +55,7 @@ fn writer() {
         log.sync().unwrap();
         if last > start + 300 {
             start = last - 100;
-            log.truncate_prefix(Mark { index: start, term: 1 }).unwrap();
+            log.truncate_prefix(LogId { index: start, term: 1 }).unwrap();
         }
         writeln!(out, "synced {last} {start}").unwrap();
         out.flush().unwrap();

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kvorum::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogStore, Mark, Options};
+use kvorum::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore, Options};
 use kvorum::random::Rng;
 use kvorum::snapshot::{records, transfer};
 use kvorum::state::StateMachine;
@@ -33,7 +33,7 @@ fn written_log() -> Vec<(String, Vec<u8>)> {
         log.append(&[entry], Some(hard_state)).unwrap();
         log.sync().unwrap();
     }
-    log.truncate_prefix(Mark { index: 5, term: 1 }).unwrap();
+    log.truncate_prefix(LogId { index: 5, term: 1 }).unwrap();
     log.close().unwrap();
     drop(log);
     let paths = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());

@@ -9,7 +9,7 @@ use http::Request;
 use http_body_util::BodyExt as _;
 use kvorum::Error;
 use kvorum::api::http::Versions;
-use kvorum::log::Mark;
+use kvorum::log::LogId;
 use kvorum::metrics::Metrics;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::kvorumpb::snapshot_chunk::Part;
@@ -206,7 +206,7 @@ fn commands() {
             let Ok(mut command) = Command::decode(bytes.as_slice()) else { continue };
             command.identity = command.identity.filter(|_| rng.chance(50));
             let _ =
-                state.apply(Mark { index, term: sample::TERM }, command, &mut Effects::default());
+                state.apply(LogId { index, term: sample::TERM }, command, &mut Effects::default());
         }
         sample::use_state(&mut state);
     });

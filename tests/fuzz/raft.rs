@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum::log::{BOOTSTRAP, HardState, Mark};
+use kvorum::log::{BOOTSTRAP, HardState, LogId};
 use kvorum::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
 use kvorum::random::Rng;
 
@@ -22,7 +22,7 @@ struct Stopped;
 
 struct Member {
     node: Node,
-    applied: Mark,
+    applied: LogId,
     configuration: Configuration,
     reads: u8,
 }
@@ -73,7 +73,7 @@ impl Cluster {
                     node.change_applied(entry.index, true).map_err(|_| Stopped)?;
                     configuration.learners = vec![LEARNER];
                 }
-                *applied = Mark { index: entry.index, term: entry.term };
+                *applied = LogId { index: entry.index, term: entry.term };
             }
             if !effects.committed.is_empty() {
                 node.applied(applied.index);

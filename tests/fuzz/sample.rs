@@ -1,7 +1,7 @@
 //! A state with something of everything, and the commands that lead to it.
 
 use bytes::Bytes;
-use kvorum::log::Mark;
+use kvorum::log::LogId;
 use kvorum::mvcc::KeyRange;
 use kvorum::pb::authpb::{Permission, UserAddOptions};
 use kvorum::pb::etcdserverpb::compare::TargetUnion;
@@ -164,7 +164,7 @@ pub(crate) fn new_state() -> StateMachine {
 pub(crate) fn state() -> StateMachine {
     let mut state = new_state();
     for (index, command) in (2..).zip(commands()) {
-        let _ = state.apply(Mark { index, term: TERM }, command, &mut Effects::default());
+        let _ = state.apply(LogId { index, term: TERM }, command, &mut Effects::default());
     }
     assert!(
         state.auth().is_enabled() && state.lessor().exists(7) && state.store().keys_total() > 5
@@ -181,8 +181,8 @@ pub(crate) fn use_state(state: &mut StateMachine) {
         store.scan(&all, at, usize::MAX, usize::MAX, &mut |_, _| found += 1);
         assert_eq!(store.count(&all, at, usize::MAX), Some(found), "at {at}");
     }
-    let Mark { index, term } = state.applied();
-    let next = Mark { index: index.saturating_add(1), term };
+    let LogId { index, term } = state.applied();
+    let next = LogId { index: index.saturating_add(1), term };
     for request in [
         Request::Put(put("k4", "new", 7)),
         Request::DeleteRange(DeleteRangeRequest {

@@ -21,7 +21,7 @@ use super::proof::Proof;
 use super::received::Received;
 use super::slow::Cause;
 use super::stops::Stops;
-use super::{Response, Shared, span};
+use super::{InterceptorState, Response, span};
 use crate::api::status::status;
 use crate::error::Error;
 use crate::metrics::GrpcMethod;
@@ -39,7 +39,7 @@ pub(super) struct Accounting {
     /// The body of the request fills it.
     pub(super) received: Arc<Mutex<Received>>,
     pub(super) proof: Proof,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<InterceptorState>,
     pub(super) method: Arc<GrpcMethod>,
     pub(super) path: Option<http::uri::PathAndQuery>,
     /// `None` for calls in the same process.

@@ -13,7 +13,7 @@ use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use tonic::Status;
 
-use super::Shared;
+use super::InterceptorState;
 use super::received::{PREFIX_BYTES, Received};
 use crate::metrics::GrpcMethod;
 
@@ -22,7 +22,7 @@ use crate::metrics::GrpcMethod;
 pub(in crate::api) struct RequestBody {
     pub(super) body: axum::body::Body,
     pub(super) messages: Messages,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<InterceptorState>,
     pub(super) method: Arc<GrpcMethod>,
     /// What [`RequestBody::peek_only_message`] has read. The body returns it first.
     pub(super) peeked: VecDeque<Polled>,

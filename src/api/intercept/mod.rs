@@ -112,11 +112,11 @@ pub(super) struct Settings {
 /// A `tower` service that checks and counts calls and passes them to the gRPC services.
 pub(super) struct Intercept<D> {
     services: Arc<D>,
-    shared: Arc<Shared>,
+    shared: Arc<InterceptorState>,
 }
 
 /// State that all calls share. Calls do not change it, except to start the leader check and to count slow calls.
-struct Shared {
+struct InterceptorState {
     settings: Settings,
     metrics: Arc<Metrics>,
     /// Sends a value each time the streams that require a leader must end.
@@ -133,7 +133,7 @@ impl<D> Clone for Intercept<D> {
 
 impl<D: Dispatch> Intercept<D> {
     pub(super) fn new(services: D, settings: Settings, metrics: Arc<Metrics>) -> Intercept<D> {
-        let shared = Shared {
+        let shared = InterceptorState {
             settings,
             metrics,
             leader_lost: watch::Sender::new(()),

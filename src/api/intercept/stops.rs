@@ -15,7 +15,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::super::status::status;
-use super::Shared;
+use super::InterceptorState;
 use super::grpc_timeout;
 use crate::error::Error;
 use crate::os::task;
@@ -41,15 +41,15 @@ pub(crate) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> 
 }
 
 /// Returns a stream that yields when streams that require a leader must end. The first such stream
-/// starts the task that checks for a leader. The task ends together with `Shared`.
-pub(super) fn watch_leader(shared: &Arc<Shared>) -> WatchStream<()> {
+/// starts the task that checks for a leader. The task ends together with `InterceptorState`.
+pub(super) fn watch_leader(shared: &Arc<InterceptorState>) -> WatchStream<()> {
     if !shared.watching_leader.swap(true, Ordering::Relaxed) {
         task::spawn(look_for_leader(Arc::downgrade(shared)));
     }
     WatchStream::from_changes(shared.leader_lost.subscribe())
 }
 
-async fn look_for_leader(shared: Weak<Shared>) {
+async fn look_for_leader(shared: Weak<InterceptorState>) {
     let mut leaderless = 0;
     while let Some(period) = shared.upgrade().map(|shared| shared.settings.election_timeout) {
         tokio::time::sleep(period).await;

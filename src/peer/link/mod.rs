@@ -38,18 +38,18 @@ use tonic::{Status, Streaming};
 
 use self::route::{Connection, Route};
 use super::directories::{DirectoryIds, Refused};
-use super::identity::{level_of, responder_of};
+use super::identity::{protocol_of, responder_of};
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
     ACCEPT_TIMEOUT, BadUrl, Client, Contact, FIRST_RECONNECT_PAUSE, Found, LINGER, Lane,
-    PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, Shared, refusal,
+    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::os::task;
 use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, Proposal, RaftMessagesReply};
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// The link to a peer. Dropping it closes the connection after the queued messages are sent, or
 /// after [`LINGER`].
@@ -62,7 +62,7 @@ pub(super) struct Link {
 
 /// Data shared by a link and its task.
 struct State {
-    shared: Arc<Shared>,
+    shared: Arc<LinkContext>,
     /// The member ID of the peer.
     id: u64,
     /// Its URLs in the member list.
@@ -82,7 +82,7 @@ struct Standing {
     reverse: Option<Reverse>,
     contact: Option<(Contact, watch::Sender<()>)>,
     /// The level that the peer had when it was last heard.
-    level: Option<Level>,
+    protocol: Option<ProtocolVersion>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
     /// may use them.
     dropped: bool,
@@ -92,7 +92,7 @@ struct Standing {
 struct Opened {
     replies: Streaming<RaftMessagesReply>,
     /// The level of the peer.
-    level: Level,
+    protocol: ProtocolVersion,
     /// Whether the call lacks the ID of this member's directory. Then it ends before the first promise.
     is_unused: bool,
 }
@@ -116,7 +116,7 @@ enum Broken {
 
 impl Link {
     /// Starts connecting.
-    pub(super) fn new(shared: Arc<Shared>, address: &MemberRecord) -> Link {
+    pub(super) fn new(shared: Arc<LinkContext>, address: &MemberRecord) -> Link {
         let metrics = shared.metrics.peer(shared.identity.member_id, address.id);
         metrics.known.set(1);
         let state = Arc::new(State {
@@ -171,13 +171,13 @@ impl Link {
         Some(self.state.standing.lock().calls.as_ref()?.client(of))
     }
 
-    pub(super) fn level(&self) -> Option<Level> {
-        self.state.standing.lock().level
+    pub(super) fn protocol(&self) -> Option<ProtocolVersion> {
+        self.state.standing.lock().protocol
     }
 
     /// Notes the level in a call of the peer, unless the peer has answered this link.
-    pub(super) fn note_level(&self, level: Level) {
-        self.state.standing.lock().level.get_or_insert(level);
+    pub(super) fn note_protocol(&self, protocol: ProtocolVersion) {
+        self.state.standing.lock().protocol.get_or_insert(protocol);
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
@@ -295,7 +295,7 @@ impl State {
         let opened = async {
             let (metadata, answer, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
-            let (cluster_id, level) = (answer.cluster_id, level_of(&answer));
+            let (cluster_id, protocol) = (answer.cluster_id, protocol_of(&answer));
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
@@ -303,8 +303,8 @@ impl State {
                 directories.connect(responder, theirs.as_ref(), &answer.members).await?;
                 // Another member at this address refuses the stream below, and says why.
                 if responder == self.id {
-                    self.standing.lock().level = Some(level);
-                    if level < *self.shared.level.borrow() {
+                    self.standing.lock().protocol = Some(protocol);
+                    if protocol < *self.shared.protocol.borrow() {
                         return Err(refusal::too_old(self.id).into());
                     }
                 }
@@ -312,7 +312,7 @@ impl State {
             let is_unused = directories.known().is_unused();
             let until = is_unused.then(|| Arc::clone(directories.has_promised()));
             match client.messages(self.queue.connect(self.metrics.clone(), until)).await {
-                Ok(replies) => Ok(Opened { replies: replies.into_inner(), level, is_unused }),
+                Ok(replies) => Ok(Opened { replies: replies.into_inner(), protocol, is_unused }),
                 Err(status) if is_same_cluster => Err(Broken::Status(status)),
                 Err(status) => Err(Broken::OtherCluster(cluster_id, status)),
             }
@@ -356,7 +356,7 @@ impl State {
         opened: &mut Opened,
         connection: &Connection,
     ) -> Result<Option<Connection>, Broken> {
-        let mut used = self.shared.level.subscribe();
+        let mut used = self.shared.protocol.subscribe();
         // The level may have changed while the stream was opened.
         used.mark_changed();
         let (mut search, mut listed) = (Box::pin(self.find_listed_url(connection)), None);
@@ -381,7 +381,7 @@ impl State {
                     self.queue.interrupt();
                 }
                 Ok(()) = used.changed() => {
-                    if opened.level < *used.borrow() {
+                    if opened.protocol < *used.borrow() {
                         return Err(refusal::too_old(self.id).into());
                     }
                 }

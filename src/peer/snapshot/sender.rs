@@ -80,7 +80,7 @@ where
 {
     let (chunks, queue) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let begin = begin_of(snapshot, message);
-    let mut call = Call { chunks, progress: None };
+    let mut call = SnapshotCall { chunks, progress: None };
     call.push(Part::Begin(begin)).await?;
     let answered = timeout(STALL_MAX, client.snapshot(ReceiverStream::new(queue))).await;
     let answered = answered.map_err(|_| SendError::Stalled)??;
@@ -124,16 +124,16 @@ async fn seek<I: SnapshotSource>(
 }
 
 /// The sender's side of the call.
-struct Call {
+struct SnapshotCall {
     chunks: mpsc::Sender<SnapshotChunk>,
     progress: Option<tonic::Streaming<SnapshotProgress>>,
 }
 
-impl Call {
+impl SnapshotCall {
     /// Queues a chunk as soon as there is room. If the receiver has ended the call, returns its
     /// error.
     async fn push(&mut self, part: Part) -> Result<(), SendError> {
-        let Call { chunks, progress } = self;
+        let SnapshotCall { chunks, progress } = self;
         let room = timeout(STALL_MAX, async {
             loop {
                 tokio::select! {

@@ -54,7 +54,7 @@ impl Two {
         two.slow = vec![stays];
         two.node(stays).propose_change(Change::Remove(removed), "bye".into()).unwrap();
         two.settle();
-        two.node(stays).transfer_leader(removed);
+        two.node(stays).transfer_leadership_to(removed);
         two.settle();
         let written = two.unfinished.remove(&stays).unwrap();
         two.node(stays).persisted(*written.last().unwrap());

@@ -7,11 +7,11 @@ use raft::eraftpb::MessageType;
 
 use super::cache::applied_bytes_max;
 use super::*;
-use crate::log::Mark;
+use crate::log::LogId;
 
 mod from_disk_tests;
-mod hand_over_tests;
 mod last_voter_tests;
+mod leader_transfer_tests;
 mod link_tests;
 mod random_turns_tests;
 mod read_tests;
@@ -31,7 +31,7 @@ fn context(number: u64) -> [u8; 24] {
     context
 }
 
-fn lone(hard_state: HardState, start: Mark, entries: Vec<Entry>, applied: u64) -> Node {
+fn lone(hard_state: HardState, start: LogId, entries: Vec<Entry>, applied: u64) -> Node {
     Node::new(Start {
         id: 7,
         election_ticks: 10,
@@ -50,7 +50,7 @@ fn lone(hard_state: HardState, start: Mark, entries: Vec<Entry>, applied: u64) -
 }
 
 fn empty() -> Node {
-    lone(HardState::default(), Mark::default(), vec![], 0)
+    lone(HardState::default(), LogId::default(), vec![], 0)
 }
 
 /// Carries out all effects. Returns the committed entries.
@@ -151,7 +151,7 @@ fn a_restarted_node_applies_what_the_checkpoint_lacks() {
         (4..=6).map(|index| command_entry(index, 2, Bytes::from(vec![index as u8]))).collect();
     // The commit index on disk is lower than the applied index, so it is raised.
     let hard_state = HardState { term: 2, vote: 7, commit: 3 };
-    let mut node = lone(hard_state, Mark { index: 3, term: 2 }, entries, 5);
+    let mut node = lone(hard_state, LogId { index: 3, term: 2 }, entries, 5);
     node.campaign().expect("campaign");
     let committed = settle(&mut node);
     let indexes: Vec<_> =
@@ -163,7 +163,7 @@ fn a_restarted_node_applies_what_the_checkpoint_lacks() {
 #[test]
 fn a_node_continues_in_the_term_of_its_last_entry() {
     let entries = vec![command_entry(1, 5, Bytes::new())];
-    let mut node = lone(HardState { term: 2, vote: 7, commit: 0 }, Mark::default(), entries, 0);
+    let mut node = lone(HardState { term: 2, vote: 7, commit: 0 }, LogId::default(), entries, 0);
     lead(&mut node);
     assert_eq!(node.term(), 6);
 }
@@ -171,7 +171,7 @@ fn a_node_continues_in_the_term_of_its_last_entry() {
 #[test]
 fn terms_and_indexes_out_of_order_violate_an_invariant() {
     let hard = |term, vote, commit| HardState { term, vote, commit };
-    let start = Mark { index: 4, term: 2 };
+    let start = LogId { index: 4, term: 2 };
     let cache = || LogCache::new(start, vec![], hard(2, 7, 4), &Configuration::default());
     for (index, term, is_valid) in [(5, 2, true), (4, 2, false), (6, 2, false), (5, 1, false)] {
         let append = || cache().append(&[command_entry(index, term, Bytes::new())]);
@@ -192,7 +192,7 @@ fn a_log_that_lost_its_end_is_refused() {
         pre_vote: true,
         seed: 0,
         hard_state: HardState { term: 2, vote: 7, commit: 9 },
-        start: Mark { index: 3, term: 2 },
+        start: LogId { index: 3, term: 2 },
         unread: vec![],
         entries: vec![],
         applied: 3,
@@ -292,7 +292,7 @@ struct Cluster {
 
 type Loses = dyn Fn(u64, &Outgoing) -> bool;
 
-const BEGIN: Mark = Mark { index: 1, term: 1 };
+const BEGIN: LogId = LogId { index: 1, term: 1 };
 
 /// A member of a new cluster.
 fn begun(id: u64, configuration: Configuration) -> Node {
@@ -474,7 +474,7 @@ fn a_member_of_an_old_term_still_makes_a_majority() {
     let other = 6 - first - behind;
     three.cut_off = vec![behind];
     for (from, to) in [(first, other), (other, first), (first, other)] {
-        three.node(from).transfer_leader(to);
+        three.node(from).transfer_leadership_to(to);
         three.settle();
         assert!(three.node(to).role.is_leader);
     }
@@ -621,7 +621,7 @@ fn the_leaders_own_disk_does_not_hold_up_a_majority() {
 
     // It also keeps up with the next leader.
     let next = 1 + leader % 3;
-    three.node(leader).transfer_leader(next);
+    three.node(leader).transfer_leadership_to(next);
     three.settle();
     three.node(next).propose(Bytes::from_static(b"two")).unwrap();
     three.settle();
@@ -767,7 +767,7 @@ fn a_member_that_is_far_behind_is_sent_a_snapshot_that_was_offered() {
         three.tick();
     }
     assert!(three.wanted.contains(&behind));
-    let mark = Mark { index: three.node(leader).committed(), term: three.node(leader).term() };
+    let mark = LogId { index: three.node(leader).committed(), term: three.node(leader).term() };
     let configuration = Configuration { voters: vec![1, 2, 3], learners: vec![] };
     three.node(leader).offer_snapshot(behind, mark, &configuration);
     for _ in 0..3 {
@@ -796,7 +796,7 @@ struct OneBehind {
     leader: u64,
     behind: u64,
     /// The last entry of the snapshot offered to that member.
-    mark: Mark,
+    mark: LogId,
 }
 
 impl OneBehind {
@@ -804,13 +804,13 @@ impl OneBehind {
         let mut three = Cluster::new();
         let leader = three.elect();
         let behind = 1 + leader % 3;
-        let mut all = OneBehind { three, leader, behind, mark: Mark::default() };
+        let mut all = OneBehind { three, leader, behind, mark: LogId::default() };
         all.three.cut_off = vec![behind];
         all.write(20);
         all.three.cut_off.clear();
         let leader = all.leader();
         let (index, term) = (leader.committed(), leader.term());
-        all.mark = Mark { index, term };
+        all.mark = LogId { index, term };
         all
     }
 
@@ -828,16 +828,16 @@ impl OneBehind {
 
     /// Makes another member the leader. The member that is behind learns this, but gets no
     /// snapshot.
-    fn hand_over(&mut self) {
+    fn change_leader(&mut self) {
         let next = 6 - self.leader - self.behind;
-        self.leader().transfer_leader(next);
+        self.leader().transfer_leadership_to(next);
         self.three.settle();
         self.leader = next;
         assert!(self.leader().role.is_leader);
         self.write(1);
         let leader = self.leader();
         let (index, term) = (leader.committed(), leader.term());
-        self.mark = Mark { index, term };
+        self.mark = LogId { index, term };
     }
 
     /// Raft requests a snapshot, gets an offer as of `mark`, and sends it.
@@ -883,9 +883,9 @@ impl OneBehind {
         self.three.cut_off = vec![behind];
     }
 
-    fn report(&mut self, is_in_force: bool) {
+    fn report(&mut self, is_installed: bool) {
         let (behind, index) = (self.behind, self.mark.index);
-        self.leader().report_snapshot(behind, index, is_in_force);
+        self.leader().report_snapshot(behind, index, is_installed);
     }
 
     /// Reconnects all members. The one that is behind must catch up without another snapshot.
@@ -1008,14 +1008,14 @@ fn what_became_of_an_earlier_snapshot_says_nothing_of_the_next() {
     all.three.loses_snapshots = true;
     all.send_snapshot();
     let earlier = all.mark;
-    all.hand_over();
-    all.hand_over();
+    all.change_leader();
+    all.change_leader();
     let behind = all.behind;
     // The snapshot is still offered, but can no longer be sent.
     all.leader().report_snapshot(behind, earlier.index, false);
     all.send_snapshot();
-    for is_in_force in [true, false] {
-        all.leader().report_snapshot(behind, earlier.index, is_in_force);
+    for is_installed in [true, false] {
+        all.leader().report_snapshot(behind, earlier.index, is_installed);
         assert_eq!(all.leader().snapshot_under_way(behind), Some(all.mark.index));
     }
     all.report(false);
@@ -1027,15 +1027,15 @@ fn a_snapshot_of_an_earlier_leader_is_as_good() {
     let mut all = OneBehind::new();
     all.three.loses_snapshots = true;
     all.send_snapshot();
-    let Mark { index, term } = all.mark;
+    let LogId { index, term } = all.mark;
     let message = snapshot(all.leader, all.behind, all.mark, vec![1, 2, 3]);
-    all.hand_over();
+    all.change_leader();
     all.three.tick();
     let behind = all.behind;
     assert!(all.three.node(behind).term() > term);
     assert!(all.three.node(behind).step_snapshot(&message).unwrap());
     all.three.settle();
-    all.mark = Mark { index, term };
+    all.mark = LogId { index, term };
     all.put_in_force();
     all.three.wanted.clear();
     all.assert_catches_up();
@@ -1045,7 +1045,7 @@ fn a_snapshot_of_an_earlier_leader_is_as_good() {
 fn a_probe_costs_what_it_carries_and_not_all_the_log() {
     let entries = (1..=10_000).map(|index| command_entry(index, 1, vec![0; 100].into())).collect();
     let cache = LogCache::new(
-        Mark::default(),
+        LogId::default(),
         entries,
         HardState::default(),
         &Configuration { voters: vec![1], learners: vec![] },
@@ -1213,7 +1213,7 @@ fn each_answer_of_a_member_that_is_probed_is_not_a_reason_to_send_it_everything(
 }
 
 /// The raft message for a snapshot of everything up to `mark`.
-fn snapshot(from: u64, to: u64, mark: Mark, voters: Vec<u64>) -> Vec<u8> {
+fn snapshot(from: u64, to: u64, mark: LogId, voters: Vec<u64>) -> Vec<u8> {
     let mut snapshot = raft::eraftpb::Snapshot::default();
     snapshot.mut_metadata().index = mark.index;
     snapshot.mut_metadata().term = mark.term;
@@ -1229,7 +1229,7 @@ fn snapshot(from: u64, to: u64, mark: Mark, voters: Vec<u64>) -> Vec<u8> {
 #[test]
 fn who_is_told_to_lead_campaigns_once_its_snapshot_is_in_force() {
     let mut three = Cluster::new();
-    let mark = Mark { index: 100, term: 5 };
+    let mark = LogId { index: 100, term: 5 };
     let timeout_now = bare(MessageType::MsgTimeoutNow, 2, 1, mark.term);
     three.cut_off = vec![1];
     assert!(three.node(1).step_snapshot(&snapshot(2, 1, mark, vec![1, 2, 3])).unwrap());
@@ -1248,8 +1248,8 @@ fn while_a_snapshot_is_put_in_force_another_is_not_taken() {
     let mut three = Cluster::new();
     // The other members do not have the entries that these snapshots refer to.
     three.cut_off = vec![1];
-    let first = snapshot(2, 1, Mark { index: 100, term: 5 }, vec![1, 2, 3]);
-    let second = snapshot(2, 1, Mark { index: 200, term: 5 }, vec![1, 2, 3]);
+    let first = snapshot(2, 1, LogId { index: 100, term: 5 }, vec![1, 2, 3]);
+    let second = snapshot(2, 1, LogId { index: 200, term: 5 }, vec![1, 2, 3]);
     assert!(three.node(1).step(&first).is_err(), "it has no snapshot");
     assert!(three.node(1).step_snapshot(&first).unwrap());
     three.settle();
@@ -1265,7 +1265,7 @@ fn while_a_snapshot_is_put_in_force_another_is_not_taken() {
 
 #[test]
 fn a_change_from_before_a_snapshot_does_not_change_the_snapshots_configuration() {
-    let mut node = lone(HardState::default(), Mark::default(), vec![], 0);
+    let mut node = lone(HardState::default(), LogId::default(), vec![], 0);
     lead(&mut node);
     node.propose_change(Change::Listen(9), Bytes::from_static(b"hello")).unwrap();
     let mut change = None;
@@ -1278,7 +1278,7 @@ fn a_change_from_before_a_snapshot_does_not_change_the_snapshots_configuration()
     let change = change.expect("it is committed").index;
 
     // Before the change is applied, a snapshot arrives from a leader that has removed 9 again.
-    let mark = Mark { index: 100, term: 5 };
+    let mark = LogId { index: 100, term: 5 };
     assert!(node.step_snapshot(&snapshot(8, 7, mark, vec![7, 8])).unwrap());
     let install = node.effects().unwrap().unwrap().install.unwrap();
     node.change_applied(change, true).unwrap();
@@ -1331,7 +1331,7 @@ fn a_leader_that_is_removed_leads_no_more() {
     three.slow = (1..=3).filter(|id| *id != removed).collect();
     let bye = Bytes::from_static(b"bye");
     three.node(proposes).propose_change(Change::Remove(removed), bye.clone()).unwrap();
-    three.node(proposes).transfer_leader(removed);
+    three.node(proposes).transfer_leadership_to(removed);
     three.settle();
     three.slow.clear();
     for (id, numbers) in std::mem::take(&mut three.unfinished) {
@@ -1379,7 +1379,8 @@ fn what_no_member_would_say_is_passed_over() {
     };
     let without_term =
         Message { entries: vec![entry(1, 0)].into(), ..message(MessageType::MsgAppend) };
-    let ahead = snapshot(leader, follower, Mark { index: last + 9, term: term + 1 }, vec![1, 2, 3]);
+    let ahead =
+        snapshot(leader, follower, LogId { index: last + 9, term: term + 1 }, vec![1, 2, 3]);
     let ahead = Message { term, ..Message::parse_from_bytes(&ahead).unwrap() };
     assert!(three.node(follower).step_snapshot(&ahead.write_to_bytes().unwrap()).is_err());
     let bad = [

@@ -120,7 +120,7 @@ impl Members {
                     self.messages.remove(&(id, other));
                     self.messages.remove(&(other, id));
                 }
-                12 => self.node(id).transfer_leader(other),
+                12 => self.node(id).transfer_leadership_to(other),
                 _ => {
                     if self.below(8) == 0 && !self.node(id).is_only_voter() {
                         let _ = self.node(id).propose_change(Change::Remove(other), "bye".into());

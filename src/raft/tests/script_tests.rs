@@ -67,7 +67,7 @@ impl goldenscript::Runner for Script {
             "tick" => (0..member()?).for_each(|_| self.cluster.tick()),
             "transfer" => {
                 let (from, to) = (member()?, member()?);
-                self.cluster.node(from).transfer_leader(to);
+                self.cluster.node(from).transfer_leadership_to(to);
                 self.cluster.settle();
             }
             "isolate" => self.cluster.cut_off = vec![member()?],

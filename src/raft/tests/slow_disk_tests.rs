@@ -43,7 +43,7 @@ fn a_member_keeps_up_with_a_new_leader_however_much_its_disk_lacks() {
         let (slow, next) = (if has_led { leader } else { follower }, 1 + follower % 3);
         three.slow = vec![slow];
         assert_eq!(keeps_up(&mut three, leader, slow, lacks), lacks);
-        three.node(leader).transfer_leader(next);
+        three.node(leader).transfer_leadership_to(next);
         three.settle();
         let writes = 2 * MAX_MESSAGES_IN_FLIGHT;
         assert_eq!(keeps_up(&mut three, next, slow, writes), writes, "{lacks}, {has_led}");
@@ -95,7 +95,7 @@ fn a_leader_that_resigns_during_writes_keeps_up_in_any_order_of_events() {
         assert_eq!(keeps_up(&mut three, slow, slow, 3), 3);
         let mut written = BTreeMap::new();
         for step in 0..600 {
-            assert!(step != 100 || three.node(slow).resign());
+            assert!(step != 100 || three.node(slow).transfer_leadership());
             let id = rng.pick(&[1, 2, 3]);
             let node = three.nodes.get_mut(&id).unwrap();
             match rng.below(12) {

@@ -22,12 +22,12 @@ use super::checkpoint_thread::Checkpointer;
 use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Worker};
 use super::messages::{ApplyTask, Flow, RaftInput};
 use super::resident::{Resident, VERSIONS_PER_STEP};
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::waiters::Answer;
 use super::watch_hub::Feed;
 use crate::error::Error;
 use crate::invariant::invariant;
-use crate::log::{Entry, Mark};
+use crate::log::{Entry, LogId};
 use crate::metrics::Op;
 use crate::pb::etcdserverpb::{PutRequest, request_op::Request as Operation};
 use crate::pb::kvorumpb::{Command, CommandHeader, command::Request};
@@ -36,7 +36,7 @@ use crate::snapshot::hashes::{HashJob, HashQueue};
 use crate::snapshot::rolling_hashes::At;
 use crate::snapshot::state_lock::WriteGuard;
 use crate::state::answer::{OpAnswer, TxnAnswer};
-use crate::state::level::{self, Unknown};
+use crate::state::protocol::{self, Unknown};
 use crate::state::txn::NeededValues;
 use crate::state::{Effects, LeaseChange, Outcome, Response, StateMachine, check};
 use crate::values;
@@ -85,7 +85,7 @@ impl CompactionPace {
 /// Everything the apply thread works with.
 pub(crate) struct ApplyThread {
     /// The member's shared data. Only this thread writes to the state.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// The thread's mailbox.
     pub tasks: Inbox<ApplyTask>,
     /// Notified of applied entries.
@@ -133,7 +133,7 @@ struct Removal {
 
 /// A decoded entry.
 struct Decoded {
-    entry: Mark,
+    entry: LogId,
     command: Option<Command>,
     /// Whether it also changes raft's configuration if it is accepted.
     is_change: bool,
@@ -197,7 +197,7 @@ impl Worker<ApplyTask> for Running {
         thread.checkpointer.count(decoded.iter().map(|decoded| decoded.bytes).sum());
         // A checkpoint that becomes due wakes the thread.
         let turn = thread.apply_under_lock(state, Duration::MAX, &mut decoded, progress);
-        let turn = turn.map(|()| Flow::GoOn);
+        let turn = turn.map(|()| Flow::Continue);
         Ok(self.or_stop(turn))
     }
 
@@ -234,8 +234,8 @@ impl ApplyThread {
     }
 
     fn take_turn(&mut self, progress: &mut Progress) -> Result<Flow, ApplyError> {
-        let mut flow = Flow::GoOn;
-        while flow == Flow::GoOn
+        let mut flow = Flow::Continue;
+        while flow == Flow::Continue
             && progress.entries.len() < ENTRIES_PER_LOCK
             && let Some(task) = self.tasks.next()
         {
@@ -273,7 +273,7 @@ impl ApplyThread {
             }
             ApplyTask::Stop => return Flow::Stop,
         }
-        Flow::GoOn
+        Flow::Continue
     }
 
     /// Applies entries and reports the results.
@@ -325,7 +325,7 @@ impl ApplyThread {
         let mut effects = Effects::default();
         let mut applied = Vec::with_capacity(decoded.len());
         let mut rolling_hashes = Vec::with_capacity(decoded.len());
-        let mut last = Mark::default();
+        let mut last = LogId::default();
         // Raft waits for the first entry of a term, for changes of its configuration, and for each step of the
         // replay at a start.
         let mut is_awaited = false;
@@ -444,7 +444,7 @@ impl ApplyThread {
     }
 
     /// Counts like etcd: keys for puts, operations for deletes.
-    fn count(&self, applied: &[Applied], effects: &Effects, last: Mark) {
+    fn count(&self, applied: &[Applied], effects: &Effects, last: LogId) {
         let metrics = &self.shared.metrics;
         metrics.server_proposals_applied_total.set(last.index as i64);
 
@@ -557,9 +557,9 @@ pub(crate) enum ApplyError {
 }
 
 fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
-    let mark = Mark { index: entry.index, term: entry.term };
+    let mark = LogId { index: entry.index, term: entry.term };
     let is_change = raft::is_change(entry);
-    let command = raft::command(entry).map(level::decode);
+    let command = raft::command(entry).map(protocol::decode);
     let command =
         command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
     Ok(Decoded { entry: mark, command, is_change, bytes: entry.data.len() })

@@ -27,7 +27,7 @@ struct Outputs {
 
 /// Applies the entries, and stops the thread before any delay is over.
 fn apply(recovered_index: u64, entries: Vec<Entry>) -> Outputs {
-    let shared = Shared::of_new_member();
+    let shared = MemberHandles::of_new_member();
     let watch_config =
         WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
     let history = StateHistory::new(&shared.state, |error| panic!("{error}"));

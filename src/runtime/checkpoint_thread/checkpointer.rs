@@ -9,7 +9,7 @@ use std::time::Duration;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::runtime::messages::{CheckpointReason, CheckpointTask};
 use crate::runtime::space::Shortage;
 use crate::snapshot::state_lock::StateLock;
@@ -33,9 +33,9 @@ const BUSY_RETRY: Duration = Duration::from_millis(10);
 /// The entry up to which a starting member truncates its log because of its size: the newest one that
 /// `SNAPSHOT_BYTES` follow. `applied` are the applied entries of the log with their
 /// sizes, oldest first. `None` if there are not that many.
-pub(crate) fn large_log_mark(
-    applied: impl DoubleEndedIterator<Item = (Mark, usize)>,
-) -> Option<Mark> {
+pub(crate) fn large_log_id(
+    applied: impl DoubleEndedIterator<Item = (LogId, usize)>,
+) -> Option<LogId> {
     let mut kept_bytes = 0;
     for (mark, bytes) in applied.rev() {
         if kept_bytes >= SNAPSHOT_BYTES {
@@ -182,8 +182,8 @@ mod tests {
     #[test]
     fn a_start_with_a_large_log_keeps_entries_for_followers() {
         let index = |count| {
-            let entries = (1..=count).map(|index| (Mark { index, term: 1 }, SNAPSHOT_BYTES / 4));
-            large_log_mark(entries).map(|mark| mark.index)
+            let entries = (1..=count).map(|index| (LogId { index, term: 1 }, SNAPSHOT_BYTES / 4));
+            large_log_id(entries).map(|mark| mark.index)
         };
         assert_eq!([0, 4, 5, 9].map(index), [None, None, Some(1), Some(5)]);
     }

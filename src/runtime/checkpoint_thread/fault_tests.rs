@@ -82,7 +82,7 @@ impl Rig {
         let mut leader = self.leader.write();
         let index = leader.applied().index + 1;
         let command = Command { request: Some(request), ..Command::default() };
-        leader.apply(Mark { index, term: 1 }, command, &mut Effects::default()).unwrap();
+        leader.apply(LogId { index, term: 1 }, command, &mut Effects::default()).unwrap();
         self.hashes.push((index, leader.hash().unwrap()));
         index
     }
@@ -148,7 +148,7 @@ impl Rig {
     }
 
     fn install(&mut self) -> Result<(), CheckpointError> {
-        let mark = Mark { index: self.lead(put("missed")), term: 1 };
+        let mark = LogId { index: self.lead(put("missed")), term: 1 };
         let mut source = Source::new(1, &self.leader, &Arc::default());
         // A failure while it arrives only ends the transfer.
         let plan = PLAN.take();

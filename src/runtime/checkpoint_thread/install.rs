@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::retired::Freeing;
 use super::{CheckpointError, CheckpointThread};
-use crate::log::{HardState, Identity, Mark};
+use crate::log::{HardState, Identity, LogId};
 use crate::runtime::messages::{ApplyTask, Install, LogTask, Replacement};
 use crate::runtime::space;
 use crate::snapshot::transfer::{self, FillError};
@@ -37,7 +37,7 @@ const SPACE_POLL: Duration = Duration::from_millis(2);
 /// this thread. If one of them is gone, its end of the channel is dropped: the server is stopping
 /// or has failed elsewhere, and the next start completes the installation.
 pub(crate) struct Installing {
-    mark: Mark,
+    mark: LogId,
     /// The data for the log thread, until it is sent.
     log: Option<(HardState, u64)>,
     pub(crate) wait: Receiver<()>,
@@ -131,7 +131,7 @@ impl CheckpointThread {
     fn fill_next(
         &mut self,
         received_snapshot: &mut ReceivedSnapshot,
-        mark: Mark,
+        mark: LogId,
     ) -> Result<Option<Filled>, CheckpointError> {
         let filled = loop {
             while !self.has_room(received_snapshot) && self.free_retired(&mut Freeing::wanted()) {}

@@ -41,16 +41,16 @@ use tokio::sync::oneshot;
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
-pub(crate) use self::checkpointer::{Checkpointer, large_log_mark};
+pub(crate) use self::checkpointer::{Checkpointer, large_log_id};
 pub(crate) use self::install::Installing;
 use self::retired::Freeing;
 pub(crate) use self::rewrite::Rewrite;
 use super::mailbox::Mailbox;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::space::{self, STORE_BYTES_PER_BYTE};
 use crate::error::Error;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::snapshot::records;
 use crate::snapshot::transfer::FillError;
 use crate::state::Delta;
@@ -80,7 +80,7 @@ pub(crate) struct CheckpointThread {
     /// When a rewrite has last moved the versions from the version file to sled.
     pub returned_to_sled_at: Option<Instant>,
     /// The member's shared data. While the apply thread runs, this thread only reads the state.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// The thread's mailbox.
     pub tasks: Receiver<CheckpointTask>,
     /// Tells the log thread which entries it can delete.
@@ -111,9 +111,9 @@ pub(crate) struct CheckpointThread {
     pub catch_up_entries: u64,
     /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
     /// them.
-    pub snapshots: VecDeque<Mark>,
+    pub snapshots: VecDeque<LogId>,
     /// The index of the last snapshot that was installed or taken for [`CheckpointReason::LargeLog`];
-    /// after a start, that of [`large_log_mark`]. The next snapshot for that reason removes the
+    /// after a start, that of [`large_log_id`]. The next snapshot for that reason removes the
     /// entries up to it, however few are left.
     pub large_log_index: u64,
     /// The version files of earlier checkpoints, from which versions may still be read.
@@ -200,7 +200,7 @@ impl CheckpointThread {
             under_way.delta = None;
         }
         self.continue_rewrite()?;
-        Ok(Flow::GoOn)
+        Ok(Flow::Continue)
     }
 
     /// The log may lack the last applied entries after a crash. A start then continues from the
@@ -261,7 +261,7 @@ impl CheckpointThread {
         }
         // A delta that a rewrite has superseded is durable too. Only a delta from before an installed
         // snapshot is below `large_log_index`, and the log does not have its entries any more.
-        let mark = Mark { index: delta.head.applied_index, term: delta.head.applied_term };
+        let mark = LogId { index: delta.head.applied_index, term: delta.head.applied_term };
         if *reason != CheckpointReason::Dirty && mark.index >= self.large_log_index {
             self.truncate(mark, *reason);
         }
@@ -403,7 +403,7 @@ impl CheckpointThread {
     /// Called when a snapshot is durable. Truncates the log to the newest snapshot that is at least
     /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
     /// log.
-    fn truncate(&mut self, snapshot: Mark, reason: CheckpointReason) {
+    fn truncate(&mut self, snapshot: LogId, reason: CheckpointReason) {
         let previous = match reason {
             CheckpointReason::LargeLog => {
                 std::mem::replace(&mut self.large_log_index, snapshot.index)

@@ -49,7 +49,7 @@ impl Bench {
             storage,
             generations,
             sled_limit: SledLimit::of_bytes(0),
-            shared: Shared::of_new_member(),
+            shared: MemberHandles::of_new_member(),
             tasks: receiver,
             log: log_sender,
             apply: crate::runtime::mailbox::mailbox().0,
@@ -76,7 +76,7 @@ impl Bench {
     pub(super) fn apply(&self, index: u64, request: Request) {
         let command = Command { request: Some(request), ..Command::default() };
         let mut state = self.thread.shared.state.write();
-        state.apply(Mark { index, term: 1 }, command, &mut Effects::default()).expect("applied");
+        state.apply(LogId { index, term: 1 }, command, &mut Effects::default()).expect("applied");
     }
 
     pub(super) fn take_delta(&self) -> Box<Delta> {
@@ -143,7 +143,7 @@ fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot_of_that_kind()
         bench.tell(CheckpointTask::Write(bench.take_delta(), reason));
     }
     bench.work();
-    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 1, .. }))));
+    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(LogId { index: 1, .. }))));
     assert_eq!(bench.truncations(), 0);
 }
 
@@ -157,7 +157,7 @@ fn a_snapshot_that_a_rewrite_overtakes_still_truncates_the_log() {
     bench.tell(CheckpointTask::Write(older, CheckpointReason::LargeLog));
     bench.work();
     assert_eq!((bench.thread.durable_index, bench.thread.large_log_index), (2, 1));
-    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(Mark { index: 1, .. }))));
+    assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(LogId { index: 1, .. }))));
 }
 
 /// The server stops while the disk is full. The delta is dropped, and only the log holds the
@@ -284,7 +284,7 @@ fn a_delta_older_than_a_rewrite_is_not_written() {
     bench.work();
     let storage = bench.thread.storage.as_deref_mut().expect("a store");
     let restored = StateMachine::restore(records::recover(storage).expect("a checkpoint"));
-    assert_eq!(restored.applied(), Mark { index: 3, term: 1 });
+    assert_eq!(restored.applied(), LogId { index: 3, term: 1 });
     assert_eq!(restored.hash(), bench.thread.shared.state.blocking_read().hash());
 }
 

@@ -27,7 +27,7 @@ use self::check::{Files, Loss};
 pub(crate) use self::save::saved_in;
 use super::mailbox::Mailbox;
 use super::messages::RaftInput;
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use crate::log::OpenSegments;
 
 /// Time between two checks.
@@ -41,7 +41,7 @@ const CONFIRMATIONS_MAX: usize = 10;
 /// See the module documentation.
 pub(crate) struct FileWatch {
     files: Files,
-    shared: Shared,
+    shared: MemberHandles,
     raft: Mailbox<RaftInput>,
     is_disposable: bool,
 }
@@ -51,7 +51,7 @@ impl FileWatch {
     pub(crate) fn new(
         member_dir: &Path,
         segments: OpenSegments,
-        shared: Shared,
+        shared: MemberHandles,
         raft: Mailbox<RaftInput>,
         is_disposable: bool,
     ) -> FileWatch {
@@ -84,7 +84,7 @@ impl FileWatch {
     }
 
     fn check(&mut self) -> Vec<Loss> {
-        let Shared { state, shortage, .. } = &self.shared;
+        let MemberHandles { state, shortage, .. } = &self.shared;
         self.files.check(&|| state.outline().revision, shortage.is_present())
     }
 

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use super::check::{Files, Loss};
 use crate::advice::re_add;
 use crate::log::OpenSegment;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::snapshot::save::Save;
 
 /// The name of a snapshot file begins with this. The member's ID follows, and then `INFIX`.
@@ -27,7 +27,7 @@ pub(crate) fn saved_in(dir: &Path) -> Option<PathBuf> {
 }
 
 /// Returns the sentences that say what was saved, and what the operator does next. Blocks.
-pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
+pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> String {
     let segments = files.segments.lock().clone();
     let is_removed = |segment: &&OpenSegment| losses.contains(&Loss::Removed(segment.path.clone()));
     let mut removed = segments.iter().filter(is_removed);
@@ -56,7 +56,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &Shared) -> String {
 }
 
 /// Writes the snapshot file into the first directory that takes it. Returns the first error if none does.
-fn save_anywhere(files: &Files, shared: &Shared) -> io::Result<PathBuf> {
+fn save_anywhere(files: &Files, shared: &MemberHandles) -> io::Result<PathBuf> {
     let revision = shared.state.blocking_read().store().revision();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let name = format!("{PREFIX}{:x}{INFIX}{revision}-at-{now}.db", shared.identity.member_id);

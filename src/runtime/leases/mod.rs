@@ -39,7 +39,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 /// How long a leader that stops normally may commit remaining times. Leases that it does not reach
 /// restart with the next leader from their full TTL or from the last committed remaining time.
-const HANDOVER_MAX: Duration = Duration::from_secs(1);
+const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum leases that get a deadline per hold of the lock when this member becomes leader.
 const SCHEDULED_PER_STEP: usize = 10_000;
 
@@ -275,14 +275,14 @@ impl LeaseClock {
     }
 
     /// Commits the remaining time of leases that nobody renews, before this member transfers
-    /// leadership or stops, if it leads. [`HANDOVER_MAX`] limits its time.
-    pub(crate) async fn hand_over(&self, proposer: &Proposer) {
+    /// leadership or stops, if it leads. [`FINAL_CHECKPOINT_TIMEOUT`] limits its time.
+    pub(crate) async fn checkpoint_before_transfer(&self, proposer: &Proposer) {
         if !proposer.policies.checkpoint_lease_ttls {
             return;
         }
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
         // that resets the value is proposed later, and this proposal is not repeated.
-        let limit = proposer.timeouts().exchange(HANDOVER_MAX);
+        let limit = proposer.timeouts().exchange(FINAL_CHECKPOINT_TIMEOUT);
         match tokio::time::timeout(limit, self.commit_all_remainders(proposer)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -340,7 +340,7 @@ impl LeaseClock {
         loop {
             let left = match self.deadlines.of_term(term) {
                 Some(mut deadlines) => {
-                    deadlines.expiry.handover(self.now(), after, CHECKPOINTS_PER_ENTRY)
+                    deadlines.expiry.final_checkpoints(self.now(), after, CHECKPOINTS_PER_ENTRY)
                 }
                 None => return Ok(()),
             };

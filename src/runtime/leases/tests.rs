@@ -4,7 +4,7 @@ use prost::Message as _;
 use super::super::proposer::Forwarder;
 use super::super::waiters::Answer;
 use super::*;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
@@ -14,7 +14,7 @@ use crate::raft::Role;
 use crate::runtime::lease_duty::LeaseDuty;
 use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::{Proposal, RaftInput};
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::state::{Effects, Response};
 
 const LEADER: Role = Role { leader: 1, is_leader: true, term: 3 };
@@ -25,7 +25,7 @@ const NO_TIME: Duration = Duration::ZERO;
 /// A leader that has not taken over its leases yet: one with a long TTL, and one that expires as
 /// soon as it has a deadline. Only the test revokes leases.
 struct Rig {
-    shared: Shared,
+    shared: MemberHandles,
     proposer: Arc<Proposer>,
     /// The raft thread's mailbox. The test answers its requests.
     mailbox: Inbox<RaftInput>,
@@ -43,7 +43,7 @@ fn rig() -> Rig {
     grant(&mut state, 2, OVERDUE, 0);
     let boot_micros = Arc::new(AtomicU64::new(0));
     let clock = BootClock::Simulated(Arc::clone(&boot_micros));
-    let shared = Shared::new(state, 1, clock, Metrics::new().unwrap());
+    let shared = MemberHandles::new(state, 1, clock, Metrics::new().unwrap());
     shared.published.role.send_replace(LEADER);
     shared.published.set_confirmed(Some(Duration::ZERO));
     let (sender, mailbox) = mailbox();
@@ -57,7 +57,7 @@ fn grant(state: &mut StateMachine, index: u64, id: i64, ttl: i64) {
 
 fn apply(state: &mut StateMachine, index: u64, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
-    state.apply(Mark { index, term: 3 }, command, &mut Effects::default()).unwrap();
+    state.apply(LogId { index, term: 3 }, command, &mut Effects::default()).unwrap();
 }
 
 /// Fails the test when called: there is no other leader.
@@ -301,15 +301,15 @@ async fn deadlines_are_asked_for_once_they_are_there() {
 #[tokio::test(start_paused = true)]
 async fn what_is_left_is_committed_before_a_leader_stops() {
     let rig = rig();
-    let hand_over = |rig: &Rig| {
+    let checkpoint_before_transfer = |rig: &Rig| {
         let (clock, proposer) = (Arc::clone(&rig.shared.leases), Arc::clone(&rig.proposer));
-        task::spawn(async move { clock.hand_over(&proposer).await })
+        task::spawn(async move { clock.checkpoint_before_transfer(&proposer).await })
     };
-    hand_over(&rig).await.unwrap();
+    checkpoint_before_transfer(&rig).await.unwrap();
     assert_eq!(rig.proposed(), None, "no deadlines before it has taken over");
     rig.take_over();
     tokio::time::advance(Duration::from_secs(20)).await;
-    let stopping = hand_over(&rig);
+    let stopping = checkpoint_before_transfer(&rig);
     settle().await;
     rig.confirm(2);
     settle().await;
@@ -323,8 +323,8 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
 
     // Without a majority nothing is committed, and the stop does not wait for it.
     let began = tokio::time::Instant::now();
-    hand_over(&rig).await.unwrap();
-    assert!(began.elapsed() <= HANDOVER_MAX + Duration::from_millis(10));
+    checkpoint_before_transfer(&rig).await.unwrap();
+    assert!(began.elapsed() <= FINAL_CHECKPOINT_TIMEOUT + Duration::from_millis(10));
 }
 
 #[tokio::test(start_paused = true)]
@@ -363,7 +363,7 @@ async fn the_deadlines_of_a_term_are_not_used_after_it() {
             rig.duty().expire(term).await;
             assert!(!leases.commit_due_remainders(term, &rig.proposer).await);
         }
-        leases.hand_over(&rig.proposer).await;
+        leases.checkpoint_before_transfer(&rig.proposer).await;
         assert_eq!(rig.proposed(), None, "{role:?}");
     }
 }

@@ -50,10 +50,10 @@ use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Wor
 use super::messages::{
     ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
 };
-use super::shared::Shared;
+use super::shared::MemberHandles;
 use super::stop_file::StopFile;
 use crate::error::Error;
-use crate::log::{LogError, Mark};
+use crate::log::{LogError, LogId};
 use crate::pb::kvorumpb::Refusal;
 use crate::peer::snapshot::Arrived;
 use crate::raft::{
@@ -100,7 +100,7 @@ pub(crate) struct RaftParts {
     /// Installs received snapshots.
     pub checkpoint: Sender<CheckpointTask>,
     /// The member's shared data.
-    pub shared: Shared,
+    pub shared: MemberHandles,
     /// One tick of raft's clock: `--heartbeat-interval`.
     pub tick: Duration,
     /// `--election-timeout`: a leader whose disk blocks for longer transfers leadership.
@@ -113,7 +113,7 @@ pub(crate) struct RaftParts {
 struct End {
     log: Sender<LogTask>,
     apply: Mailbox<ApplyTask>,
-    shared: Shared,
+    shared: MemberHandles,
 }
 
 impl Drop for End {
@@ -138,13 +138,13 @@ pub(crate) struct RaftThread {
     /// Writes that are not durable yet, with the time at which each began.
     unsynced: VecDeque<(u64, Instant)>,
     /// Whether this leader has tried to transfer leadership because of a blocked disk.
-    resigns: bool,
+    is_transferring: bool,
     /// Whether no member took over, so that this leader sends nothing to the others.
     is_silent: bool,
     /// The received snapshot whose message raft is processing.
     arrived: Option<Arrived>,
     /// The last [`LogTask::KeepAfter`].
-    kept_after: Option<Mark>,
+    kept_after: Option<LogId>,
     slow_disk: SlowDisk,
     traces: Traces,
 }
@@ -176,7 +176,7 @@ impl RaftThread {
             next_tick,
             busy_until: now,
             unsynced: VecDeque::new(),
-            resigns: false,
+            is_transferring: false,
             is_silent: false,
             arrived: None,
             kept_after: None,
@@ -198,10 +198,10 @@ impl RaftThread {
         // The replay can already truncate the log.
         thread.keep_log();
         let begun = thread.replay().and_then(|flow| match flow {
-            Flow::GoOn => thread.begin(Instant::now()).map(|()| flow),
+            Flow::Continue => thread.begin(Instant::now()).map(|()| flow),
             Flow::Stop => Ok(flow),
         });
-        if thread.or_stop(begun) == Flow::GoOn {
+        if thread.or_stop(begun) == Flow::Continue {
             mailbox::run(&thread.parts.mailbox.mailbox(), Box::new(thread));
         }
     }
@@ -297,7 +297,7 @@ impl RaftThread {
         for read in self.parts.node.take_log_reads() {
             let _ = self.parts.log.send(LogTask::Read(read));
         }
-        Ok(Flow::GoOn)
+        Ok(Flow::Continue)
     }
 
     /// Starts a ReadIndex round for the reads that wait, unless one is in progress.
@@ -332,7 +332,7 @@ impl RaftThread {
         if !leads || keeps_leader {
             self.slow_disk = SlowDisk::default();
         } else if self.slow_disk.is_too_slow(now, *tick, node.committed(), node.logged())
-            && node.resign()
+            && node.transfer_leadership()
         {
             tracing::warn!(
                 "the raft log's disk is slower than those of the other members, transferring \
@@ -375,18 +375,18 @@ impl RaftThread {
         let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
         let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
         if !leads || hangs_for < *election_timeout {
-            self.resigns = false;
+            self.is_transferring = false;
             self.is_silent = false;
             return true;
         }
-        if !self.resigns {
-            self.resigns = true;
+        if !self.is_transferring {
+            self.is_transferring = true;
             tracing::warn!(
                 ?hangs_for,
                 "the raft log's disk is blocked, transferring leadership; check the disk of \
                  --data-dir or --wal-dir"
             );
-            node.resign();
+            node.transfer_leadership();
         }
         self.is_silent = hangs_for >= 2 * *election_timeout;
         !self.is_silent
@@ -436,9 +436,9 @@ impl RaftThread {
                 node.applied(index);
                 self.leads_alone(index);
             }
-            RaftInput::Transfer(to) => node.transfer_leader(to),
-            RaftInput::Resign => {
-                node.resign();
+            RaftInput::Transfer(to) => node.transfer_leadership_to(to),
+            RaftInput::TransferLeadership => {
+                node.transfer_leadership();
             }
             RaftInput::Wait { gate, arrived } => {
                 // The sender may have given up.
@@ -603,7 +603,7 @@ impl RaftThread {
     /// others heard of before they were removed. A learner does not vote, but it applies the
     /// entries it receives, perhaps before the leader does, and answers its clients.
     fn leads_alone(&mut self, applied: u64) {
-        let RaftParts { node, shared: Shared { published, .. }, .. } = &self.parts;
+        let RaftParts { node, shared: MemberHandles { published, .. }, .. } = &self.parts;
         let leads = published.role.borrow().is_leader;
         let has_applied = |index: Option<u64>| index.is_some_and(|index| index <= applied);
         let is_certain = leads && node.is_only_voter() && has_applied(self.reads.term_index);
@@ -622,7 +622,7 @@ impl RaftThread {
     }
 
     fn publish_role(&self, role: Role, now: Instant) {
-        let Shared { published, metrics, .. } = &self.parts.shared;
+        let MemberHandles { published, metrics, .. } = &self.parts.shared;
         published.set_lone_leader(false);
         published.set_confirmed(None);
         let before = published.set_role(role, now);

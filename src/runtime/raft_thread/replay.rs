@@ -74,7 +74,7 @@ impl RaftThread {
             self.next_tick = Instant::now() + self.parts.tick;
         }
         connected.into_iter().try_for_each(|id| self.parts.node.peer_connected(id))?;
-        Ok(Flow::GoOn)
+        Ok(Flow::Continue)
     }
 
     /// The entries of the next step; none after the last step.
@@ -116,7 +116,7 @@ impl RaftThread {
                 Some(input) => self.take(input, Instant::now())?,
             }
         }
-        Ok(Flow::GoOn)
+        Ok(Flow::Continue)
     }
 
     /// A checkpoint on a full disk may not catch up before clients have deleted data, so the replay does

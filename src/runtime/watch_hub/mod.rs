@@ -162,7 +162,7 @@ impl Default for Limits {
 
 /// Data shared by the hub, its handles and its streams.
 #[derive(Debug, Default)]
-struct Shared {
+struct HubState {
     limits: Limits,
     /// Wakes the hub when it has work.
     wake: Notify,
@@ -175,7 +175,7 @@ struct Shared {
     stats: WatchStats,
 }
 
-impl Shared {
+impl HubState {
     fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         self.wake.notify_one();
@@ -186,7 +186,7 @@ impl Shared {
 #[derive(Debug)]
 pub(crate) struct Feed {
     queue: mpsc::Sender<Published>,
-    shared: Arc<Shared>,
+    shared: Arc<HubState>,
 }
 
 impl Feed {
@@ -226,7 +226,7 @@ impl Drop for Feed {
 #[derive(Debug, Clone)]
 pub(crate) struct HubHandle {
     control: mpsc::UnboundedSender<Control>,
-    shared: Arc<Shared>,
+    shared: Arc<HubState>,
 }
 
 impl HubHandle {
@@ -383,7 +383,7 @@ struct Gate {
     /// The hub was notified about the stream, but has not handled it yet.
     attention: AtomicBool,
     control: mpsc::UnboundedSender<Control>,
-    shared: Arc<Shared>,
+    shared: Arc<HubState>,
 }
 
 impl Gate {
@@ -496,7 +496,7 @@ pub(crate) struct WatchHub<H> {
     header: HeaderSource,
     config: WatchConfig,
     random: Rng,
-    shared: Arc<Shared>,
+    shared: Arc<HubState>,
     feed: mpsc::Receiver<Published>,
     control: mpsc::UnboundedReceiver<Control>,
     watchers: Watchers<Lane>,
@@ -557,7 +557,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     ) -> (Self, HubHandle, Feed) {
         let (feed_sender, feed) = mpsc::channel(FEED_MESSAGES);
         let (control_sender, control) = mpsc::unbounded_channel();
-        let shared = Arc::new(Shared { limits, ..Shared::default() });
+        let shared = Arc::new(HubState { limits, ..HubState::default() });
         let fragment_bytes = config.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES);
         let hub = WatchHub {
             watchers: Watchers::new(history.revision(), fragment_bytes),

@@ -26,7 +26,7 @@ use crate::startup::join::check_version;
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// How long a node waits for another join, or for a member with its name at another URL.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for one step, in which the member asks all voters.
 const STEP_MAX: Duration = Duration::from_secs(20);
 /// So many different errors are logged, and named if the join fails.
@@ -136,7 +136,7 @@ pub(in crate::server) async fn be_added(
     let mut answered = Instant::now();
     let (mut awaited, mut awaited_since) = (None, answered);
     loop {
-        joiner.request.overdue = awaited.filter(|_| awaited_since.elapsed() >= PATIENCE);
+        joiner.request.overdue = awaited.filter(|_| awaited_since.elapsed() >= CONFLICT_TIMEOUT);
         match joiner.step(url).await {
             Ok(Step::Added(added)) => return Ok(*added),
             Ok(Step::Removed(id)) => {

@@ -50,7 +50,7 @@ use crate::runtime::membership_watch::MembershipWatch;
 use crate::runtime::messages::RaftInput;
 use crate::runtime::outbox::PeerOutbox;
 use crate::runtime::published::Published;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::{auto_compact, space, space_watch};
 use crate::snapshot::transfer::OutgoingSnapshots;
 use crate::startup::recover::Recovery;
@@ -104,8 +104,8 @@ impl Member {
         }
         tell_settings(&metrics, config, &limits);
         metrics.identify(ETCD_VERSION, state.cluster_version(), state.member_id());
-        let shared = Shared::new(state, random()?, BootClock::System, metrics);
-        let shared = Shared { member_dir: place.member_dir(), policies, ..shared };
+        let shared = MemberHandles::new(state, random()?, BootClock::System, metrics);
+        let shared = MemberHandles { member_dir: place.member_dir(), policies, ..shared };
 
         let links = Links { directories: data.directories, proofs: data.proofs, connector };
         let (network, membership, snapshots) =
@@ -190,7 +190,7 @@ impl Member {
         let stop = Stop { signal, hub: hub.clone(), tasks, threads: Some(threads), export };
         peer_runtime
             .enter(|| task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone())));
-        let Shared { published, fatal, .. } = shared;
+        let MemberHandles { published, fatal, .. } = shared;
         Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
     }
 }
@@ -207,18 +207,18 @@ impl Links {
     fn connect(
         self,
         config: &Config,
-        shared: &Shared,
+        shared: &MemberHandles,
     ) -> (Network, MembershipWatch, Arc<OutgoingSnapshots>) {
         let (to_raft, mailbox) = mailbox();
         // Without pre-vote, an early campaign would disturb a cluster that has a leader.
-        let is_hasty = config.initial_election_tick_advance && config.pre_vote;
+        let campaigns_at_start = config.initial_election_tick_advance && config.pre_vote;
         let peers = Peers::new(
             shared.identity,
             self.directories,
             self.proofs,
             peer_timeouts(config),
             self.connector,
-            peer_events(to_raft.clone(), shared, is_hasty),
+            peer_events(to_raft.clone(), shared, campaigns_at_start),
             Arc::clone(&shared.metrics),
         );
         let membership = MembershipWatch {
@@ -250,7 +250,7 @@ fn peer_service(
     to_raft: &Mailbox<RaftInput>,
     snapshots: Arc<OutgoingSnapshots>,
 ) -> Result<PeerService, StartError> {
-    let Shared { fatal, member_dir, identity, .. } = engine.shared();
+    let MemberHandles { fatal, member_dir, identity, .. } = engine.shared();
     let responder = Responder {
         member_id: identity.member_id,
         name: config.name.clone(),

@@ -8,17 +8,21 @@ use crate::peer::directories::Refused;
 use crate::peer::{Events, PeerEvent};
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::RaftInput;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::stop_file::StopFile;
 
-/// `is_hasty`: the first election need not wait for the election timeout.
-pub(super) fn peer_events(raft: Mailbox<RaftInput>, shared: &Shared, is_hasty: bool) -> Events {
+/// `campaigns_at_start`: the first election need not wait for the election timeout.
+pub(super) fn peer_events(
+    raft: Mailbox<RaftInput>,
+    shared: &MemberHandles,
+    campaigns_at_start: bool,
+) -> Events {
     // Links can outlive the member, and must not keep its state open.
-    let Shared { identity, policies, waiters, fatal, member_dir, .. } = shared.clone();
+    let MemberHandles { identity, policies, waiters, fatal, member_dir, .. } = shared.clone();
     // An error means that the raft thread has stopped.
     let tell = move |input| _ = raft.send(input);
     Arc::new(move |event| match event {
-        PeerEvent::Connected(id) if is_hasty => tell(RaftInput::Connected(id)),
+        PeerEvent::Connected(id) if campaigns_at_start => tell(RaftInput::Connected(id)),
         PeerEvent::Connected(_) => {}
         PeerEvent::Broken(id) => {
             waiters.connection_broke();

@@ -20,7 +20,7 @@ use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
 use crate::runtime::proposer::Proposer;
 use crate::runtime::raft_thread::{RaftParts, RaftThread};
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::{drain, lag_watch};
 use crate::server::StartError;
 use crate::server::stop::{Threads, spawn};
@@ -38,7 +38,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(super) fn spawn(self, shared: &Shared) -> Result<Threads, StartError> {
+    pub(super) fn spawn(self, shared: &MemberHandles) -> Result<Threads, StartError> {
         let Pipeline { raft, log, apply, checkpoint, file_watch, to_raft, to_checkpoint } = self;
         let raft = RaftThread::new(raft, Instant::now());
         // The channel is disconnected when these three threads have ended.
@@ -74,7 +74,7 @@ impl Pipeline {
 /// Starts the task of `--drain-after-leader-loss`, if that is set. The receiver tells whether the member drains.
 pub(super) fn spawn_drain(
     config: &Config,
-    shared: &Shared,
+    shared: &MemberHandles,
     proposer: &Arc<Proposer>,
 ) -> Option<(JoinHandle<()>, watch::Receiver<bool>)> {
     let after = config.drain_after_leader_loss;

@@ -27,7 +27,7 @@ pub(super) use self::counts::Counts;
 pub(super) use self::watches::Cursor;
 use super::Failure;
 use super::roll::{Changes, Roll};
-use crate::log::{Entry, Mark};
+use crate::log::{Entry, LogId};
 use crate::pb::etcdserverpb::{RequestOp, request_op};
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::pb::mvccpb::KeyValue;
@@ -178,7 +178,7 @@ impl Judge {
         member: u64,
         entries: &[Entry],
         now_us: u64,
-        holders: &dyn Fn(Mark) -> Vec<u64>,
+        holders: &dyn Fn(LogId) -> Vec<u64>,
     ) -> Result<(), Failure> {
         for entry in entries {
             let position = usize::try_from(entry.index - self.base - 1).unwrap_or(usize::MAX);
@@ -192,7 +192,7 @@ impl Judge {
                     ));
                 }
                 None if position == self.entries.len() => {
-                    let holders = holders(Mark { index: entry.index, term: entry.term });
+                    let holders = holders(LogId { index: entry.index, term: entry.term });
                     if !self.roll.decide(&holders) {
                         return violation(format!(
                             "{member:x} considers entry {} committed; only {holders:x?} have it",
@@ -215,7 +215,7 @@ impl Judge {
     fn apply(&mut self, entry: &Entry, now_us: u64) -> Result<(), Failure> {
         self.note(entry.index ^ entry.term << 32);
         self.entries.push(entry.clone());
-        let mark = Mark { index: entry.index, term: entry.term };
+        let mark = LogId { index: entry.index, term: entry.term };
         let Some(command) = raft::command(entry) else {
             self.model.apply_empty(mark);
             return self.applied_entry(entry.index);
@@ -325,7 +325,7 @@ impl Judge {
         }
         let mut model = (self.first)();
         for entry in self.entries.iter().take_while(|entry| entry.index <= applied) {
-            let mark = Mark { index: entry.index, term: entry.term };
+            let mark = LogId { index: entry.index, term: entry.term };
             match raft::command(entry).map(|command| Command::decode(command.clone())) {
                 Some(Ok(command)) => drop(model.apply(mark, command, &mut Effects::default())),
                 _ => model.apply_empty(mark),

@@ -39,7 +39,7 @@ use crate::runtime::mailbox::{self, Mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointTask, LogTask, Proposal, RaftInput};
 use crate::runtime::proposer::{Forwarder, Proposer};
 use crate::runtime::raft_thread::{Outbox, RaftThread};
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::watch_hub::{HubHandle, WatchConfig};
 use crate::snapshot::transfer::Source;
 use crate::startup::recover;
@@ -157,7 +157,7 @@ pub(super) struct Life {
     /// For each forwarded command: the sender, its run, and the receiver for refusals.
     pub(super) refusals: Vec<(u64, u64, Refusals)>,
 
-    pub(super) shared: Shared,
+    pub(super) shared: MemberHandles,
     pub(super) read_cache: Arc<ReadCache>,
     pub(super) proposer: Arc<Proposer>,
     pub(super) hub: HubHandle,
@@ -232,7 +232,7 @@ impl Life {
 
         let boot_clock = Arc::new(AtomicU64::new(0));
         let clock = BootClock::Simulated(Arc::clone(&boot_clock));
-        let shared = Shared::new(state, boot, clock, METRICS.with(Arc::clone));
+        let shared = MemberHandles::new(state, boot, clock, METRICS.with(Arc::clone));
         let (sent, forwards, wanted) = (Arc::default(), Arc::default(), Arc::default());
         let (to_raft, mailbox) = mailbox::mailbox();
         let network = Network {

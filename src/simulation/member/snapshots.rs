@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::{Life, Transfer};
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::pb::kvorumpb::SnapshotBegin;
 use crate::peer::snapshot::{Arrived, SnapshotSource as _};
 use crate::runtime::messages::RaftInput;
@@ -25,7 +25,7 @@ impl Life {
                 self.snapshots += 1;
                 (Source::new(self.snapshots, &self.shared.state, &self.shared.pins), now)
             });
-            let mark = Mark { index: source.index(), term: source.term() };
+            let mark = LogId { index: source.index(), term: source.term() };
             let configuration = source.configuration();
             self.sources.insert(to, (source, since));
             // Raft may no longer know about an earlier snapshot.
@@ -39,7 +39,7 @@ impl Life {
         &mut self,
         from: usize,
         to: u64,
-        mark: Mark,
+        mark: LogId,
     ) -> (Transfer, Option<Vec<Bytes>>) {
         let mut transfer = Transfer { from, boot: self.boot, snapshot: 0, index: mark.index, to };
         let made = self.sources.remove(&to).map(|(source, _)| source);

@@ -87,7 +87,7 @@ impl World {
                     self.turn_later(member, Turn::Checkpoint, 0);
                 }
             }
-            72 => self.resign(member),
+            72 => self.transfer_leadership(member),
             _ => self.ask_for_progress(member),
         }
     }
@@ -209,15 +209,15 @@ impl World {
         self.send_keepalive(member, lease, Timing::AtOnce);
     }
 
-    /// Lets the leader do the same as before a normal stop, see `Engine::resign`.
-    fn resign(&mut self, member: usize) {
+    /// Lets the leader do the same as before a normal stop, see `Engine::transfer_leadership`.
+    fn transfer_leadership(&mut self, member: usize) {
         let leader = self.machines[member].life.as_ref().map_or(0, |life| life.role().leader);
         let Some(leader) = self.member_of(leader) else { return };
         let Some(life) = &mut self.machines[leader].life else { return };
         let (proposer, leases) = (Arc::clone(&life.proposer), Arc::clone(&life.shared.leases));
         life.spawn(async move {
-            leases.hand_over(&proposer).await;
-            proposer.resign().await;
+            leases.checkpoint_before_transfer(&proposer).await;
+            proposer.transfer_leadership().await;
         });
     }
 

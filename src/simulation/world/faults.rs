@@ -73,7 +73,7 @@ impl World {
                 let to = self.machines[self.random.index(members)].id;
                 self.tell(member, RaftInput::Transfer(to));
             }
-            18 => self.tell(member, RaftInput::Resign),
+            18 => self.tell(member, RaftInput::TransferLeadership),
             _ => {
                 let id = self.machines[self.random.index(members)].id;
                 let is_broken = self.random.chance(500);

@@ -137,7 +137,7 @@ impl World {
         let (proposer, leases) = (Arc::clone(&life.proposer), Arc::clone(&life.shared.leases));
         let to_raft = life.to_raft.clone();
         life.spawn(async move {
-            leases.hand_over(&proposer).await;
+            leases.checkpoint_before_transfer(&proposer).await;
             let _ = to_raft.send(RaftInput::Transfer(to));
         });
         self.turn_later(leader, Turn::Tasks, 0);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::super::member::Transfer;
 use super::event::{Event, Packet, Turn};
 use super::{MS, World};
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::pb::kvorumpb::SnapshotBegin;
 use crate::runtime::messages::RaftInput;
 
@@ -28,7 +28,7 @@ impl World {
     }
 
     /// Sends a snapshot with raft's message, or lets the transfer fail.
-    pub(super) fn send_snapshot(&mut self, member: usize, id: u64, mark: Mark, message: Bytes) {
+    pub(super) fn send_snapshot(&mut self, member: usize, id: u64, mark: LogId, message: Bytes) {
         let to = self.member_of(id);
         let Some(life) = &mut self.machines[member].life else { return };
         let fails = !self.calm && self.random.chance(200);
@@ -36,7 +36,7 @@ impl World {
         let (transfer, chunks) = life.send_snapshot(member, id, mark);
         match to.zip(chunks.filter(|_| !fails)) {
             Some((to, chunks)) => {
-                let Mark { index, term } = mark;
+                let LogId { index, term } = mark;
                 let begin =
                     SnapshotBegin { id: transfer.snapshot, index, term, message, stored_bytes: 0 };
                 let packet = Packet::Snapshot { transfer, to, begin, chunks };

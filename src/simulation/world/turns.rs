@@ -10,7 +10,7 @@ use super::super::Failure;
 use super::super::member::Life;
 use super::event::{Event, Packet, Turn};
 use super::{MS, World};
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::raft::Kind;
 use crate::random::scramble;
 use crate::runtime::messages::RaftInput;
@@ -262,7 +262,7 @@ impl World {
     fn check_committed(&mut self, member: usize) -> Result<(), Failure> {
         let machine = &self.machines[member];
         let Some(life) = &machine.life else { return Ok(()) };
-        let holders = |entry: Mark| {
+        let holders = |entry: LogId| {
             let holding = self.machines.iter().filter(|machine| machine.disk.holds(entry));
             holding.map(|machine| machine.id).collect()
         };

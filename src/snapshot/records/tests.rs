@@ -1,5 +1,5 @@
 use super::*;
-use crate::log::{BOOTSTRAP, Mark};
+use crate::log::{BOOTSTRAP, LogId};
 use crate::pb::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
     LeaseRevokeRequest, PutRequest, alarm_request::AlarmAction,
@@ -71,7 +71,7 @@ fn entries_applied(state: &StateMachine) -> usize {
 fn apply(state: &mut StateMachine, from: usize, to: usize) {
     for (i, request) in log(state.member_id()).into_iter().enumerate().take(to).skip(from) {
         let command = Command { request: Some(request), ..Command::default() };
-        let entry = Mark { index: BOOTSTRAP.index + 1 + i as u64, term: 1 };
+        let entry = LogId { index: BOOTSTRAP.index + 1 + i as u64, term: 1 };
         let _ = state.apply(entry, command, &mut Effects::default());
     }
 }
@@ -120,7 +120,7 @@ fn users_and_roles_survive_a_checkpoint() {
     let mut storage = MemoryStorage::new();
     let mut state = StateMachine::of_new_member();
     for request in history() {
-        let entry = Mark { index: state.applied().index + 1, term: 1 };
+        let entry = LogId { index: state.applied().index + 1, term: 1 };
         let command = Command { request: Some(request), ..Command::default() };
         state.apply(entry, command, &mut Effects::default()).expect("applied");
         write(&mut storage, &state.take_delta(), 0).expect("written");
@@ -137,7 +137,7 @@ fn a_member_that_left_leaves_the_checkpoint() {
         let mut storage = MemoryStorage::new();
         let mut state = StateMachine::of_new_member();
         let apply = |state: &mut StateMachine, request: Request| {
-            let entry = Mark { index: state.applied().index + 1, term: 1 };
+            let entry = LogId { index: state.applied().index + 1, term: 1 };
             let command = Command { request: Some(request), ..Command::default() };
             state.apply(entry, command, &mut Effects::default()).expect("the entry is applied");
         };
@@ -257,7 +257,7 @@ fn the_revision_of_a_compacted_delete_is_recovered() {
     ];
     for (number, request) in log.into_iter().enumerate() {
         let command = Command { request: Some(request), ..Command::default() };
-        let entry = Mark { index: BOOTSTRAP.index + 1 + number as u64, term: 1 };
+        let entry = LogId { index: BOOTSTRAP.index + 1 + number as u64, term: 1 };
         state.apply(entry, command, &mut Effects::default()).expect("applied");
     }
     while !state.compact_step(i64::MAX, 1) {}
@@ -273,7 +273,7 @@ fn what_is_kept_does_not_depend_on_how_much_is_removed() {
     let state = StateLock::new(StateMachine::of_new_member());
     let apply = |request| {
         let mut state = state.write();
-        let entry = Mark { index: state.applied().index + 1, term: 1 };
+        let entry = LogId { index: state.applied().index + 1, term: 1 };
         let command = Command { request: Some(request), ..Command::default() };
         state.apply(entry, command, &mut Effects::default()).expect("applied");
     };

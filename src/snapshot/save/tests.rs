@@ -2,7 +2,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::*;
 use crate::etcd_files::bolt::write::tests::read;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::mvcc::{Record, Revision, Store};
 use crate::os::task;
 use crate::pb::etcdserverpb::{
@@ -20,7 +20,7 @@ fn new_state() -> Arc<StateLock> {
 
 fn apply(state: &StateLock, request: Request) {
     let mut state = state.write();
-    let entry = Mark { index: state.applied().index + 1, term: 1 };
+    let entry = LogId { index: state.applied().index + 1, term: 1 };
     let command = Command { request: Some(request), ..Command::default() };
     state.apply(entry, command, &mut Effects::default()).expect("applied");
 }

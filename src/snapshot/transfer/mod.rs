@@ -35,7 +35,7 @@ use super::held::Held;
 use super::pins::{Pin, Pins};
 use super::records::{self, RecoverError};
 use super::state_lock::StateLock;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::mvcc::{Record, RevisionWalk, read_records};
 use crate::os::task;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
@@ -354,9 +354,9 @@ pub enum FillError {
     )]
     OtherIndex {
         /// The snapshot's last entry.
-        found: Mark,
+        found: LogId,
         /// The last entry according to raft's message.
-        expected: Mark,
+        expected: LogId,
         /// The checkpoint's last index.
         durable_index: u64,
     },

@@ -1,5 +1,5 @@
 use super::*;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::pb::etcdserverpb::alarm_request::AlarmAction;
 use crate::pb::etcdserverpb::{
     AlarmRequest, AlarmType, AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest,
@@ -17,7 +17,7 @@ use crate::storage::{BATCH_MAX_CHANGES, MemoryStorage};
 
 fn apply(state: &StateLock, request: Request) {
     let mut state = state.write();
-    let entry = Mark { index: state.applied().index + 1, term: 1 };
+    let entry = LogId { index: state.applied().index + 1, term: 1 };
     let command = Command { request: Some(request), ..Command::default() };
     state.apply(entry, command, &mut Effects::default()).expect("applied");
 }

@@ -1,6 +1,6 @@
 //! What a start knows before it asks the other nodes: its flags and its directory.
 
-use crate::log::{BOOTSTRAP, Identity, Mark};
+use crate::log::{BOOTSTRAP, Identity, LogId};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::Known;
 use crate::startup::recover::Bootstrap;
@@ -142,7 +142,7 @@ pub(crate) struct OwnMember {
     pub(crate) directories: Known,
     /// Whether its log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
-    pub(crate) last_entry: Mark,
+    pub(crate) last_entry: LogId,
     /// The member of the last removal in its log, which the checkpoint may lack.
     pub(crate) last_removed: Option<u64>,
 }

@@ -7,7 +7,7 @@ use super::inputs::Founder;
 use super::member::belongs_in;
 use super::outcome::NotForced;
 use super::*;
-use crate::log::{Identity, Mark};
+use crate::log::{Identity, LogId};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::{DirectoryIds, Known, Stored, Usage};
 
@@ -46,7 +46,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         applied_index: 9,
         directories: Known::new(1, 0, stored),
         begins_with_restore: false,
-        last_entry: Mark { index: 9, term: 2 },
+        last_entry: LogId { index: 9, term: 2 },
     }
 }
 

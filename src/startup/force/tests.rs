@@ -1,5 +1,5 @@
 use super::*;
-use crate::log::{BOOTSTRAP, Identity, Mark, MemoryDisk, MemoryLog};
+use crate::log::{BOOTSTRAP, Identity, LogId, MemoryDisk, MemoryLog};
 use crate::pb::kvorumpb::MemberRecord;
 use crate::state::members::Members;
 
@@ -34,7 +34,7 @@ fn change(index: u64, change: Change) -> Entry {
     let change = MemberChange { change: Some(change), ..MemberChange::default() };
     let command = Command { request: Some(Request::MemberChange(change)), ..Command::default() };
     let of_raft = raft::Change::Listen(NEW);
-    change_entry(Mark { index, term: 2 }, of_raft, command.encode_to_vec()).expect("it encodes")
+    change_entry(LogId { index, term: 2 }, of_raft, command.encode_to_vec()).expect("it encodes")
 }
 
 /// The disk of a member of a new cluster whose log has these entries.

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use super::{Bootstrap, Recovery, identity, start};
 use crate::etcd_files::file::FileError;
 use crate::log::{
-    HardState, Identity, Log, LogError, LogStore, Mark, MemoryDisk, MemoryLog, REACHES_UNKNOWN,
+    HardState, Identity, Log, LogError, LogId, LogStore, MemoryDisk, MemoryLog, REACHES_UNKNOWN,
     Recovered,
 };
 use crate::os::files;
@@ -261,7 +261,7 @@ fn refuse_started(member: &MemberRecord, data_dir: &Path) -> Result<(), OpenErro
 fn begin_log(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
-    start: Mark,
+    start: LogId,
 ) -> Result<(), LogError> {
     if recovered.start != start {
         recovered.start = start;

@@ -62,7 +62,7 @@ use super::overwritten;
 use super::{rescue, stage};
 use crate::etcd_files::marker;
 use crate::invariant::Must as _;
-use crate::log::{self, HardState, Identity, Log, LogError, LogStore, Mark, Recovered};
+use crate::log::{self, HardState, Identity, Log, LogError, LogId, LogStore, Recovered};
 use crate::os::files;
 use crate::pb::kvorumpb::MembersResponse;
 use crate::raft::{Configuration, REPLICATED_BYTES_MAX, Start};
@@ -525,7 +525,7 @@ fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenErro
 pub(crate) fn complete_install(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
-    applied: Mark,
+    applied: LogId,
 ) -> Result<(), LogError> {
     if recovered.term(applied.index) == Some(applied.term) {
         return Ok(());

@@ -117,7 +117,7 @@ fn assert_founded(recovery: &Recovery, is_new: bool) {
 fn assert_joining(recovery: &Recovery, is_new: bool) {
     let Start { id, start, hard_state, entries, applied, configuration, .. } = &recovery.start;
     assert_eq!(recovery.identity, Identity { cluster_id: CLUSTER, member_id: JOINER });
-    assert_eq!((*id, *start, *applied), (JOINER, Mark::default(), 0));
+    assert_eq!((*id, *start, *applied), (JOINER, LogId::default(), 0));
     assert_eq!(*hard_state, HardState::default());
     assert!(entries.is_empty());
     assert_eq!(*configuration, Configuration::default(), "it knows nobody who votes");
@@ -345,7 +345,7 @@ fn an_old_checkpoint_that_was_installed_is_called_an_old_one() {
     storage.write(batch).expect("written");
     storage.sync().expect("synced");
     drop(storage);
-    let start = Mark { index: 9, term: 1 };
+    let start = LogId { index: 9, term: 1 };
     let mut log = empty_log(dir.path(), identity);
     log.install(start, HardState::of_start(start)).expect("written");
     drop(log);

@@ -69,7 +69,7 @@ use std::sync::Arc;
 use super::directories::OnDisk;
 use super::error::{Lost, OpenError};
 use super::recover::{Bootstrap, Place, first_state, identity};
-use crate::log::{BOOTSTRAP, Identity, Log, LogError, Mark, REACHES_UNKNOWN, Recovered};
+use crate::log::{BOOTSTRAP, Identity, Log, LogError, LogId, REACHES_UNKNOWN, Recovered};
 use crate::pb::kvorumpb::CheckpointHead;
 use crate::peer::pull::Pulled;
 use crate::peer::snapshot::HasRoom;
@@ -110,9 +110,9 @@ pub(crate) enum ReplaceError {
     )]
     OtherIndex {
         /// The snapshot's last entry.
-        found: Mark,
+        found: LogId,
         /// The last entry that the peer announced.
-        announced: Mark,
+        announced: LogId,
         /// The index at which the log starts.
         least: u64,
     },
@@ -131,7 +131,7 @@ pub(crate) enum ReplaceError {
          snapshot",
         .0.index, .0.term
     )]
-    OtherHistory(Mark),
+    OtherHistory(LogId),
     /// The disk failed while the checkpoint was being replaced.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -282,7 +282,7 @@ impl Damage {
     /// [`ReplaceError`]. Nothing was changed, unless it is [`ReplaceError::Open`].
     pub(crate) fn replace(&mut self, pulled: Pulled) -> Result<(), ReplaceError> {
         let Pulled { mut received_snapshot, index, term } = pulled;
-        let announced = Mark { index, term };
+        let announced = LogId { index, term };
         let Identity { cluster_id, member_id } = self.log.identity;
         let mut storage = self.begin(received_snapshot.counted_bytes()).map_err(FillError::from)?;
         let restored =

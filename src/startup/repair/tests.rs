@@ -52,7 +52,7 @@ fn member(dir: &Path, members: usize, start: u64, last: u64, hard_state: HardSta
     log.append(&entries, Some(hard_state)).expect("appends");
     log.sync().expect("syncs");
     if start > 1 {
-        log.truncate_prefix(Mark { index: start, term: 2 }).expect("truncates");
+        log.truncate_prefix(LogId { index: start, term: 2 }).expect("truncates");
     }
     log.close().expect("closes");
 }
@@ -77,7 +77,7 @@ fn examine(dir: &Path, members: usize) -> Result<Damage, OpenError> {
 fn snapshot(damage: &Damage, members: &Bootstrap, index: u64, term: u64) -> Pulled {
     let mut state = first_state(members, Path::new("b")).expect("a state");
     for at in 2..=index {
-        let mark = Mark { index: at, term: if at == index { term } else { 2.min(term) } };
+        let mark = LogId { index: at, term: if at == index { term } else { 2.min(term) } };
         let command = Command { request: Some(put(at)), ..Command::default() };
         state.apply(mark, command, &mut Effects::default()).expect("applied");
     }
@@ -104,15 +104,15 @@ fn the_log_keeps_what_was_promised() {
     let kept: Vec<Entry> = (5..=9).map(|index| entry(index, 2)).collect();
     for (index, term, entries, start, hard_state) in [
         // The log starts there, or has the entry, before or after its commit index.
-        (4, 2, kept.clone(), Mark { index: 4, term: 2 }, HARD),
-        (6, 2, kept.clone(), Mark { index: 4, term: 2 }, HARD),
-        (8, 2, kept.clone(), Mark { index: 4, term: 2 }, HARD),
-        (9, 2, kept, Mark { index: 4, term: 2 }, HARD),
+        (4, 2, kept.clone(), LogId { index: 4, term: 2 }, HARD),
+        (6, 2, kept.clone(), LogId { index: 4, term: 2 }, HARD),
+        (8, 2, kept.clone(), LogId { index: 4, term: 2 }, HARD),
+        (9, 2, kept, LogId { index: 4, term: 2 }, HARD),
         // The log has another term there.
-        (8, 5, vec![], Mark { index: 8, term: 5 }, HardState { commit: 8, ..HARD }),
+        (8, 5, vec![], LogId { index: 8, term: 5 }, HardState { commit: 8, ..HARD }),
         // The log ends before the snapshot. A vote is valid only in its term.
-        (12, 6, vec![], Mark { index: 12, term: 6 }, HardState { commit: 12, ..HARD }),
-        (12, 9, vec![], Mark { index: 12, term: 9 }, HardState { term: 9, vote: 0, commit: 12 }),
+        (12, 6, vec![], LogId { index: 12, term: 6 }, HardState { commit: 12, ..HARD }),
+        (12, 9, vec![], LogId { index: 12, term: 9 }, HardState { term: 9, vote: 0, commit: 12 }),
     ] {
         let what = format!("index {index}, term {term}");
         let dir = tempfile::tempdir().expect("a directory");
@@ -129,7 +129,7 @@ fn the_log_keeps_what_was_promised() {
         for life in 0..2 {
             let recovery = open(&place(dir.path()), &Bootstrap::default()).expect("opens");
             let Start { applied, .. } = recovery.start;
-            assert_eq!(recovery.state.applied(), Mark { index, term }, "{what}, {life}");
+            assert_eq!(recovery.state.applied(), LogId { index, term }, "{what}, {life}");
             assert_eq!(applied, index, "{what}, {life}");
             assert_eq!(recovery.start.start, start, "{what}, {life}");
             assert_eq!(recovery.start.entries, entries, "{what}, {life}");
@@ -299,7 +299,7 @@ fn what_was_begun_to_heal_is_healed_without_a_name() {
     damage.replace(pulled).expect("replaced");
     drop(damage);
     let recovery = open(&place(dir.path()), &Bootstrap::default()).expect("opens");
-    assert_eq!(recovery.state.applied(), Mark { index: 8, term: 2 });
+    assert_eq!(recovery.state.applied(), LogId { index: 8, term: 2 });
 }
 
 /// The log is on its own disk and everything else is lost. This is not a new member.

@@ -10,7 +10,7 @@ use prost::Message as _;
 use super::missing::{Missing, quoted};
 use crate::error::Error;
 use crate::log::salvage::Salvaged;
-use crate::log::{Entry, Mark};
+use crate::log::{Entry, LogId};
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::compare::CompareTarget;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op};
@@ -19,7 +19,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::mvccpb::KeyValue;
 use crate::raft;
 use crate::state::members::Members;
-use crate::state::{Effects, StateMachine, level};
+use crate::state::{Effects, StateMachine, protocol};
 
 /// A state that the snapshot file can have.
 pub(super) struct Candidate {
@@ -106,7 +106,7 @@ impl Candidate {
                     last => format!("entries {index} to {last} of the raft log are lost"),
                 });
             };
-            let mark = Mark { index, term: entry.term };
+            let mark = LogId { index, term: entry.term };
             let Some(command) = command(entry)? else {
                 self.state.apply_empty(mark);
                 continue;
@@ -167,7 +167,7 @@ fn command(entry: &Entry) -> Result<Option<Command>, String> {
     let Some(command) = raft::command(entry) else { return Ok(None) };
     let unknown =
         |_| format!("entry {} of the raft log needs a later version of kvorum", entry.index);
-    level::decode(command).map(Some).map_err(unknown)
+    protocol::decode(command).map(Some).map_err(unknown)
 }
 
 fn operations(txn: &TxnRequest) -> impl Iterator<Item = &request_op::Request> {

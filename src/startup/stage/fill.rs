@@ -7,7 +7,8 @@ use super::{StageError, StagingDirectory, names};
 use crate::etcd_files::decode::{self, Contents, DecodeError};
 use crate::etcd_files::marker;
 use crate::log::{
-    BOOTSTRAP, Entry, HardState, Identity, Log, LogStore as _, Mark, Options, SEGMENT_BYTES_DEFAULT,
+    BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore as _, Options,
+    SEGMENT_BYTES_DEFAULT,
 };
 use crate::mvcc::Revision;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
@@ -17,7 +18,7 @@ use crate::storage::{DiskGenerations, Generations as _, SledLimit, Storage, Stor
 use crate::version::ETCD_STORAGE_VERSION;
 
 /// Where the raft logs of restored members begin.
-pub const RESTORED: Mark = Mark { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
+pub const RESTORED: LogId = LogId { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
 
 /// Key versions are written in batches of at most this many bytes or records.
 const RUN_BYTES: usize = 8 << 20;
@@ -34,7 +35,7 @@ pub struct NewMember {
     /// The ids of removed members.
     pub removed_members: Vec<u64>,
     /// The index and term at which the member's log begins.
-    pub mark: Mark,
+    pub mark: LogId,
     /// Raft's initial hard state.
     pub hard_state: HardState,
     /// The new revision if it was bumped. All revisions before it are compacted.

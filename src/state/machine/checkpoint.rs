@@ -11,7 +11,7 @@ use super::StateMachine;
 use super::leases::attach_lease;
 use super::versions::Versions;
 use crate::lease::Lessor;
-use crate::log::Mark;
+use crate::log::LogId;
 use crate::mvcc::{KeyRange, RangeEnd, Revision, Store};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
@@ -93,7 +93,7 @@ impl StateMachine {
             },
             alarms: head.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect(),
             auth,
-            applied: Mark { index: head.applied_index, term: head.applied_term },
+            applied: LogId { index: head.applied_index, term: head.applied_term },
             rolling: RollingHash(head.rolling_hash),
             dirty: Dirty::default(),
             is_changing: false,

@@ -31,7 +31,7 @@ use super::{header, reconfig, txn};
 use crate::error::Error;
 use crate::invariant::{Must as _, abandon};
 use crate::lease::Lessor;
-use crate::log::{BOOTSTRAP, Mark};
+use crate::log::{BOOTSTRAP, LogId};
 use crate::mvcc::{Change, Revision, Store};
 use crate::pb::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, CompactionRequest, CompactionResponse,
@@ -55,7 +55,7 @@ pub struct StateMachine {
     versions: Versions,
     alarms: BTreeSet<(u64, i32)>,
     auth: AuthStore,
-    applied: Mark,
+    applied: LogId,
     rolling: RollingHash,
     dirty: Dirty,
     /// Set during a change, and after one that did not end.
@@ -101,7 +101,7 @@ impl StateMachine {
     ) -> StateMachine {
         let members = Members::restore(cluster_id, members, Vec::new());
         let bootstrapped = StateMachine::bootstrap(member_id, members, cluster_version);
-        StateMachine { applied: Mark::default(), ..bootstrapped }
+        StateMachine { applied: LogId::default(), ..bootstrapped }
     }
 
     /// Makes a change that a violated invariant can interrupt.
@@ -168,7 +168,7 @@ impl StateMachine {
     }
 
     /// The last applied entry.
-    pub fn applied(&self) -> Mark {
+    pub fn applied(&self) -> LogId {
         self.applied
     }
 
@@ -234,7 +234,7 @@ impl StateMachine {
     }
 
     /// Applies an entry without a command: the first entry of a leader's term.
-    pub fn apply_empty(&mut self, entry: Mark) {
+    pub fn apply_empty(&mut self, entry: LogId) {
         self.applied = entry;
         self.rolling.entry(entry);
     }
@@ -242,18 +242,18 @@ impl StateMachine {
     /// Applies a committed command. If it returns an error, nothing was changed. All members get
     /// the same result, except [`Error::Unreadable`]: then the entry does not count as applied, so that
     /// no checkpoint or snapshot claims to have it.
-    pub fn apply(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
-        let (before, level) = ((self.applied, self.rolling.0), self.level());
+    pub fn apply(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
+        let (before, protocol) = ((self.applied, self.rolling.0), self.protocol());
         self.apply_empty(entry);
         let outcome = self.change(|state| state.execute(entry, command, effects));
         if matches!(outcome, Err(Error::Unreadable(_))) {
             (self.applied, self.rolling.0) = before;
         }
-        effects.members_changed |= self.level() != level;
+        effects.members_changed |= self.protocol() != protocol;
         outcome
     }
 
-    fn execute(&mut self, entry: Mark, command: Command, effects: &mut Effects) -> Outcome {
+    fn execute(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
         let Some(request) = command.request else { return Ok(Response::Done) };
         self.admit(command.identity.as_ref(), &request)?;
         match request {
@@ -425,7 +425,7 @@ impl StateMachine {
 }
 
 /// Whether `term`, in which a leader made the decision, is the term of the entry.
-fn is_decided_in(term: u64, entry: Mark) -> bool {
+fn is_decided_in(term: u64, entry: LogId) -> bool {
     #[cfg(test)]
     if TRUSTS_STALE_LEADERS.get() {
         return true;

@@ -6,7 +6,7 @@
 use super::StateMachine;
 use crate::pb::kvorumpb::VersionsSet;
 use crate::state::response::Response;
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// The cluster version and the downgrade.
 #[derive(Debug, Default)]
@@ -36,10 +36,14 @@ impl StateMachine {
     }
 
     /// The level that is in use: a member needs it to follow the log.
-    pub fn level(&self) -> Level {
+    pub fn protocol(&self) -> ProtocolVersion {
         // Users alone show nothing: a member of the first level keeps those that it imports from etcd.
         // So the versions are set before the first change of users.
-        if self.versions.set_at > 0 || self.auth.is_enabled() { Level::AUTH } else { Level::FIRST }
+        if self.versions.set_at > 0 || self.auth.is_enabled() {
+            ProtocolVersion::AUTH
+        } else {
+            ProtocolVersion::FIRST
+        }
     }
 
     /// Sets both, unless they were set after this was decided.

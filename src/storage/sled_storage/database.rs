@@ -53,7 +53,7 @@ const CLEAN_EVERY_MS: u64 = 500;
 /// How the name of sled's snapshot file ends until the file is complete.
 const UNFINISHED_EXTENSION: &str = "generating";
 /// How long to wait for sled to close after an error.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a flush in progress is checked for a failed write.
 const FLUSH_POLL: Duration = Duration::from_millis(100);
 /// The page that the cancelled message of a flush names. sled ignores it, but has special rules for the pages 0 and 1.
@@ -107,7 +107,7 @@ impl Database {
                     ));
                 }
                 Ok(Err(error)) if is_locked(&error) => {
-                    if begun.elapsed() >= file_lock::PATIENCE {
+                    if begun.elapsed() >= file_lock::LOCK_TIMEOUT {
                         return Err(StorageError::Locked { dir: dir.to_path_buf() });
                     }
                     thread::sleep(file_lock::RETRY);
@@ -315,7 +315,7 @@ fn close_after_error(dir: &Path, db: Option<sled::Db>) {
     };
     // If no thread can be started, `db` is dropped here.
     let closing = thread::Builder::new().name("sled-close".to_owned()).spawn(close);
-    if closing.is_ok() && wait.recv_timeout(CLOSE_PATIENCE).is_err() {
+    if closing.is_ok() && wait.recv_timeout(CLOSE_TIMEOUT).is_err() {
         tracing::warn!(
             dir = %dir.display(),
             "sled does not close after an error; the checkpoint stays locked until it does, or \

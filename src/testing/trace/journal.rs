@@ -11,7 +11,7 @@ use super::{Event, Exception, InstanceExit, Reader, Situation};
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
-pub struct Journal(Arc<Shared>);
+pub struct Journal(Arc<JournalState>);
 
 impl std::fmt::Debug for Journal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -20,7 +20,7 @@ impl std::fmt::Debug for Journal {
 }
 
 #[derive(Default)]
-struct Shared {
+struct JournalState {
     readers: Mutex<Readers>,
     numbers: AtomicU64,
 }

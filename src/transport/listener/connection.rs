@@ -80,7 +80,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// State that all connections of a listener share.
-pub(super) struct Shared {
+pub(super) struct ListenerState {
     routes: Routes,
     /// See [`run_until_replaced`](super::run_until_replaced).
     later: Option<LaterRoutes>,
@@ -89,14 +89,14 @@ pub(super) struct Shared {
     kept_out: Mutex<Rejections>,
 }
 
-impl Shared {
+impl ListenerState {
     pub(super) fn new(
         routes: Routes,
         later: Option<LaterRoutes>,
         options: ServeOptions,
         stopped: watch::Receiver<bool>,
-    ) -> Shared {
-        Shared { routes, later, options, stopped, kept_out: Mutex::default() }
+    ) -> ListenerState {
+        ListenerState { routes, later, options, stopped, kept_out: Mutex::default() }
     }
 
     /// Serves a connection until it closes. Errors affect only this client.

@@ -45,7 +45,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
-use self::connection::Shared;
+use self::connection::ListenerState;
 use self::socket::Addresses;
 use crate::faults::{Gate, Gated};
 use crate::os::task;
@@ -177,7 +177,7 @@ pub(crate) async fn run_until_replaced(
 ) {
     let url = listener.borrow().local_url().clone();
     let (stop, stopped) = watch::channel(false);
-    let shared = Arc::new(Shared::new(routes, later, options, stopped));
+    let shared = Arc::new(ListenerState::new(routes, later, options, stopped));
     let slots = Arc::new(Semaphore::new(shared.options.max_connections));
     let mut connections = JoinSet::new();
     let (mut limit_warnings, mut accept_warnings) = (Warnings::default(), Warnings::default());

@@ -23,7 +23,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use kvorum::etcd_files::bolt::format::fnv1a;
-use kvorum::log::Mark;
+use kvorum::log::LogId;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -317,7 +317,7 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
 }
 
 /// What all members of a cluster have in common.
-fn in_common(data_dir: &Path) -> (u64, Mark, u64, u32) {
+fn in_common(data_dir: &Path) -> (u64, LogId, u64, u32) {
     let state = recover::open(&disk(data_dir), &Bootstrap::default()).unwrap().state;
     (state.members().cluster_id(), state.applied(), state.rolling_hash(), state.hash().unwrap())
 }

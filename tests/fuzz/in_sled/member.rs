@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use kvorum::etcd_files::decode::{self, DecodeError};
 use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::log::Mark;
+use kvorum::log::LogId;
 use kvorum::pb::etcdserverpb::PutRequest;
 use kvorum::pb::kvorumpb::command::Request;
 use kvorum::pb::kvorumpb::{CheckpointHead, Command};
@@ -43,7 +43,7 @@ impl Member {
         for (number, batch) in commands.chunks(COMMANDS_PER_BATCH).enumerate() {
             let held = state.store().revision();
             for command in batch {
-                let mark = Mark { index: state.applied().index + 1, term: sample::TERM };
+                let mark = LogId { index: state.applied().index + 1, term: sample::TERM };
                 let _ = state.apply(mark, command.clone(), &mut Effects::default());
             }
             if overflows && number == 2 {

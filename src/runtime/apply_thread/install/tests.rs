@@ -23,7 +23,7 @@ use crate::runtime::checkpoint_thread::Checkpointer;
 use crate::runtime::mailbox::{Mailbox, mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointTask};
 use crate::runtime::resident::Resident;
-use crate::runtime::shared::Shared;
+use crate::runtime::shared::MemberHandles;
 use crate::runtime::waiters::Answer;
 use crate::runtime::watch_history::StateHistory;
 use crate::runtime::watch_hub::{HubHandle, Responses, WatchConfig, WatchHub};
@@ -53,7 +53,7 @@ fn state_at(index: u64, compact_revision: Option<i64>) -> StateMachine {
     }
     for entry in entries {
         let command = Command::decode(entry.data).expect("a command");
-        let mark = crate::log::Mark { index: entry.index, term: 1 };
+        let mark = crate::log::LogId { index: entry.index, term: 1 };
         state.apply(mark, command, &mut Default::default()).expect("applied");
     }
     state
@@ -64,7 +64,7 @@ fn state_after(requests: &[Request]) -> StateMachine {
     let mut state = StateMachine::of_new_member();
     for (index, request) in (1..).zip(requests) {
         let command = Command { request: Some(request.clone()), ..Command::default() };
-        let mark = crate::log::Mark { index, term: 1 };
+        let mark = crate::log::LogId { index, term: 1 };
         state.apply(mark, command, &mut Default::default()).expect("applied");
     }
     state
@@ -72,7 +72,7 @@ fn state_after(requests: &[Request]) -> StateMachine {
 
 /// A running apply thread with a watch hub.
 struct Bench {
-    shared: Shared,
+    shared: MemberHandles,
     tasks: Mailbox<ApplyTask>,
     hub: HubHandle,
     checkpoints: mpsc::Receiver<CheckpointTask>,
@@ -82,9 +82,9 @@ struct Bench {
 impl Bench {
     /// Must be called within a tokio runtime.
     fn new() -> Bench {
-        let shared = Shared::of_new_member();
+        let shared = MemberHandles::of_new_member();
         // The entries of these tests begin at index 1.
-        shared.state.write().apply_empty(crate::log::Mark::default());
+        shared.state.write().apply_empty(crate::log::LogId::default());
         let config =
             WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
         let history = StateHistory::new(&shared.state, |error| panic!("{error}"));

@@ -44,7 +44,7 @@ fn a_write_is_refused_if_users_or_roles_changed_before_it_is_applied() {
     let put = |member: &mut Member, key, auth_revision| {
         let identity = Some(Identity { user: "alice".to_owned(), auth_revision });
         member.index += 1;
-        let entry = Mark { index: member.index, term: TERM };
+        let entry = LogId { index: member.index, term: TERM };
         let command = Command { request: Some(put(key, 0)), identity, ..Command::default() };
         member.state.apply(entry, command, &mut member.effects).map(drop)
     };

@@ -31,7 +31,7 @@ impl Member {
 
     fn apply(&mut self, request: Request) -> Outcome {
         self.index += 1;
-        let entry = Mark { index: self.index, term: TERM };
+        let entry = LogId { index: self.index, term: TERM };
         let command = Command { request: Some(request), ..Command::default() };
         self.state.apply(entry, command, &mut self.effects)
     }
@@ -164,7 +164,7 @@ fn each_write_is_a_revision_and_an_event() {
         .map(|change| (change.revision.main, change.key.as_ref(), change.deleted))
         .collect();
     assert_eq!(events, [(2, &b"a"[..], false), (3, b"b", false), (4, b"a", true)]);
-    assert_eq!(member.state.applied(), Mark { index: BOOTSTRAP.index + 5, term: TERM });
+    assert_eq!(member.state.applied(), LogId { index: BOOTSTRAP.index + 5, term: TERM });
 }
 
 // etcd #13937: a refused entry does not advance the applied index.
@@ -318,7 +318,7 @@ fn a_change_that_is_refused_changes_nothing() {
 fn a_member_that_joins_counts_for_nothing_until_it_has_the_state() {
     let records = vec![added(5, false), added(6, true)];
     let state = StateMachine::joining(6, 9, records, "3.7.0".to_owned());
-    assert_eq!((state.applied(), state.members().cluster_id()), (Mark::default(), 9));
+    assert_eq!((state.applied(), state.members().cluster_id()), (LogId::default(), 9));
     assert_eq!(state.members().list().len(), 2, "they are there to be reached");
     assert_eq!(state.configuration_members(), (vec![], vec![]));
     assert!(state.is_learner());
@@ -451,7 +451,7 @@ fn versions_that_were_decided_before_the_last_change_are_ignored() {
 fn an_empty_entry_only_moves_the_applied_index() {
     let mut member = Member::new();
     member.state.take_delta();
-    let entry = Mark { index: 2, term: TERM };
+    let entry = LogId { index: 2, term: TERM };
     member.state.apply_empty(entry);
     assert_eq!(member.state.applied(), entry);
     assert!(member.state.dirty().is_empty());
@@ -555,7 +555,7 @@ fn a_member_that_does_not_know_downgrades_has_the_same_rolling_hash() {
     let set = versions("3.7.0", "3.6.0", knows.index);
     knows.done(set);
     ignores.index += 1;
-    let entry = Mark { index: ignores.index, term: TERM };
+    let entry = LogId { index: ignores.index, term: TERM };
     // What such a member reads: a command without a request.
     ignores.state.apply(entry, Command::default(), &mut Effects::default()).expect("ignored");
     assert_eq!(knows.state.rolling_hash(), ignores.state.rolling_hash());
@@ -593,7 +593,7 @@ fn an_entry_that_needs_a_damaged_value_does_not_count_as_applied() {
             ..Default::default()
         };
         let command = Command { request: Some(Request::Put(put)), ..Command::default() };
-        state.apply(Mark { index, term: 1 }, command, &mut Effects::default())
+        state.apply(LogId { index, term: 1 }, command, &mut Effects::default())
     };
     put(&mut state, 2, false).unwrap();
     let written = state.store().get(b"k", 2).unwrap().kv.read().unwrap();

@@ -21,10 +21,10 @@ const TAKES_OVER_TICKS: u64 = 3;
 
 /// The state of a leadership transfer.
 #[derive(Debug, Default)]
-pub(super) struct HandOver {
+pub(super) struct LeaderTransfer {
     /// The tick in which each member last responded. Only the last [`ANSWERS_TICKS`] ticks.
     answered: BTreeMap<u64, u64>,
-    /// Voters asked to take over since [`Node::resign`].
+    /// Voters asked to take over since [`Node::transfer_leadership`].
     asked: Vec<u64>,
     /// The tick in which the last of them was asked.
     asked_at: u64,
@@ -32,7 +32,7 @@ pub(super) struct HandOver {
     transfer_term: u64,
 }
 
-impl HandOver {
+impl LeaderTransfer {
     /// Whether a member has responded within the last [`ANSWERS_TICKS`].
     pub(super) fn has_answered(&self, id: u64) -> bool {
         self.answered.contains_key(&id)
@@ -43,32 +43,32 @@ impl Node {
     /// Transfers leadership to a voter as soon as it has the whole log. Proposals are refused until
     /// then. The transfer is cancelled after an election timeout. Does nothing if this node is not
     /// the leader.
-    pub fn transfer_leader(&mut self, to: u64) {
+    pub fn transfer_leadership_to(&mut self, to: u64) {
         if self.raw.raft.state == StateRole::Leader {
             // An explicit target has no alternatives.
-            self.hand_over.asked.clear();
+            self.leader_transfer.asked.clear();
             self.raw.transfer_leader(to);
         }
     }
 
     /// Transfers leadership to the voter that can take over soonest. Returns `false` if this node
     /// is not the leader, or no other voter responds.
-    pub fn resign(&mut self) -> bool {
-        self.hand_over.asked.clear();
+    pub fn transfer_leadership(&mut self) -> bool {
+        self.leader_transfer.asked.clear();
         self.ask_next()
     }
 
     /// Whether a leader transfer, and not a timeout, has begun this term.
     pub fn began_with_transfer(&self, term: u64) -> bool {
-        self.hand_over.transfer_term == term
+        self.leader_transfer.transfer_term == term
     }
 
     /// Records the term of a leader transfer, if the message begins its election.
     pub(super) fn note_transfer(&mut self, message: &Message) {
         match message.get_msg_type() {
-            MessageType::MsgTimeoutNow => self.hand_over.transfer_term = message.term + 1,
+            MessageType::MsgTimeoutNow => self.leader_transfer.transfer_term = message.term + 1,
             MessageType::MsgRequestVote if message.context == CAMPAIGN_TRANSFER => {
-                self.hand_over.transfer_term = message.term;
+                self.leader_transfer.transfer_term = message.term;
             }
             _ => {}
         }
@@ -77,8 +77,8 @@ impl Node {
     /// Asks the voter with the longest log that was not asked yet.
     fn ask_next(&mut self) -> bool {
         let Some(successor) = self.successor() else { return false };
-        self.hand_over.asked.push(successor);
-        self.hand_over.asked_at = self.ticks;
+        self.leader_transfer.asked.push(successor);
+        self.leader_transfer.asked_at = self.ticks;
         self.raw.transfer_leader(successor);
         true
     }
@@ -88,8 +88,8 @@ impl Node {
         let others = self.progress().into_iter().filter(|progress| {
             progress.id != self.raw.raft.id
                 && voters.contains(progress.id)
-                && self.hand_over.has_answered(progress.id)
-                && !self.hand_over.asked.contains(&progress.id)
+                && self.leader_transfer.has_answered(progress.id)
+                && !self.leader_transfer.asked.contains(&progress.id)
         });
         others.max_by_key(|progress| (progress.matched, progress.id)).map(|progress| progress.id)
     }
@@ -103,33 +103,33 @@ impl Node {
                 | MessageType::MsgRequestVoteResponse
         );
         if is_answer && self.raw.raft.prs().get(from).is_some() {
-            self.hand_over.answered.insert(from, self.ticks);
+            self.leader_transfer.answered.insert(from, self.ticks);
         }
     }
 
     /// Forgets the last response of an unreachable member. If that member was asked to take over,
     /// asks the next one.
     pub(super) fn forget_answer(&mut self, id: u64) {
-        self.hand_over.answered.remove(&id);
-        if self.hand_over.asked.last() == Some(&id) && self.is_handing_over() {
+        self.leader_transfer.answered.remove(&id);
+        if self.leader_transfer.asked.last() == Some(&id) && self.is_transferring() {
             self.ask_next();
         }
     }
 
     /// Called on each tick. Asks the next voter if the last one did not take over in time.
-    pub(super) fn go_on_handing_over(&mut self) {
+    pub(super) fn tick_leader_transfer(&mut self) {
         let now = self.ticks;
-        self.hand_over.answered.retain(|_, answered| now - *answered < ANSWERS_TICKS);
-        if !self.is_handing_over() {
-            self.hand_over.asked.clear();
-        } else if !self.hand_over.asked.is_empty()
-            && now - self.hand_over.asked_at >= TAKES_OVER_TICKS
+        self.leader_transfer.answered.retain(|_, answered| now - *answered < ANSWERS_TICKS);
+        if !self.is_transferring() {
+            self.leader_transfer.asked.clear();
+        } else if !self.leader_transfer.asked.is_empty()
+            && now - self.leader_transfer.asked_at >= TAKES_OVER_TICKS
         {
             self.ask_next();
         }
     }
 
-    pub(super) fn is_handing_over(&self) -> bool {
+    pub(super) fn is_transferring(&self) -> bool {
         let raft = &self.raw.raft;
         raft.state == StateRole::Leader && raft.lead_transferee.is_some()
     }

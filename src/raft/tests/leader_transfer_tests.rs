@@ -5,7 +5,7 @@ fn others(leader: u64) -> [u64; 2] {
 }
 
 /// Number of ticks until another member leads. At most as many as an election takes.
-fn until_handed_over(three: &mut Cluster, leader: u64) -> usize {
+fn until_transferred(three: &mut Cluster, leader: u64) -> usize {
     let leads = |three: &Cluster| {
         let mut others = three.nodes.iter().filter(|(id, _)| **id != leader);
         others.any(|(_, node)| node.role.is_leader)
@@ -31,8 +31,8 @@ fn leadership_goes_to_a_voter_whose_connection_did_not_break() {
         let dead = others(leader)[dead];
         three.cut_off = vec![dead];
         three.node(leader).peer_disconnected(dead);
-        assert!(three.node(leader).resign());
-        assert_eq!(until_handed_over(&mut three, leader), 0);
+        assert!(three.node(leader).transfer_leadership());
+        assert_eq!(until_transferred(&mut three, leader), 0);
     }
 }
 
@@ -45,8 +45,8 @@ fn leadership_goes_to_a_voter_that_answers() {
         for _ in 0..4 {
             three.tick();
         }
-        assert!(three.node(leader).resign());
-        assert_eq!(until_handed_over(&mut three, leader), 0);
+        assert!(three.node(leader).transfer_leadership());
+        assert_eq!(until_transferred(&mut three, leader), 0);
     }
 }
 
@@ -57,8 +57,8 @@ fn the_next_voter_is_asked_when_one_does_not_take_over() {
         let leader = three.elect();
         three.tick();
         three.cut_off = vec![others(leader)[dead]];
-        assert!(three.node(leader).resign());
-        assert!(until_handed_over(&mut three, leader) <= 4);
+        assert!(three.node(leader).transfer_leadership());
+        assert!(until_transferred(&mut three, leader) <= 4);
     }
 }
 
@@ -70,7 +70,7 @@ fn a_leader_that_hears_nobody_asks_nobody() {
     for _ in 0..4 {
         three.tick();
     }
-    assert!(!three.node(leader).resign());
+    assert!(!three.node(leader).transfer_leadership());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Keeps commands away from members that would ignore them.
 //!
-//! A link asks its peer for its [`Level`] before each connection, and remembers the answer while the peer
+//! A link asks its peer for its [`ProtocolVersion`] before each connection, and remembers the answer while the peer
 //! is down.
 //!
 //! - The first command of a level is proposed only if all members have that level.
@@ -10,25 +10,25 @@
 
 use super::Peers;
 use crate::error::Error;
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 impl Peers {
     /// Sets the level that is in use.
-    pub fn set_level(&self, level: Level) {
-        self.shared.level.send_if_modified(|used| std::mem::replace(used, level) != level);
+    pub fn set_protocol(&self, protocol: ProtocolVersion) {
+        self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }
 
     /// Checks that a command of this level may be proposed.
     ///
     /// # Errors
     /// [`Error::MemberTooOld`].
-    pub fn check_level(&self, level: Level) -> Result<(), Error> {
-        if level <= *self.shared.level.borrow() {
+    pub fn check_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
+        if protocol <= *self.shared.protocol.borrow() {
             return Ok(());
         }
         for (id, link) in self.links.read().iter() {
-            let problem = match link.level() {
-                Some(known) if known >= level => continue,
+            let problem = match link.protocol() {
+                Some(known) if known >= protocol => continue,
                 Some(_) => "runs an earlier kvorum, which does not support this request: update it",
                 // It has no log yet, and cannot join with a lower level.
                 None if !link.has_started => continue,

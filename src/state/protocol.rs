@@ -1,11 +1,11 @@
-//! The [`Level`] of each command, and the decoding that finds commands of a later level.
+//! The [`ProtocolVersion`] of each command, and the decoding that finds commands of a later level.
 //!
 //! A member that ignored a command or a field would differ from the others afterwards. So a command is
-//! proposed only if all members have its level ([`crate::peer::Peers::check_level`]), and a member stops
+//! proposed only if all members have its level ([`crate::peer::Peers::check_protocol`]), and a member stops
 //! at an entry that it does not know completely.
 //!
-//! **A new command, field or meaning of a value** needs three changes: a new [`Level`], a case in
-//! [`required`], and a trace in the state by which [`StateMachine::level`](super::StateMachine::level)
+//! **A new command, field or meaning of a value** needs three changes: a new [`ProtocolVersion`], a case in
+//! [`required`], and a trace in the state by which [`StateMachine::protocol`](super::StateMachine::protocol)
 //! knows that the level is in use. This file does not compile until it names the command or field.
 
 use bytes::Bytes;
@@ -19,10 +19,10 @@ use crate::pb::kvorumpb::auth_change::Change as AuthKind;
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::member_change::Change as MemberKind;
 use crate::pb::kvorumpb::*;
-use crate::version::Level;
+use crate::version::ProtocolVersion;
 
 /// The level that a member needs to apply a request.
-pub(crate) fn required(request: &Request) -> Level {
+pub(crate) fn required(request: &Request) -> ProtocolVersion {
     match request {
         Request::Put(_)
         | Request::DeleteRange(_)
@@ -36,9 +36,9 @@ pub(crate) fn required(request: &Request) -> Level {
         | Request::AutoCompact(_)
         | Request::MemberPublish(_)
         | Request::MemberChange(_)
-        | Request::LeaseRemainders(_) => Level::FIRST,
+        | Request::LeaseRemainders(_) => ProtocolVersion::FIRST,
         Request::Auth(_) | Request::ClusterVersionSet(_) | Request::DowngradeInfoSet(_) => {
-            Level::AUTH
+            ProtocolVersion::AUTH
         }
     }
 }
