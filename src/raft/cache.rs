@@ -154,14 +154,14 @@ impl LogCache {
         self.offers.clear();
     }
 
-    pub(super) fn offer_snapshot(&mut self, to: u64, mark: LogId, configuration: &Configuration) {
-        self.offers.insert(to, (mark, conf_state(configuration)));
+    pub(super) fn offer_snapshot(&mut self, to: u64, id: LogId, configuration: &Configuration) {
+        self.offers.insert(to, (id, conf_state(configuration)));
     }
 
     /// Removes the offered snapshot as of `index` after it was sent. Another attempt needs a new
     /// offer.
     pub(super) fn withdraw_offer(&mut self, to: u64, index: u64) {
-        self.offers.retain(|id, (mark, _)| *id != to || mark.index != index);
+        self.offers.retain(|member, (id, _)| *member != to || id.index != index);
     }
 
     /// Returns the members that raft wanted to send a snapshot to when none was ready, and clears
@@ -247,9 +247,9 @@ impl LogCache {
                 first.index < applied && (first.index <= forget || is_spare || is_full)
             };
             let Some(first) = self.entries.front().filter(leaves) else { return };
-            let mark = LogId { index: first.index, term: first.term };
-            self.on_disk.push(self.start, mark, size(first) as u64);
-            self.start = mark;
+            let id = LogId { index: first.index, term: first.term };
+            self.on_disk.push(self.start, id, size(first) as u64);
+            self.start = id;
             self.bytes -= size(first);
             self.entries.pop_front();
         }
@@ -333,11 +333,11 @@ impl Storage for LogCache {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let reaches = self.log_start().index.max(request_index);
         match self.offers.get(&to) {
-            Some((mark, configuration)) if mark.index >= reaches => {
+            Some((id, configuration)) if id.index >= reaches => {
                 let mut snapshot = Snapshot::default();
                 let metadata = snapshot.mut_metadata();
-                metadata.index = mark.index;
-                metadata.term = mark.term;
+                metadata.index = id.index;
+                metadata.term = id.term;
                 metadata.set_conf_state(configuration.clone());
                 Ok(snapshot)
             }

@@ -42,19 +42,19 @@ pub(super) fn is_single(change: &ConfChangeV2) -> bool {
     is_one && change.enter_joint().is_none()
 }
 
-/// Creates the entry at `place` that carries a configuration change: raft's encoding of the change,
+/// Creates the entry at `id` that carries a configuration change: raft's encoding of the change,
 /// and the command that updates the member list in the state machine.
 ///
 /// # Errors
 /// The change cannot be encoded.
-pub fn change_entry(place: LogId, change: Change, command: Vec<u8>) -> Result<Entry, RaftError> {
+pub fn change_entry(id: LogId, change: Change, command: Vec<u8>) -> Result<Entry, RaftError> {
     let data = change
         .to_raft()
         .write_to_bytes()
         .map_err(|error| RaftError(format!("cannot encode a membership change: {error}")))?;
     Ok(Entry {
-        index: place.index,
-        term: place.term,
+        index: id.index,
+        term: id.term,
         kind: EntryType::EntryConfChangeV2 as u8,
         data: data.into(),
         context: command.into(),

@@ -24,7 +24,9 @@ impl Node {
         for to in self.members_on_disk() {
             let (members, retention) = (self.raw.raft.prs(), &mut self.retention);
             retention.reads_sent.retain(|(id, last)| {
-                members.get(*id).is_some_and(|of| (of.matched + 1..of.next_idx).contains(last))
+                members.get(*id).is_some_and(|progress| {
+                    (progress.matched + 1..progress.next_idx).contains(last)
+                })
             });
             let Some(Progress { state, next_idx, .. }) = members.get(to) else { continue };
             let (is_due, last) = if *state == ProgressState::Probe {
@@ -81,8 +83,10 @@ impl Node {
         if on_disk.is_empty() || raft.state != StateRole::Leader {
             return Vec::new();
         }
-        let members =
-            raft.prs().iter().filter(|(_, of)| on_disk.contains(&of.next_idx) && !of.is_paused());
+        let members = raft
+            .prs()
+            .iter()
+            .filter(|(_, progress)| on_disk.contains(&progress.next_idx) && !progress.is_paused());
         members.map(|(id, _)| *id).collect()
     }
 }

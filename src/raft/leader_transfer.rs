@@ -2,7 +2,7 @@
 //!
 //! A leader does this before it stops, before it is removed, and when its disk hangs. It asks the
 //! voter with the longest log among those that currently respond. If that voter does not take over
-//! within [`TAKES_OVER_TICKS`], or becomes unreachable, the leader asks the next one.
+//! within [`TRANSFER_TIMEOUT_TICKS`], or becomes unreachable, the leader asks the next one.
 //!
 //! Raft refuses proposals from the first request until another member leads, or until an election
 //! timeout has passed since the last request.
@@ -15,14 +15,14 @@ use raft::{CAMPAIGN_TRANSFER, StateRole};
 use super::Node;
 
 /// A voter that has not responded within this number of heartbeat intervals is not asked to lead.
-const ANSWERS_TICKS: u64 = 3;
+const RESPONSE_TIMEOUT_TICKS: u64 = 3;
 /// If a voter has not taken over after this number of heartbeat intervals, the next one is asked.
-const TAKES_OVER_TICKS: u64 = 3;
+const TRANSFER_TIMEOUT_TICKS: u64 = 3;
 
 /// The state of a leadership transfer.
 #[derive(Debug, Default)]
 pub(super) struct LeaderTransfer {
-    /// The tick in which each member last responded. Only the last [`ANSWERS_TICKS`] ticks.
+    /// The tick in which each member last responded. Only the last [`RESPONSE_TIMEOUT_TICKS`] ticks.
     answered: BTreeMap<u64, u64>,
     /// Voters asked to take over since [`Node::transfer_leadership`].
     asked: Vec<u64>,
@@ -33,7 +33,7 @@ pub(super) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    /// Whether a member has responded within the last [`ANSWERS_TICKS`].
+    /// Whether a member has responded within the last [`RESPONSE_TIMEOUT_TICKS`].
     pub(super) fn has_answered(&self, id: u64) -> bool {
         self.answered.contains_key(&id)
     }
@@ -119,11 +119,13 @@ impl Node {
     /// Called on each tick. Asks the next voter if the last one did not take over in time.
     pub(super) fn tick_leader_transfer(&mut self) {
         let now = self.ticks;
-        self.leader_transfer.answered.retain(|_, answered| now - *answered < ANSWERS_TICKS);
+        self.leader_transfer
+            .answered
+            .retain(|_, answered| now - *answered < RESPONSE_TIMEOUT_TICKS);
         if !self.is_transferring() {
             self.leader_transfer.asked.clear();
         } else if !self.leader_transfer.asked.is_empty()
-            && now - self.leader_transfer.asked_at >= TAKES_OVER_TICKS
+            && now - self.leader_transfer.asked_at >= TRANSFER_TIMEOUT_TICKS
         {
             self.ask_next();
         }

@@ -197,14 +197,16 @@ fn check_snapshot(message: &eraftpb::Message) -> Result<(), Malformed> {
     if !(1..=NUMBER_MAX).contains(&metadata.index) || !(1..=message.term).contains(&metadata.term) {
         return Err(Malformed::Message("the snapshot has no valid index or term"));
     }
-    let of = metadata.get_conf_state();
-    if of.voters.is_empty() {
+    let members = metadata.get_conf_state();
+    if members.voters.is_empty() {
         return Err(Malformed::Message("the snapshot has no voters"));
     }
     // raft-rs panics if its own configuration differs from this one afterwards.
-    let ids: BTreeSet<u64> = of.voters.iter().chain(&of.learners).copied().collect();
-    let is_joint = !of.voters_outgoing.is_empty() || !of.learners_next.is_empty() || of.auto_leave;
-    if ids.len() != of.voters.len() + of.learners.len() || ids.contains(&0) || is_joint {
+    let ids: BTreeSet<u64> = members.voters.iter().chain(&members.learners).copied().collect();
+    let is_joint = !members.voters_outgoing.is_empty()
+        || !members.learners_next.is_empty()
+        || members.auto_leave;
+    if ids.len() != members.voters.len() + members.learners.len() || ids.contains(&0) || is_joint {
         return Err(Malformed::Message("the snapshot has an invalid list of members"));
     }
     Ok(())

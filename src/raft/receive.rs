@@ -93,11 +93,11 @@ impl Node {
         self.note_answer(from, kind);
         self.note_receipt(&message);
         self.note_replicated(&message);
-        let said_before = self.raw.raft.msgs.len();
+        let first_new_message = self.raw.raft.msgs.len();
         // Raft returns an error for messages from members it does not know (yet, or any more).
         let _ = self.raw.step(message);
         if kind == MessageType::MsgHeartbeatResponse && is_probed_already {
-            self.shorten_probe(from, said_before);
+            self.shorten_probe(from, first_new_message);
         }
         let has = match self.retention.kept_for.get(&from) {
             Some(kept) if kept.is_installed => Some(kept.behind),
@@ -161,10 +161,10 @@ impl Node {
     /// it again with as many entries as fit into a message. A member that was unresponsive for a
     /// while answers many heartbeats at once. One probe with one entry per heartbeat interval is
     /// enough. With no entry, raft would treat the acknowledgement as a stale one.
-    fn shorten_probe(&mut self, to: u64, said_before: usize) {
+    fn shorten_probe(&mut self, to: u64, first_new_message: usize) {
         let is_first = self.probed_again.insert(to);
         let messages = &mut self.raw.raft.msgs;
-        for mut message in messages.split_off(said_before.min(messages.len())) {
+        for mut message in messages.split_off(first_new_message.min(messages.len())) {
             let is_probe = message.to == to && message.get_msg_type() == MessageType::MsgAppend;
             if is_probe {
                 message.entries.truncate(1);
@@ -190,11 +190,11 @@ fn skip_committed(append: &mut eraftpb::Message, committed: u64) {
 /// raft paper. raft-rs (like etcd) does not respond. Without pre-vote, or after it succeeded, a
 /// voter with a lower term that is the only one able to win would then never catch up: each
 /// campaign of the other voter, which cannot win, raises that voter's term again.
-fn refusal(raft: &raft::Raft<LogCache>, of: &eraftpb::Message) -> eraftpb::Message {
+fn refusal(raft: &raft::Raft<LogCache>, request: &eraftpb::Message) -> eraftpb::Message {
     let mut refusal = eraftpb::Message::default();
     refusal.set_msg_type(MessageType::MsgRequestVoteResponse);
     refusal.from = raft.id;
-    refusal.to = of.from;
+    refusal.to = request.from;
     refusal.term = raft.term;
     refusal.reject = true;
     refusal

@@ -43,11 +43,11 @@ pub(super) struct KeptFor {
 }
 
 impl Node {
-    /// Offers a snapshot of the state as of `mark` for a member. `configuration` is the
-    /// configuration as of `mark`. Raft sends the snapshot when it next finds that the member needs
+    /// Offers a snapshot of the state as of `id` for a member. `configuration` is the
+    /// configuration as of `id`. Raft sends the snapshot when it next finds that the member needs
     /// one.
-    pub fn offer_snapshot(&mut self, to: u64, mark: LogId, configuration: &Configuration) {
-        self.raw.mut_store().offer_snapshot(to, mark, configuration);
+    pub fn offer_snapshot(&mut self, to: u64, id: LogId, configuration: &Configuration) {
+        self.raw.mut_store().offer_snapshot(to, id, configuration);
     }
 
     /// Reports whether a member installed the snapshot as of `index` that was sent to it. Until
@@ -68,7 +68,7 @@ impl Node {
 
     /// The last index of the snapshot that is being sent to a member.
     pub(super) fn snapshot_under_way(&self, to: u64) -> Option<u64> {
-        under_way(self.raw.raft.prs().get(to)?)
+        snapshot_index(self.raw.raft.prs().get(to)?)
     }
 
     pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_installed: bool) {
@@ -137,11 +137,11 @@ impl Node {
         let (members, cache) = (self.raw.raft.prs(), self.raw.store());
         self.retention.kept_for.retain(|id, kept| {
             let Some(progress) = members.get(*id) else { return false };
-            kept.behind = kept.behind.max(goes_on_behind(progress));
-            let has_it = progress.state == ProgressState::Replicate
+            kept.behind = kept.behind.max(sends_after(progress));
+            let has_caught_up = progress.state == ProgressState::Replicate
                 && progress.matched >= last
                 && cache.is_near_end(progress.matched);
-            !has_it && self.ticks <= kept.until
+            !has_caught_up && self.ticks <= kept.until
         });
         let needed = self.needed_after();
         self.raw.mut_store().forget_applied(applied, last.min(needed.unwrap_or(last)), needed);
@@ -157,7 +157,7 @@ impl Node {
 
     /// The lowest index after which a member needs the log because of a snapshot, and can still get it.
     fn needed_after(&self) -> Option<u64> {
-        let sent = self.raw.raft.prs().iter().filter_map(|(_, progress)| under_way(progress));
+        let sent = self.raw.raft.prs().iter().filter_map(|(_, progress)| snapshot_index(progress));
         let kept = self.retention.kept_for.values().map(|kept| kept.behind);
         sent.chain(kept).filter(|index| *index >= self.log_start()).min()
     }
@@ -174,10 +174,10 @@ impl Node {
     pub(super) fn take_wanted(&mut self) -> Vec<u64> {
         let wanted = self.raw.mut_store().take_wanted();
         for id in &wanted {
-            let waited_for = self.retention.kept_for.get(id);
-            let waited_for =
-                waited_for.filter(|kept| !kept.is_installed && kept.behind >= self.log_start());
-            let behind = waited_for.map_or(self.raw.raft.raft_log.applied, |kept| kept.behind);
+            let pending = self.retention.kept_for.get(id);
+            let pending =
+                pending.filter(|kept| !kept.is_installed && kept.behind >= self.log_start());
+            let behind = pending.map_or(self.raw.raft.raft_log.applied, |kept| kept.behind);
             self.keep_log_for(*id, behind, false);
         }
         wanted
@@ -185,12 +185,12 @@ impl Node {
 }
 
 /// The last index of the snapshot that is being sent.
-fn under_way(progress: &raft::Progress) -> Option<u64> {
+fn snapshot_index(progress: &raft::Progress) -> Option<u64> {
     (progress.state == ProgressState::Snapshot).then_some(progress.pending_snapshot)
 }
 
 /// The index after which a member will be sent the log.
-fn goes_on_behind(progress: &raft::Progress) -> u64 {
+fn sends_after(progress: &raft::Progress) -> u64 {
     match progress.state {
         ProgressState::Snapshot => progress.pending_snapshot,
         ProgressState::Probe => progress.next_idx.saturating_sub(1),
