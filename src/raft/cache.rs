@@ -34,10 +34,10 @@ pub const REPLICATED_BYTES_MAX: usize = 256 * 1024;
 /// Replaces [`APPLIED_BYTES_MAX`] while entries are kept only on disk. Raft sends all entries in memory
 /// at once when a member reaches them, and the queue for that member must have room for them.
 const APPLIED_BYTES_MAX_WITH_DISK: usize = 16 * 1024 * 1024;
-/// Entries that are only on disk are given up in groups of this size, in bytes.
+/// Entries that are only on disk are dropped in groups of this size, in bytes.
 const GROUP_BYTES: u64 = 1024 * 1024;
 
-/// The limit for applied entries in a cluster with so many members, in bytes.
+/// The limit for applied entries in a cluster of this size, in bytes.
 pub(super) fn applied_bytes_max(members: usize) -> usize {
     if members <= 1 { REPLICATED_BYTES_MAX } else { APPLIED_BYTES_MAX }
 }
@@ -81,19 +81,32 @@ impl OnDisk {
         on_disk
     }
 
+    /// Adds the entries after `before` up to `last`, which have one term.
     fn push(&mut self, before: LogId, last: LogId, bytes: u64) {
         self.bytes += bytes;
         match self.groups.back_mut() {
             Some(group) if group.last.term == last.term && group.bytes < GROUP_BYTES => {
-                (group.last, group.bytes) = (last, group.bytes + bytes);
+                group.last = last;
+                group.bytes += bytes;
             }
             _ => self.groups.push_back(Group { before, last, bytes }),
         }
     }
 
-    /// Gives up all entries.
+    /// Drops the groups up to `index`, and then the oldest ones that exceed the size limit.
+    fn drop_through(&mut self, index: u64) {
+        while let Some(Group { last, bytes, .. }) = self.groups.front()
+            && (last.index <= index || self.bytes > self.bytes_max)
+        {
+            self.bytes -= bytes;
+            self.groups.pop_front();
+        }
+    }
+
+    /// Drops all entries.
     pub(super) fn clear(&mut self) {
-        (self.groups, self.bytes) = (VecDeque::new(), 0);
+        self.groups = VecDeque::new();
+        self.bytes = 0;
     }
 }
 
@@ -194,7 +207,8 @@ impl LogCache {
         let kept_removal = self.last_removal.filter(|removal| removal.index < first.index);
         self.last_removal = last_removal(entries).or(kept_removal);
         for entry in entries.iter().map(to_raft) {
-            let (last, next) = (self.last(), LogId { index: entry.index, term: entry.term });
+            let last = self.last();
+            let next = LogId { index: entry.index, term: entry.term };
             invariant!(
                 next.index == last.index + 1 && next.term >= last.term,
                 "entries are consecutive and their terms never decrease, but {next:?} follows {last:?}"
@@ -209,15 +223,19 @@ impl LogCache {
         self.on_disk.groups.front().map_or(self.start, |group| group.before)
     }
 
-    /// Whether the entries after `index` are in memory, and far from its limit.
+    /// Whether the entries after `index` are in memory, and small enough to be sent at once.
     pub(super) fn is_near_end(&self, index: u64) -> bool {
+        if index < self.start.index {
+            return false;
+        }
         let mut bytes = 0;
-        let mut later = self.entries.iter().rev().take_while(|entry| entry.index > index);
-        index >= self.start.index
-            && later.all(|entry| {
-                bytes += size(entry);
-                bytes <= APPLIED_BYTES_MAX_WITH_DISK
-            })
+        for entry in self.entries.iter().rev().take_while(|entry| entry.index > index) {
+            bytes += size(entry);
+            if bytes > APPLIED_BYTES_MAX_WITH_DISK {
+                return false;
+            }
+        }
+        true
     }
 
     /// Drops applied entries (those before `applied`) up to `forget`. If the cache exceeds its size limits, later
@@ -228,25 +246,20 @@ impl LogCache {
         let members = voters.len() + learners.len();
         // No member needs the entries up to this index.
         let unneeded = self.replicated.min(needed_after.unwrap_or(u64::MAX));
-        // Each entry that leaves the memory becomes one on disk. The next pass drops it there if it is not kept.
+        // Each pass moves the oldest entry from memory to `on_disk`. The next pass drops it there unless it is needed.
         loop {
-            let disk = &mut self.on_disk;
-            while let Some(Group { last, bytes, .. }) = disk.groups.front()
-                && (last.index <= forget.max(unneeded) || disk.bytes > disk.bytes_max)
-            {
-                disk.bytes -= bytes;
-                disk.groups.pop_front();
-            }
-            let is_full = if disk.groups.is_empty() {
+            self.on_disk.drop_through(forget.max(unneeded));
+            let is_full = if self.on_disk.groups.is_empty() {
                 self.bytes > applied_bytes_max(members)
             } else {
                 self.bytes > applied_bytes_max_with_disk(members)
             };
-            let leaves = |first: &&eraftpb::Entry| {
-                let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
-                first.index < applied && (first.index <= forget || is_spare || is_full)
-            };
-            let Some(first) = self.entries.front().filter(leaves) else { return };
+            let Some(first) = self.entries.front() else { return };
+            let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
+            let must_leave = first.index <= forget || is_spare || is_full;
+            if first.index >= applied || !must_leave {
+                return;
+            }
             let id = LogId { index: first.index, term: first.term };
             self.on_disk.push(self.start, id, size(first) as u64);
             self.start = id;
@@ -287,6 +300,7 @@ impl Storage for LogCache {
             size += u64::from(entry.compute_size());
             is_first || size <= max_size
         };
+        // Entries that are only on disk are available only while `Node::send_read` sends them.
         if low <= self.start.index && low > self.log_start().index {
             let read =
                 self.on_disk.sending.as_ref().ok_or(StorageError::LogTemporarilyUnavailable)?;
@@ -303,7 +317,8 @@ impl Storage for LogCache {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        let (start, groups) = (self.log_start(), &self.on_disk.groups);
+        let start = self.log_start();
+        let groups = &self.on_disk.groups;
         if index == start.index {
             return Ok(start.term);
         }

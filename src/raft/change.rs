@@ -1,6 +1,6 @@
 //! Configuration changes, and the log entries that carry them.
 //!
-//! Raft creates these entries when a change is proposed. A cluster that lost its majority cannot
+//! Raft creates these entries when a change is proposed. A cluster that lost its quorum cannot
 //! propose anything. `--force-new-cluster` then writes the entries directly into the log of the
 //! remaining member.
 

@@ -16,7 +16,7 @@ use super::{MAX_COMMITTED_BYTES_PER_READY, Node, cache, is_change};
 use crate::invariant::{Must as _, invariant};
 use crate::log::Entry;
 
-/// How far the committed entries have come.
+/// The progress of committed entries from raft-rs to the state machine.
 #[derive(Debug)]
 pub(super) struct Committed {
     /// The last index that raft-rs has returned.
@@ -33,9 +33,10 @@ impl Committed {
         Committed { logged: index, returned: index, applied: index }
     }
 
-    /// Checks that new entries of the log replace none that was returned.
+    /// Checks that new entries of the log overwrite no entry that was returned as committed.
     pub(super) fn check_kept(&self, new: &[Entry]) {
-        let (Some(Entry { index, .. }), returned) = (new.first(), self.returned) else { return };
+        let Some(Entry { index, .. }) = new.first() else { return };
+        let returned = self.returned;
         invariant!(
             *index > returned,
             "committed entries stay, but {index} of {returned} is replaced"
@@ -57,21 +58,34 @@ impl Node {
 
     /// The entries to apply now, given those that raft-rs has returned. The cache must have the whole log.
     pub(super) fn take_committed(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
-        let (on_disk, committed) = (self.logged(), self.committed());
-        let Committed { logged, returned, .. } = &mut self.committed;
-        let before = *returned;
-        *logged = entries.last().map_or(*logged, |last| last.index);
-        entries.retain(|entry| entry.index > *returned);
-        *returned = (*returned).max(*logged);
-        if (on_disk..committed).contains(returned) {
-            let (max, context) = (MAX_COMMITTED_BYTES_PER_READY, GetEntriesContext::empty(false));
-            let early = self.raw.store().entries(*returned + 1, committed + 1, max, context);
-            let early =
-                early.must("the cache has the committed entries").into_iter().map(cache::from_raft);
-            entries.extend(early.take_while(|entry| !is_change(entry)));
-            *returned = entries.last().map_or(*returned, |last| last.index);
+        let before = self.committed.returned;
+        if let Some(last) = entries.last() {
+            self.committed.logged = last.index;
         }
-        let is_in_order = entries.iter().map(|entry| entry.index - 1).eq(before..*returned);
+        // Skip the entries that were already returned before they were on disk.
+        entries.retain(|entry| entry.index > before);
+        let mut returned = before.max(self.committed.logged);
+
+        // Once all persisted entries are returned, continue with the committed ones that are only in the cache.
+        let commit = self.committed();
+        if self.logged() <= returned && returned < commit {
+            let context = GetEntriesContext::empty(false);
+            let unpersisted = self.raw.store().entries(
+                returned + 1,
+                commit + 1,
+                MAX_COMMITTED_BYTES_PER_READY,
+                context,
+            );
+            let unpersisted = unpersisted
+                .must("the cache has the committed entries")
+                .into_iter()
+                .map(cache::from_raft);
+            entries.extend(unpersisted.take_while(|entry| !is_change(entry)));
+            returned = entries.last().map_or(returned, |last| last.index);
+        }
+        self.committed.returned = returned;
+
+        let is_in_order = entries.iter().map(|entry| entry.index).eq(before + 1..returned + 1);
         invariant!(is_in_order, "each committed entry after {before} is returned once, in order");
         entries
     }

@@ -34,7 +34,7 @@ impl ElectionTimeout {
         spread(self.election_ticks, self.random(term))
     }
 
-    /// Number of ticks to wait after the connection to the leader broke, if so many voters go first.
+    /// Number of ticks to wait after the connection to the leader broke, if `before` other voters campaign first.
     /// Random numbers from such a small range would often be equal, and split the vote.
     fn short_ticks(&self, before: usize) -> usize {
         (self.election_ticks / SHORT_TIMEOUT_PART).max(1) + TURN_TICKS * before
@@ -65,19 +65,21 @@ impl Node {
     pub fn tick_and_keep_leader(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader {
+            // The quorum check passes if all members count as active.
             let ids: Vec<u64> = raft.prs().iter().map(|(id, _)| *id).collect();
             for id in ids {
-                raft.mut_prs().get_mut(id).into_iter().for_each(|one| one.recent_active = true);
+                if let Some(progress) = raft.mut_prs().get_mut(id) {
+                    progress.recent_active = true;
+                }
             }
             self.ticks += 1;
             self.tick_raft();
         }
     }
 
-    /// Reports that messages reach a member from now on. When this member can talk to a majority for the
-    /// first time since its start, and hears from no leader, there need not be one. Then the voter with
-    /// the lowest ID campaigns at once, and the others soon, in case that one is down. If there is a
-    /// leader, the others refuse their vote, as in [`Node::peer_disconnected`].
+    /// Reports a new connection to a member. When this member first reaches a quorum after its start and knows no
+    /// leader, the voter with the lowest ID campaigns at once. The others campaign soon, in case that voter is down.
+    /// If there is a leader, its followers reject the pre-vote, as in [`Node::peer_disconnected`].
     ///
     /// # Errors
     /// Those of [`Node::campaign`].
@@ -96,7 +98,7 @@ impl Node {
         if voters.first() == Some(&raft.id) {
             self.campaign()?;
         }
-        // Also if raft has refused, because it has yet to apply a change of the configuration.
+        // The first voter is also still a follower if it has yet to apply a configuration change.
         if self.raw.raft.state == StateRole::Follower {
             self.campaign_soon(0);
         }
@@ -117,8 +119,8 @@ impl Node {
         }
     }
 
-    /// Waits only a part of the election timeout. The voters take turns by ID, without the one that was
-    /// `lost`.
+    /// Advances the election timer so that it expires soon. The voters take turns by ID. `lost` is the former leader,
+    /// which gets no turn, or 0.
     fn campaign_soon(&mut self, lost: u64) {
         self.reset_election_timeout();
         let raft = &mut self.raw.raft;
@@ -166,7 +168,7 @@ impl Node {
         }
     }
 
-    /// Makes this leader a follower of nobody, in the same term.
+    /// Makes this leader a follower without a leader, in the same term.
     pub(super) fn step_down(&mut self) {
         let raft = &mut self.raw.raft;
         raft.become_follower(raft.term, 0);

@@ -7,6 +7,8 @@
 //! Raft does not send these entries on its own. Each member has one read at a time, and the next one waits
 //! for acknowledgements. So the memory does not depend on how far the member is behind.
 
+use std::ops::RangeInclusive;
+
 use raft::{Progress, ProgressState, StateRole};
 
 use super::{LogRead, Node, cache};
@@ -22,57 +24,79 @@ impl Node {
     pub fn take_log_reads(&mut self) -> Vec<LogRead> {
         let mut reads = Vec::new();
         for to in self.members_on_disk() {
-            let (members, retention) = (self.raw.raft.prs(), &mut self.retention);
-            retention.reads_sent.retain(|(id, last)| {
-                members.get(*id).is_some_and(|progress| {
-                    (progress.matched + 1..progress.next_idx).contains(last)
-                })
-            });
-            let Some(Progress { state, next_idx, .. }) = members.get(to) else { continue };
-            let (is_due, last) = if *state == ProgressState::Probe {
-                // One entry per tick, as in `shorten_probe`.
-                (!retention.probed.contains(&to), *next_idx)
-            } else {
-                let sent = retention.reads_sent.iter().filter(|(id, _)| *id == to);
-                (sent.count() < READS_IN_FLIGHT, self.raw.store().start.index)
-            };
-            if is_due && retention.reading.insert(to) {
-                retention.probed.insert(to);
-                reads.push(LogRead { to, indexes: *next_idx..=last, bytes: READ_BYTES });
-            }
+            self.forget_finished_reads();
+            let Some(indexes) = self.next_read(to) else { continue };
+            self.retention.reading.insert(to);
+            self.retention.probed.insert(to);
+            reads.push(LogRead { to, indexes, bytes: READ_BYTES });
         }
         reads
+    }
+
+    /// A read is no longer in flight once its last entry is acknowledged, or must be sent again.
+    fn forget_finished_reads(&mut self) {
+        let members = self.raw.raft.prs();
+        self.retention.reads_sent.retain(|(id, last)| {
+            members
+                .get(*id)
+                .is_some_and(|progress| progress.matched < *last && *last < progress.next_idx)
+        });
+    }
+
+    /// The entries to read for a member, or `None` if the member must wait.
+    fn next_read(&self, to: u64) -> Option<RangeInclusive<u64>> {
+        if self.retention.reading.contains(&to) {
+            return None;
+        }
+        let Progress { state, next_idx, .. } = *self.raw.raft.prs().get(to)?;
+        if state == ProgressState::Probe {
+            // A probe has one entry and is sent once per tick, as in `shorten_probe`.
+            return if self.retention.probed.contains(&to) {
+                None
+            } else {
+                Some(next_idx..=next_idx)
+            };
+        }
+        let in_flight = self.retention.reads_sent.iter().filter(|(id, _)| *id == to).count();
+        if in_flight >= READS_IN_FLIGHT {
+            return None;
+        }
+        Some(next_idx..=self.raw.store().start.index)
+    }
+
+    /// The next index of a member, if that entry is only on disk and can be sent now.
+    fn next_on_disk(&self, to: u64) -> Option<u64> {
+        let progress = self.raw.raft.prs().get(to)?;
+        if self.members_on_disk().contains(&to) { Some(progress.next_idx) } else { None }
     }
 
     /// Sends the entries of a read. If there are none, the read has failed, and the member gets a
     /// snapshot.
     pub fn send_read(&mut self, to: u64, entries: &[Entry]) {
         self.retention.reading.remove(&to);
-        let next = |node: &Node| {
-            let progress = node.raw.raft.prs().get(to)?;
-            node.members_on_disk().contains(&to).then_some(progress.next_idx)
-        };
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
-            if next(self).is_some() {
+            if self.next_on_disk(to).is_some() {
                 self.raw.mut_store().on_disk.clear();
             }
             return;
         };
         self.raw.mut_store().on_disk.sending = Some(entries.iter().map(cache::to_raft).collect());
         // Each append moves the next index, or pauses the member.
-        while next(self).is_some_and(|next| (first.index..=last.index).contains(&next)) {
+        while self.next_on_disk(to).is_some_and(|next| (first.index..=last.index).contains(&next)) {
             self.raw.raft.send_append(to);
         }
         self.raw.mut_store().on_disk.sending = None;
         self.retention.reads_sent.push((to, last.index));
     }
 
-    /// Sends these members an append without entries. A member rejects it if earlier appends were lost,
-    /// whose acknowledgement the next read would wait for.
+    /// Sends an empty append to each member that catches up from disk. A member rejects it if earlier appends were
+    /// lost. Without that, the next read would wait for ever for their acknowledgement.
     pub(super) fn tick_members_on_disk(&mut self) {
         self.retention.probed.clear();
         self.raw.mut_store().on_disk.sending = Some(Vec::new());
-        self.members_on_disk().into_iter().for_each(|to| self.raw.raft.send_append(to));
+        for to in self.members_on_disk() {
+            self.raw.raft.send_append(to);
+        }
         self.raw.mut_store().on_disk.sending = None;
     }
 

@@ -1,4 +1,4 @@
-//! Consensus: the only module that uses the raft crate.
+//! Consensus: the only module that uses the raft crate. `src/raft/README.md` lists where kvorum departs from it.
 //!
 //! [`Node`] wraps raft-rs without doing any I/O. The caller makes method calls (a tick, a proposal,
 //! "that write is on disk", "that entry is applied"). [`Node::effects`] returns the resulting work
@@ -235,7 +235,7 @@ impl Node {
         self.tick_raft();
     }
 
-    /// The part of a tick that a leader also does if it must not step down.
+    /// Advances all timers except the one that detects a stalled leader.
     fn tick_raft(&mut self) {
         let leads = self.raw.raft.state == StateRole::Leader;
         self.tick_one_way();
@@ -252,6 +252,7 @@ impl Node {
             return;
         }
         self.raw.tick();
+        // The election timer has expired, so the next campaign gets another random timeout.
         if !leads && self.raw.raft.election_elapsed == 0 {
             self.election_timeout.round += 1;
         }
@@ -344,6 +345,7 @@ impl Node {
             }
             return has_leader;
         }
+        // A leader silently drops the request until it has committed an entry of its term.
         let before = self.raw.raft.pending_read_count() + self.raw.raft.ready_read_count();
         self.raw.read_index(context.to_vec());
         self.raw.raft.pending_read_count() + self.raw.raft.ready_read_count() > before
@@ -370,6 +372,7 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
+        // The last acknowledgement may be lost, so its duplicate must not be delayed.
         self.writes.acknowledged = None;
         self.forget_answer(id);
     }
@@ -442,6 +445,7 @@ impl Node {
         )
     }
 
+    /// The role, if it has changed since the last call.
     fn role_change(&mut self) -> Option<Role> {
         let raft = &self.raw.raft;
         let role = Role {
@@ -449,17 +453,18 @@ impl Node {
             is_leader: raft.state == StateRole::Leader,
             term: raft.term,
         };
-        (role != self.role).then(|| {
-            self.role = role;
-            role
-        })
+        if role == self.role {
+            return None;
+        }
+        self.role = role;
+        Some(role)
     }
 }
 
 /// The state machine command in an entry. The first entry of a leader's term has none.
 pub fn command(entry: &Entry) -> Option<&Bytes> {
     let command = if is_change(entry) { &entry.context } else { &entry.data };
-    (!command.is_empty()).then_some(command)
+    if command.is_empty() { None } else { Some(command) }
 }
 
 #[cfg(test)]

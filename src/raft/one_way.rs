@@ -53,7 +53,7 @@ impl Node {
         self.one_way.is_off = true;
     }
 
-    /// Called at each tick.
+    /// Counts each follower's silent ticks on the leader, and resets the backoff on a follower that is heard again.
     pub(super) fn tick_one_way(&mut self) {
         let raft = &self.raw.raft;
         let silent_ticks = &mut self.one_way.silent_ticks;
@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Called for each message, before raft sees it.
+    /// Records a heartbeat response, or a heartbeat that reports missing responses. Runs before raft sees the message.
     pub(super) fn note_silence(&mut self, message: &Message) {
         if message.term != self.term() {
             return;
@@ -122,6 +122,7 @@ impl Node {
         progress.state == ProgressState::Replicate && self.raw.store().is_near_end(progress.matched)
     }
 
+    /// Counts a tick in which the leader does not hear this follower, and asks for a leader transfer after enough of them.
     fn note_unheard(&mut self, leader: u64) {
         // A learner takes no writes, so its link is no reason for another leader.
         if self.one_way.is_off || !self.raw.raft.promotable() {

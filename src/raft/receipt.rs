@@ -1,11 +1,11 @@
 //! Keeps the leader sending entries to a follower whose disk is slow.
 //!
 //! Raft sends a follower one append at first, and later [`MAX_MESSAGES_IN_FLIGHT`], before it waits for an
-//! acknowledgement. That waits for the follower's disk, and so would the follower's clients. A *receipt* is
+//! acknowledgement. The acknowledgement waits for the follower's disk, and so would the follower's clients. A *receipt* is
 //! sent at once, and names the last entry that has arrived. It never counts for a commit, so it need not
 //! wait until the term is on disk either.
 //!
-//! It is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
+//! A receipt is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
 //! `reject_hint` has the last entry that has arrived, and `commit` has [`Node::logged`].
 
 use raft::eraftpb::{Message, MessageType};
@@ -35,14 +35,17 @@ pub(super) fn is_acknowledgement(message: &Message) -> bool {
 impl Node {
     /// The receipt for a message that waits for the disk, if one is due.
     pub(super) fn receipt_for(&mut self, held: &Message) -> Option<Outgoing> {
-        let (term, logged) = (self.term(), self.logged());
-        let is_ahead = is_acknowledgement(held) && held.term == term && held.index > logged;
+        let term = self.term();
+        let logged = self.logged();
+        let acknowledges_new_entries =
+            is_acknowledgement(held) && held.term == term && held.index > logged;
         let is_busy =
             self.writes.installing.is_some() || self.writes.held.len() >= HELD_MESSAGES_MAX;
-        if !is_ahead || is_busy {
+        if !acknowledges_new_entries || is_busy {
             return None;
         }
-        let (last, term_and_tick) = (&mut self.last_receipt, (term, self.ticks));
+        let term_and_tick = (term, self.ticks);
+        let last = &mut self.last_receipt;
         last.appends_since += 1;
         if last.term_and_tick == term_and_tick && last.appends_since < APPENDS_PER_RECEIPT {
             return None;
@@ -55,7 +58,8 @@ impl Node {
     /// Continues to send entries, if the message is a receipt for this leader.
     pub(super) fn note_receipt(&mut self, message: &Message) {
         let raft = &mut self.raw.raft;
-        let (logged, arrived) = (message.commit, message.reject_hint);
+        let logged = message.commit;
+        let arrived = message.reject_hint;
         let is_receipt = is_acknowledgement(message)
             && (logged + 1..=raft.raft_log.last_index()).contains(&arrived);
         if !is_receipt || raft.state != StateRole::Leader || message.term != raft.term {
@@ -67,7 +71,8 @@ impl Node {
         match progress.state {
             ProgressState::Replicate => progress.ins.free_to(arrived),
             ProgressState::Probe if arrived >= progress.next_idx => {
-                // After a lost message, raft continues here. From index 0 it would need a snapshot.
+                // After a lost message, raft resumes at the match index. From 0 it would need a snapshot.
+                // `logged` is committed and on the follower's disk, so it is a valid match index.
                 progress.maybe_update(logged);
                 progress.become_replicate();
                 progress.optimistic_update(arrived);

@@ -40,11 +40,13 @@ impl Node {
         let raft = &self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != 0;
         if (1..raft.term).contains(&message.term) && follows {
-            (message.term, message.from) = (raft.term, raft.leader_id);
+            message.term = raft.term;
+            message.from = raft.leader_id;
         }
         self.step_message(message).map(|()| true)
     }
 
+    /// Validates a message, and handles or adjusts it where kvorum departs from raft-rs.
     fn step_message(&mut self, mut message: eraftpb::Message) -> Result<(), Malformed> {
         message::check(&self.raw, &message)?;
         let leads = self.raw.raft.state == StateRole::Leader;
@@ -71,6 +73,7 @@ impl Node {
                 self.step_transfer_request(&message);
                 return Ok(());
             }
+            // The leader sends a dropped append again.
             MessageType::MsgAppend if self.has_backlog() => return Ok(()),
             MessageType::MsgAppend => skip_committed(&mut message, self.committed()),
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
@@ -87,8 +90,15 @@ impl Node {
             }
             _ => {}
         }
-        let (from, kind) = (message.from, message.get_msg_type());
-        let was_sent = self.snapshot_under_way(from);
+        self.step_raft(message);
+        Ok(())
+    }
+
+    /// Passes a message to raft-rs, and updates what this node tracks about the sender.
+    fn step_raft(&mut self, message: eraftpb::Message) {
+        let from = message.from;
+        let kind = message.get_msg_type();
+        let snapshot_before = self.snapshot_under_way(from);
         let is_probed_already = self.is_probed(from);
         self.note_answer(from, kind);
         self.note_receipt(&message);
@@ -99,17 +109,18 @@ impl Node {
         if kind == MessageType::MsgHeartbeatResponse && is_probed_already {
             self.shorten_probe(from, first_new_message);
         }
-        let has = match self.retention.kept_for.get(&from) {
-            Some(kept) if kept.is_installed => Some(kept.behind),
-            // The member may acknowledge the snapshot before the thread that sent it gets the
-            // result.
-            _ => was_sent.filter(|_| self.snapshot_under_way(from).is_none()),
-        };
-        if let Some(behind) = has {
-            self.keep_log_for(from, behind, true);
+        // A member that catches up after a snapshot is alive, so keep the log for it longer.
+        if let Some(kept) = self.retention.kept_for.get(&from)
+            && kept.is_installed
+        {
+            self.keep_log_for(from, kept.behind, true);
+        } else if let Some(index) = snapshot_before
+            && self.snapshot_under_way(from).is_none()
+        {
+            // The member has acknowledged the snapshot before the thread that sent it got the result.
+            self.keep_log_for(from, index, true);
         }
         self.reset_election_timeout();
-        Ok(())
     }
 
     /// Whether this member and one other member are a majority of the voters, as in a cluster of three.
@@ -147,8 +158,8 @@ impl Node {
     /// append can tell it which of its entries are committed.
     pub(super) fn has_backlog(&self) -> bool {
         let is_busy = self.writes.unpersisted != 0 || self.committed.applied < self.committed();
-        self.writes.installing.is_some()
-            || is_busy && self.raw.store().bytes >= self.backlog_bytes_max
+        let is_full = self.raw.store().bytes >= self.backlog_bytes_max;
+        self.writes.installing.is_some() || (is_busy && is_full)
     }
 
     /// Whether a probe was sent to a member and is not answered yet.
@@ -157,6 +168,8 @@ impl Node {
         progress.is_some_and(|progress| progress.state == ProgressState::Probe && progress.paused)
     }
 
+    /// Trims or drops the probe for `to` among the messages that raft-rs has just queued.
+    ///
     /// After each heartbeat response, raft-rs (like etcd) assumes that the probe was lost and sends
     /// it again with as many entries as fit into a message. A member that was unresponsive for a
     /// while answers many heartbeats at once. One probe with one entry per heartbeat interval is
@@ -181,7 +194,8 @@ impl Node {
 /// its clients. A leader sends such an append after this member was unreachable.
 fn skip_committed(append: &mut eraftpb::Message, committed: u64) {
     if let Some(entry) = append.entries.iter().find(|entry| entry.index == committed) {
-        (append.index, append.log_term) = (entry.index, entry.term);
+        append.index = entry.index;
+        append.log_term = entry.term;
         append.entries.retain(|entry| entry.index > committed);
     }
 }

@@ -71,6 +71,7 @@ impl Node {
         snapshot_index(self.raw.raft.prs().get(to)?)
     }
 
+    /// Keeps the log after the index `behind` for a member, for the next `resume_ticks`.
     pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_installed: bool) {
         let until = self.ticks + self.retention.resume_ticks;
         self.retention.kept_for.insert(id, KeptFor { behind, is_installed, until });
@@ -104,7 +105,7 @@ impl Node {
     pub fn kept_on_disk_after(&self) -> Option<LogId> {
         let cache = self.raw.store();
         let is_needed = self.needed_after().is_some() || cache.log_start() != cache.start;
-        (is_needed && cache.on_disk.bytes_max > 0).then(|| cache.log_start())
+        if is_needed && cache.on_disk.bytes_max > 0 { Some(cache.log_start()) } else { None }
     }
 
     /// Adds the index that all members have to a message, if it is a heartbeat.
@@ -130,21 +131,25 @@ impl Node {
         }
     }
 
+    /// Evicts the applied entries that no member needs, or that exceed the limits of the cache.
     fn forget_applied(&mut self) {
         self.update_replicated();
         let applied = self.raw.raft.raft_log.applied;
-        let last = applied.saturating_sub(self.retention.catch_up_entries);
-        let (members, cache) = (self.raw.raft.prs(), self.raw.store());
+        let catch_up_start = applied.saturating_sub(self.retention.catch_up_entries);
+        let members = self.raw.raft.prs();
+        let cache = self.raw.store();
+        // Stop keeping the log for members that were removed, have caught up, or have been silent too long.
         self.retention.kept_for.retain(|id, kept| {
             let Some(progress) = members.get(*id) else { return false };
             kept.behind = kept.behind.max(sends_after(progress));
             let has_caught_up = progress.state == ProgressState::Replicate
-                && progress.matched >= last
+                && progress.matched >= catch_up_start
                 && cache.is_near_end(progress.matched);
             !has_caught_up && self.ticks <= kept.until
         });
         let needed = self.needed_after();
-        self.raw.mut_store().forget_applied(applied, last.min(needed.unwrap_or(last)), needed);
+        let evict_through = catch_up_start.min(needed.unwrap_or(u64::MAX));
+        self.raw.mut_store().forget_applied(applied, evict_through, needed);
         if needed.is_some_and(|needed| needed < self.log_start()) {
             tracing::warn!(
                 limit_bytes = self.raw.store().on_disk.bytes_max,
@@ -174,10 +179,11 @@ impl Node {
     pub(super) fn take_wanted(&mut self) -> Vec<u64> {
         let wanted = self.raw.mut_store().take_wanted();
         for id in &wanted {
-            let pending = self.retention.kept_for.get(id);
-            let pending =
-                pending.filter(|kept| !kept.is_installed && kept.behind >= self.log_start());
-            let behind = pending.map_or(self.raw.raft.raft_log.applied, |kept| kept.behind);
+            let behind = match self.retention.kept_for.get(id) {
+                // An earlier snapshot is still being created, or its transfer can resume.
+                Some(kept) if !kept.is_installed && kept.behind >= self.log_start() => kept.behind,
+                _ => self.raw.raft.raft_log.applied,
+            };
             self.keep_log_for(*id, behind, false);
         }
         wanted
@@ -186,7 +192,7 @@ impl Node {
 
 /// The last index of the snapshot that is being sent.
 fn snapshot_index(progress: &raft::Progress) -> Option<u64> {
-    (progress.state == ProgressState::Snapshot).then_some(progress.pending_snapshot)
+    if progress.state == ProgressState::Snapshot { Some(progress.pending_snapshot) } else { None }
 }
 
 /// The index after which a member will be sent the log.

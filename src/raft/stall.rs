@@ -42,7 +42,7 @@ impl Stall {
 }
 
 impl Node {
-    /// Called at each tick, before raft's own tick.
+    /// Counts the ticks without a commit, and makes a stalled leader step down. Runs before raft's own tick.
     pub(super) fn tick_stall(&mut self) {
         let committed = self.committed();
         if committed > self.stall.committed {
@@ -108,7 +108,8 @@ impl Node {
     /// Whether other voters that respond, and have none of the uncommitted entries, are a majority. They could elect
     /// one of them. A slow disk does not count, because its member sends receipts.
     fn majority_lacks_uncommitted(&self) -> bool {
-        let (raft, committed) = (&self.raw.raft, self.committed());
+        let raft = &self.raw.raft;
+        let committed = self.committed();
         let lacking = raft.prs().iter().filter(|(id, progress)| {
             let received = self.stall.received.get(id).copied().unwrap_or(0);
             let has_some = progress.matched.max(received) > committed;

@@ -157,7 +157,7 @@ pub struct Progress {
     pub id: u64,
     /// The newest entry known to be on that member's disk.
     pub matched: u64,
-    /// The same, except for a member that has acknowledged nothing to this leader. That one is presumed to have the
+    /// Equal to `matched`, unless the member has acknowledged nothing to this leader. It is then presumed to have the
     /// entries from before the election, until it rejects them.
     pub presumed: u64,
 }

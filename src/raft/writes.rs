@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
+use raft::{Ready, StateRole};
 
 use super::committed::Committed;
 use super::message::{self, Kind, Outgoing};
@@ -16,9 +16,9 @@ use crate::log::{Entry, HardState, LogId};
 pub(super) struct Writes {
     /// The highest number of a write that was returned and is not yet on disk; 0 if there is none.
     pub(super) unpersisted: u64,
-    /// The newest of them that has another term or vote than the one on disk; 0: none.
+    /// The newest of these writes that changes the term or the vote; 0 if there is none.
     promised: u64,
-    /// The newest of these writes that changes the term or vote on disk; 0 if there is none.
+    /// Whether the hard state has changed since the last write that was returned.
     hard_state_is_new: bool,
     /// Messages that depend on a write, with the number of that write.
     pub(super) held: VecDeque<(u64, eraftpb::Message)>,
@@ -32,8 +32,10 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    /// A follower also acknowledges the append that only tells it the commit index. The leader does not wait
-    /// for that. Sent at once, these would be a quarter of the messages of a single write.
+    /// Encodes a message, and lets the transport delay a duplicate acknowledgement.
+    ///
+    /// A follower also acknowledges an append that only carries the commit index. The leader does not wait for that
+    /// response. Sent at once, these responses would be a quarter of the messages of a single write.
     fn encode(&mut self, message: &eraftpb::Message) -> Outgoing {
         let mut outgoing = message::encode(message);
         if is_acknowledgement(message) {
@@ -58,15 +60,22 @@ impl Writes {
     /// Releases the messages that wait for the writes up to `number`. After a long sync, an acknowledgement
     /// of each write would not fit into the queue for the leader.
     fn release(&mut self, number: u64) {
-        let is_due = |held: &&(u64, eraftpb::Message)| held.0 <= number;
-        while self.held.front().as_ref().is_some_and(is_due)
+        while self.next_releasable(number).is_some()
             && let Some((_, message)) = self.held.pop_front()
         {
-            if !self.held.front().filter(is_due).is_some_and(|(_, next)| replaces(next, &message)) {
+            let is_superseded =
+                self.next_releasable(number).is_some_and(|next| replaces(next, &message));
+            if !is_superseded {
                 let outgoing = self.encode(&message);
                 self.released.push(outgoing);
             }
         }
+    }
+
+    /// The oldest held message, if it waits for no write after `persisted`.
+    fn next_releasable(&self, persisted: u64) -> Option<&eraftpb::Message> {
+        let (number, message) = self.held.front()?;
+        if *number <= persisted { Some(message) } else { None }
     }
 }
 
@@ -85,100 +94,128 @@ impl Node {
     /// A committed membership change is invalid.
     pub fn effects(&mut self) -> Result<Option<Effects>, RaftError> {
         self.send_proposed();
-        let mut released = std::mem::take(&mut self.writes.released);
-        released.extend(self.take_urgent());
-        if self.writes.installing.is_some() || !self.raw.has_ready() {
-            let snapshots_wanted = self.take_wanted();
-            let is_nothing = released.is_empty() && snapshots_wanted.is_empty();
-            let effects = Effects { messages: released, snapshots_wanted, ..Effects::default() };
-            return Ok((!is_nothing).then_some(effects));
+        let mut messages = std::mem::take(&mut self.writes.released);
+        messages.extend(self.take_urgent());
+        // The next Ready waits until a snapshot is installed, because its entries follow that snapshot.
+        if self.writes.installing.is_none() && self.raw.has_ready() {
+            return self.handle_ready(messages).map(Some);
         }
+        let snapshots_wanted = self.take_wanted();
+        if messages.is_empty() && snapshots_wanted.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Effects { messages, snapshots_wanted, ..Effects::default() }))
+    }
+
+    /// Turns the next `Ready` of raft-rs into effects. Its messages are sent after `messages`.
+    fn handle_ready(&mut self, mut messages: Vec<Outgoing>) -> Result<Effects, RaftError> {
         let mut ready = self.raw.ready();
         let number = ready.number();
         let must_sync = ready.must_sync();
         let role = self.role_change();
         let entries: Vec<Entry> = ready.take_entries().into_iter().map(cache::from_raft).collect();
-        let hard_state =
-            ready.hs().map(|hs| HardState { term: hs.term, vote: hs.vote, commit: hs.commit });
         let reads = ready.take_read_states().iter().filter_map(read_ready).collect();
-        let committed: Vec<Entry> =
+        let mut committed: Vec<Entry> =
             ready.take_committed_entries().into_iter().map(cache::from_raft).collect();
-        let mut messages = released;
-        let now = ready.take_messages();
-        let later = ready.take_persisted_messages();
-        let snapshot = (!ready.snapshot().is_empty()).then(|| ready.snapshot().get_metadata());
+        let leader_messages = ready.take_messages();
+        let messages_after_write = ready.take_persisted_messages();
 
-        let store = self.raw.store();
-        let promises = hard_state.is_some_and(|new| {
-            let durable = store.hard_state;
-            (new.term, new.vote) != (durable.term, durable.vote)
-        });
-        let mark = snapshot.map(|of| LogId { index: of.index, term: of.term });
-        let configuration = snapshot.map(|of| of.get_conf_state().clone());
-        let store = self.raw.mut_store();
-        if let (Some(mark), Some(configuration)) = (mark, configuration) {
-            store.reset(mark, configuration);
-            // The snapshot's configuration includes these changes. Entries committed earlier may
-            // still be applied, and must not change the configuration again.
-            self.changes.clear();
-            self.committed = Committed::after(mark.index);
-        }
+        // Update the cache at once. raft-rs reads it while the write to disk is in flight.
+        let snapshot = self.cache_snapshot(&ready);
         self.committed.check_kept(&entries);
-        store.append(&entries);
-        if let Some(hard_state) = hard_state {
-            store.set_hard_state(hard_state);
-            self.writes.hard_state_is_new = true;
-        }
-        let hard_state = store.hard_state;
+        self.raw.mut_store().append(&entries);
+        self.cache_hard_state(&ready);
         let snapshots_wanted = self.take_wanted();
         self.raw.advance_append_async(ready);
+        if snapshot.is_none() {
+            committed = self.take_committed(committed);
+        }
 
-        let committed = if mark.is_none() { self.take_committed(committed) } else { committed };
-        let install = mark.map(|mark| Install { mark, number, hard_state });
         // A changed commit index alone is not worth a write: at startup it is raised to the applied
         // index, and the next entries carry it. A committed configuration change is written at
         // once. After a crash it tells this member which voters to ask, and the last of two voters
         // may be alone.
-        let writes =
+        let needs_write =
             must_sync || (self.writes.hard_state_is_new && committed.iter().any(is_change));
-        let append = (writes && install.is_none()).then(|| {
-            let hard_state = self.writes.hard_state_is_new.then_some(hard_state);
-            Append { number, entries, hard_state }
-        });
-        if writes {
+        let hard_state = self.raw.store().hard_state;
+        let install = snapshot.map(|mark| Install { mark, number, hard_state });
+        let mut append = None;
+        if needs_write {
+            if snapshot.is_none() {
+                let hard_state =
+                    if self.writes.hard_state_is_new { Some(hard_state) } else { None };
+                append = Some(Append { number, entries, hard_state });
+            }
             self.writes.unpersisted = number;
             self.writes.hard_state_is_new = false;
-            self.writes.installing = install.as_ref().map(|install| (number, install.mark.index));
+            self.writes.installing = snapshot.map(|last| (number, last.index));
         } else if self.writes.unpersisted == 0 {
-            // This effect needs no write, so raft can mark it as persisted.
+            // This Ready needs no write, so raft can mark it as persisted.
             self.raw.on_persist_ready(number);
         }
-        if promises {
-            self.writes.promised = number;
-        }
+
         // A leader's messages do not have to wait for its own disk, except while its term is not on
         // disk. A single voter leads at once, and could forget its term in a crash. It would then
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
-        for (batch, waits_for) in [(now, self.writes.promised), (later, self.writes.unpersisted)] {
-            for mut message in batch {
-                self.add_replicated(&mut message);
-                self.add_silence(&mut message);
-                if waits_for == 0 || self.forgets_to_hold() {
-                    messages.push(self.writes.encode(&message));
-                } else {
-                    messages.extend(self.receipt_for(&message));
-                    self.writes.hold(message);
-                }
-            }
+        for message in leader_messages {
+            self.send_or_hold(message, self.writes.promised != 0, &mut messages);
         }
+        for message in messages_after_write {
+            self.send_or_hold(message, self.writes.unpersisted != 0, &mut messages);
+        }
+
+        // Entries that were applied before they were on disk can now be reported to raft-rs.
         if self.committed.applied_and_logged() > self.raw.raft.raft_log.applied {
             self.applied(self.committed.applied);
         }
         for entry in &committed {
             self.note_change(entry)?;
         }
-        Ok(Some(Effects { role, messages, snapshots_wanted, install, append, committed, reads }))
+        Ok(Effects { role, messages, snapshots_wanted, install, append, committed, reads })
+    }
+
+    /// If the `Ready` has a snapshot, replaces the cached log with it and returns its last entry.
+    fn cache_snapshot(&mut self, ready: &Ready) -> Option<LogId> {
+        if ready.snapshot().is_empty() {
+            return None;
+        }
+        let metadata = ready.snapshot().get_metadata();
+        let last = LogId { index: metadata.index, term: metadata.term };
+        self.raw.mut_store().reset(last, metadata.get_conf_state().clone());
+        // The snapshot's configuration includes these changes. Entries committed earlier may
+        // still be applied, and must not change the configuration again.
+        self.changes.clear();
+        self.committed = Committed::after(last.index);
+        Some(last)
+    }
+
+    /// If the `Ready` has a new hard state, stores it in the cache and notes that it is not on disk.
+    fn cache_hard_state(&mut self, ready: &Ready) {
+        let Some(new) = ready.hs() else { return };
+        let cache = self.raw.mut_store();
+        if new.term != cache.hard_state.term || new.vote != cache.hard_state.vote {
+            self.writes.promised = ready.number();
+        }
+        cache.set_hard_state(HardState { term: new.term, vote: new.vote, commit: new.commit });
+        self.writes.hard_state_is_new = true;
+    }
+
+    /// Adds a message to `outgoing`, or holds it until the last write is on disk.
+    fn send_or_hold(
+        &mut self,
+        mut message: eraftpb::Message,
+        must_wait: bool,
+        outgoing: &mut Vec<Outgoing>,
+    ) {
+        self.add_replicated(&mut message);
+        self.add_silence(&mut message);
+        if must_wait && !self.forgets_to_hold() {
+            outgoing.extend(self.receipt_for(&message));
+            self.writes.hold(message);
+        } else {
+            outgoing.push(self.writes.encode(&message));
+        }
     }
 
     /// Sends the followers the entries that were proposed since the last call. If they do not fit into
@@ -197,12 +234,15 @@ impl Node {
         if self.writes.promised <= number {
             self.writes.promised = 0;
         }
-        let installed = self.writes.installing.take_if(|(installing, _)| *installing <= number);
         self.raw.on_persist_ready(number);
-        if let Some((_, index)) = installed {
+        if let Some((install_number, index)) = self.writes.installing
+            && install_number <= number
+        {
+            self.writes.installing = None;
             self.raw.advance_apply_to(index);
         }
         self.writes.release(number);
+        // A leader transfer to this member has waited for the disk.
         if self.may_campaign()
             && let Some((until, message)) = self.told_to_lead.take()
             && self.ticks <= until
@@ -232,6 +272,7 @@ impl Node {
         self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term
     }
 
+    /// Whether the simulator has planted the bug of sending messages before their write.
     fn forgets_to_hold(&self) -> bool {
         #[cfg(test)]
         if self.planted.sends_before_fsync {
