@@ -24,7 +24,7 @@ use crate::os::files;
 
 /// How often the directory is created again if another process removes it meanwhile. After that,
 /// the other process keeps it.
-const TIMES_MADE_MAX: usize = 10;
+const LOCK_ATTEMPTS_MAX: usize = 10;
 
 /// An exclusive lock on a data directory. Dropping it releases the lock and removes the directories
 /// that it created, if they are empty.
@@ -32,7 +32,7 @@ const TIMES_MADE_MAX: usize = 10;
 pub struct Claim {
     data_dir: PathBuf,
     /// Directories that did not exist before, parents first.
-    made: Vec<PathBuf>,
+    created_dirs: Vec<PathBuf>,
     _lock: FileLock,
 }
 
@@ -43,24 +43,24 @@ impl Claim {
     /// # Errors
     /// The error of the operating system.
     pub fn of(data_dir: &Path, fsync: bool) -> io::Result<Option<Claim>> {
-        let made = files::create_directory_durably(data_dir, fsync, 0)?;
-        Claim::of_opened(data_dir, fsync, made, File::open(data_dir))
+        let created_dirs = files::create_directory_durably(data_dir, fsync, 0)?;
+        Claim::lock_opened(data_dir, fsync, created_dirs, File::open(data_dir))
     }
 
     /// Locks an opened directory. If it was removed meanwhile, creates it again.
-    fn of_opened(
+    fn lock_opened(
         data_dir: &Path,
         fsync: bool,
-        mut made: Vec<PathBuf>,
+        mut created_dirs: Vec<PathBuf>,
         mut opened: io::Result<File>,
     ) -> io::Result<Option<Claim>> {
-        for _ in 0..TIMES_MADE_MAX {
+        for _ in 0..LOCK_ATTEMPTS_MAX {
             match opened {
                 Ok(directory) => match FileLock::of_directory(directory, data_dir)? {
                     DirectoryLock::Locked(lock) => {
                         return Ok(Some(Claim {
                             data_dir: data_dir.to_owned(),
-                            made,
+                            created_dirs,
                             _lock: lock,
                         }));
                     }
@@ -70,10 +70,10 @@ impl Claim {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
-            made.extend(files::create_directory_durably(data_dir, fsync, 0)?);
+            created_dirs.extend(files::create_directory_durably(data_dir, fsync, 0)?);
             // Parents first.
-            made.sort_unstable();
-            made.dedup();
+            created_dirs.sort_unstable();
+            created_dirs.dedup();
             opened = File::open(data_dir);
         }
         Ok(None)
@@ -89,7 +89,7 @@ impl Drop for Claim {
     /// The lock is released after this, because fields are dropped last. A process that waits for
     /// it then sees that the directory is gone.
     fn drop(&mut self) {
-        for path in self.made.iter().rev() {
+        for path in self.created_dirs.iter().rev() {
             // This fails if the directory is not empty. Keep it then.
             if fs::remove_dir(path).is_err() {
                 break;
@@ -141,12 +141,12 @@ mod tests {
         drop(first);
         let locked = FileLock::of_directory(waiting, &data_dir).expect("the disk is fine");
         assert!(matches!(locked, DirectoryLock::Gone), "{locked:?}");
-        let second = Claim::of_opened(&data_dir, false, Vec::new(), another);
+        let second = Claim::lock_opened(&data_dir, false, Vec::new(), another);
         let second = second.expect("the disk is fine").expect("nobody has it");
         assert!(data_dir.is_dir() && claim(&data_dir).is_none(), "it is claimed");
         drop(second);
         assert!(!data_dir.exists(), "who made it removes it");
-        let late = Claim::of_opened(&data_dir, false, Vec::new(), open());
+        let late = Claim::lock_opened(&data_dir, false, Vec::new(), open());
         assert!(late.expect("the disk is fine").is_some(), "it was gone before it was opened");
     }
 }

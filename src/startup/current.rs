@@ -45,7 +45,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::directories::OnDisk;
+use super::directories::MemberDirs;
 use super::error::{Lost, OpenError};
 use crate::log::{Log, LogError, LogId, REACHES_UNKNOWN};
 use crate::pb::kvorumpb::CheckpointHead;
@@ -57,7 +57,7 @@ enum Candidate {
     /// It was never completed, so it was never current.
     Unfinished,
     /// It belongs to a cluster with several members.
-    OfCluster,
+    HasPeers,
     /// It is complete and readable.
     Intact(CheckpointHead),
     /// It cannot be read.
@@ -69,33 +69,35 @@ enum Candidate {
 ///
 /// # Errors
 /// [`OpenError::Choose`] if the log continues from at least one of them; an I/O error.
-pub(super) fn repair(disk: &OnDisk<'_>) -> Result<bool, OpenError> {
-    let mut generations = DiskGenerations::of_damaged(&disk.member_dir)?;
-    let (mut intact, mut found) = (Vec::new(), Vec::new());
+pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
+    let mut generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
+    let (mut intact, mut descriptions) = (Vec::new(), Vec::new());
     for (number, dir) in generations.all()? {
         let name = format!("ckpt-{number}");
         match examine(&dir)? {
             Candidate::Unfinished => {}
-            Candidate::OfCluster => return Ok(false),
+            Candidate::HasPeers => return Ok(false),
             Candidate::Intact(head) => {
-                found.push(format!("{name} holds entries up to {}", head.applied_index));
+                descriptions.push(format!("{name} holds entries up to {}", head.applied_index));
                 intact.push((number, dir, head));
             }
-            Candidate::Damaged(error) => found.push(format!("{name} cannot be read ({error})")),
+            Candidate::Damaged(error) => {
+                descriptions.push(format!("{name} cannot be read ({error})"))
+            }
         }
     }
-    if found.len() > 1 {
+    if descriptions.len() > 1 {
         // It is unclear which checkpoint knows how far the log reached, so a torn end is not cut
         // off.
         intact.retain(|(_, dir, head)| {
-            joins(disk, dir, head, REACHES_UNKNOWN).is_ok_and(|joins| joins)
+            log_continues_from(dirs, dir, head, REACHES_UNKNOWN).is_ok_and(|continues| continues)
         });
         let furthest = intact.iter().max_by_key(|(.., head)| head.applied_index);
         let Some((number, ..)) = furthest else { return Ok(false) };
-        return Err(several(disk, &found, *number));
+        return Err(several_checkpoints_error(dirs, &descriptions, *number));
     }
     let Some((number, dir, head)) = intact.pop() else { return Ok(false) };
-    if !joins(disk, &dir, &head, head.applied_index)? {
+    if !log_continues_from(dirs, &dir, &head, head.applied_index)? {
         return Ok(false);
     }
     generations.name(number)?;
@@ -116,7 +118,7 @@ fn examine(dir: &Path) -> Result<Candidate, OpenError> {
     }
     // Avoids loading the state, and deleting leftovers, of a checkpoint that is not used.
     if records::legible(dir).members.len() > 1 {
-        return Ok(Candidate::OfCluster);
+        return Ok(Candidate::HasPeers);
     }
     match read(dir) {
         Ok(candidate) => Ok(candidate),
@@ -140,18 +142,18 @@ fn read(dir: &Path) -> Result<Candidate, RecoverError> {
 /// Whether the log continues from a checkpoint. The log must reach the index `reaches`. If the log
 /// belongs to another member or history, this is an error and not `false`: the log was opened with
 /// this checkpoint's information about its end.
-fn joins(
-    disk: &OnDisk<'_>,
+fn log_continues_from(
+    dirs: &MemberDirs<'_>,
     dir: &Path,
     head: &CheckpointHead,
     reaches: u64,
 ) -> Result<bool, OpenError> {
-    if head.installed || !Log::exists(&disk.log_dir)? {
+    if head.installed || !Log::exists(&dirs.log_dir)? {
         return Ok(false);
     }
     let identity = records::identity(head);
     let applied = LogId { index: head.applied_index, term: head.applied_term };
-    let log = match Log::open_unread(disk.log_options(identity, reaches)) {
+    let log = match Log::open_unread(dirs.log_options(identity, reaches)) {
         Ok((_, log)) => log,
         Err(error @ (LogError::Damaged { .. } | LogError::Missing { .. })) => {
             tracing::warn!(
@@ -164,27 +166,31 @@ fn joins(
         }
         Err(error) => return Err(error.into()),
     };
-    disk.check_fit(&log, dir, identity, applied.index)?;
+    dirs.check_log_matches_checkpoint(&log, dir, identity, applied.index)?;
     if log.term(applied.index) == Some(applied.term) {
         return Ok(true);
     }
     let problem = format!(
         "the checkpoint {} and the raft log in {} do not belong together: entry {} differs",
         dir.display(),
-        disk.log_dir.display(),
+        dirs.log_dir.display(),
         applied.index
     );
     Err(OpenError::PutBack { lost: Lost::OwnCheckpoint, problem })
 }
 
-fn several(disk: &OnDisk<'_>, found: &[String], furthest: u64) -> OpenError {
-    let current = DiskGenerations::current(&disk.member_dir);
+fn several_checkpoints_error(
+    dirs: &MemberDirs<'_>,
+    descriptions: &[String],
+    furthest: u64,
+) -> OpenError {
+    let current = DiskGenerations::current(&dirs.member_dir);
     let problem = format!(
         "{current} is damaged or missing, and there are several checkpoints: {}. Make a copy of {}, then \
          choose the newest one that the raft log continues (`echo ckpt-{furthest} > {current}`) and start \
          again",
-        found.join("; "),
-        disk.data_dir.display(),
+        descriptions.join("; "),
+        dirs.data_dir.display(),
         current = current.display()
     );
     OpenError::Choose(problem)

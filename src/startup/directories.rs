@@ -7,23 +7,23 @@ use super::error::{Lost, OpenError};
 use crate::log::{Identity, Options, Recovered, SEGMENT_BYTES_DEFAULT};
 
 /// The directories of a member.
-pub(super) struct OnDisk<'a> {
+pub(super) struct MemberDirs<'a> {
     pub(super) data_dir: &'a Path,
     pub(super) member_dir: PathBuf,
     pub(super) log_dir: PathBuf,
     pub(super) fsync: bool,
 }
 
-impl<'a> OnDisk<'a> {
-    pub(super) fn of(data_dir: &'a Path, wal_dir: Option<&Path>, fsync: bool) -> OnDisk<'a> {
+impl<'a> MemberDirs<'a> {
+    pub(super) fn of(data_dir: &'a Path, wal_dir: Option<&Path>, fsync: bool) -> MemberDirs<'a> {
         let member_dir = data_dir.join("member");
         let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
-        OnDisk { data_dir, member_dir, log_dir, fsync }
+        MemberDirs { data_dir, member_dir, log_dir, fsync }
     }
 
     /// Checks that the log and the checkpoint belong to the same member, and that no entries are
     /// missing between them.
-    pub(super) fn check_fit(
+    pub(super) fn check_log_matches_checkpoint(
         &self,
         log: &Recovered,
         checkpoint: &Path,
@@ -31,7 +31,7 @@ impl<'a> OnDisk<'a> {
         applied: u64,
     ) -> Result<(), OpenError> {
         if log.identity != identity {
-            return Err(self.other_member(log.identity, identity));
+            return Err(self.identity_mismatch(log.identity, identity));
         }
         if applied < log.start.index {
             let problem = format!(
@@ -46,7 +46,7 @@ impl<'a> OnDisk<'a> {
         Ok(())
     }
 
-    pub(super) fn unusable(&self, error: io::Error) -> OpenError {
+    pub(super) fn data_dir_error(&self, error: io::Error) -> OpenError {
         OpenError::Directory { path: self.data_dir.to_owned(), flag: "data-dir", error }
     }
 
@@ -61,7 +61,7 @@ impl<'a> OnDisk<'a> {
     }
 
     /// Log and checkpoint belong to different members.
-    pub(super) fn other_member(&self, of_log: Identity, of_checkpoint: Identity) -> OpenError {
+    pub(super) fn identity_mismatch(&self, of_log: Identity, of_checkpoint: Identity) -> OpenError {
         OpenError::CorrectFlags(format!(
             "the raft log in {} is of member {:x} of cluster {:x}, and the checkpoint in {} of member {:x} \
              of cluster {:x}: correct --data-dir or --wal-dir",

@@ -8,27 +8,27 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::directories::OnDisk;
+use super::directories::MemberDirs;
 use super::error::OpenError;
 use crate::log::Log;
 use crate::os::files;
 use crate::storage::DiskGenerations;
 
 /// A directory that lacks this many parts counts as removed.
-const MISSING_MIN: usize = 2;
+const MISSING_PARTS_MIN: usize = 2;
 
-impl OnDisk<'_> {
+impl MemberDirs<'_> {
     /// The files and directories that would keep a new member from being created in a removed directory.
     /// None of them is a file of etcd. Changes nothing.
     pub(super) fn remains(&self) -> Result<Vec<PathBuf>, OpenError> {
-        let own_log = self.member_dir.join("wal");
-        if self.fsync || self.log_dir != own_log && Log::exists(&self.log_dir)? {
+        let default_log_dir = self.member_dir.join("wal");
+        if self.fsync || self.log_dir != default_log_dir && Log::exists(&self.log_dir)? {
             return Ok(Vec::new());
         }
-        let list = |dir: &Path| files::entries(dir).map_err(|error| self.unusable(error));
+        let list = |dir: &Path| files::entries(dir).map_err(|error| self.data_dir_error(error));
         let name =
             |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let (mut checkpoints, mut segments) = (list(&self.member_dir)?, list(&own_log)?);
+        let (mut checkpoints, mut segments) = (list(&self.member_dir)?, list(&default_log_dir)?);
         checkpoints.retain(|path| name(path).starts_with("ckpt-"));
         segments.retain(|path| name(path).ends_with(".segment"));
         let current = DiskGenerations::current(&self.member_dir);
@@ -36,9 +36,9 @@ impl OnDisk<'_> {
             current.exists(),
             checkpoints.iter().any(|dir| dir.join("db").exists()),
             // With `--wal-dir`, only the guard file is here.
-            Log::exists(&own_log)? || Log::is_guarded(&own_log),
+            Log::exists(&default_log_dir)? || Log::is_guarded(&default_log_dir),
         ];
-        if parts.iter().filter(|is_there| !**is_there).count() < MISSING_MIN {
+        if parts.iter().filter(|is_there| !**is_there).count() < MISSING_PARTS_MIN {
             return Ok(Vec::new());
         }
         let mut remains = self.own_leftovers()?;
@@ -56,7 +56,7 @@ impl OnDisk<'_> {
         for path in &remains {
             let removed =
                 if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-            files::if_there(removed).map_err(|error| self.unusable(error))?;
+            files::if_there(removed).map_err(|error| self.data_dir_error(error))?;
         }
         if !remains.is_empty() {
             tracing::warn!(

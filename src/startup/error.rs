@@ -243,7 +243,7 @@ impl OpenError {
     }
 
     /// Whether only `CURRENT` is damaged or missing.
-    pub(super) fn is_of_current(&self) -> bool {
+    pub(super) fn is_damaged_current(&self) -> bool {
         let is_damaged = matches!(self, OpenError::Storage(StorageError::CurrentDamaged { .. }));
         is_damaged || self.lacks(Lost::Current)
     }

@@ -45,12 +45,12 @@ use crate::os::files;
 use crate::storage::DiskGenerations;
 
 /// Where etcd's files are moved to, within the data directory.
-pub(super) const ASIDE: &str = "member.etcd";
+pub(super) const ETCD_BACKUP_DIR: &str = "member.etcd";
 /// Where the log files of `--wal-dir` are moved to, within that directory.
-const WAL_ASIDE: &str = "wal.etcd";
+const ETCD_WAL_BACKUP_DIR: &str = "wal.etcd";
 
 /// The raft entry type for commands.
-const NORMAL: u8 = 0;
+const ENTRY_NORMAL: u8 = 0;
 
 /// Why the import failed. etcd's files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -165,19 +165,19 @@ fn database(data_dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// The error of the operating system, with the file name.
-pub(crate) fn is_etcds(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
+pub(crate) fn has_etcd_data(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bool> {
     let path = database(data_dir);
-    let named = |error: io::Error| {
+    let with_path = |error: io::Error| {
         io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()))
     };
-    if !path.try_exists().map_err(named)?
-        || marker::is_marker(&path).map_err(named)?
-        || left_without_data(data_dir, wal_dir).is_some()
+    if !path.try_exists().map_err(with_path)?
+        || marker::is_marker(&path).map_err(with_path)?
+        || empty_etcd_database(data_dir, wal_dir).is_some()
     {
         return Ok(false);
     }
     // A damaged marker file must not prevent a kvorum member from starting.
-    let is_short = fs::metadata(&path).map_err(named)?.len() < marker::DATABASE_BYTES_MIN;
+    let is_short = fs::metadata(&path).map_err(with_path)?.len() < marker::DATABASE_BYTES_MIN;
     Ok(!(is_short && DiskGenerations::current(&data_dir.join("member")).exists()))
 }
 
@@ -187,17 +187,18 @@ pub(crate) fn is_etcds(data_dir: &Path, wal_dir: Option<&Path>) -> io::Result<bo
 ///   log directory. Since kvorum writes the marker file, etcd no longer creates a database then.
 ///
 /// A database with any content belongs to an etcd that ran with its log elsewhere.
-pub(crate) fn left_without_data(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+pub(crate) fn empty_etcd_database(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
     let path = database(data_dir);
-    let own_log = data_dir.join("member").join("wal");
+    let default_log_dir = data_dir.join("member").join("wal");
     let has_no_log = |dir: &Path| wal::files(dir).is_ok_and(|files| files.is_empty());
-    let never_ran = has_no_log(&own_log) && wal_dir.is_none_or(has_no_log);
-    ((never_ran || Log::is_guarded(&own_log)) && is_empty(&path) == Some(true)).then_some(path)
+    let never_ran = has_no_log(&default_log_dir) && wal_dir.is_none_or(has_no_log);
+    ((never_ran || Log::is_guarded(&default_log_dir)) && is_database_empty(&path) == Some(true))
+        .then_some(path)
 }
 
 /// Whether a database has no rows, or not even the bucket for keys, which etcd creates before it
 /// serves clients; `None` if the database cannot be read.
-fn is_empty(path: &Path) -> Option<bool> {
+fn is_database_empty(path: &Path) -> Option<bool> {
     let file = SnapshotFile::open(path).ok()?;
     // etcd was killed before it wrote the first page.
     if file.database_bytes() == 0 {
@@ -231,7 +232,7 @@ pub(crate) fn import(
 ) -> Result<(), ImportError> {
     let data_dir = claim.data_dir();
     let path = database(data_dir);
-    let aside = data_dir.join(ASIDE);
+    let aside = data_dir.join(ETCD_BACKUP_DIR);
     if aside.try_exists().map_err(failed("look for", &aside))? {
         return Err(ImportError::AsideTaken(aside));
     }
@@ -241,7 +242,7 @@ pub(crate) fn import(
     let source = Source::open(&path, true)?;
     let etcd_wal_dir = wal_dir.map_or_else(|| data_dir.join("member").join("wal"), Path::to_owned);
     let wal = wal::read(&etcd_wal_dir, source.contents.consistent_index)?;
-    let member = plan(data_dir, &etcd_wal_dir, &source, wal, is_forced)?;
+    let member = plan_member(data_dir, &etcd_wal_dir, &source, wal, is_forced)?;
     tracing::info!(
         data_dir = %data_dir.display(),
         records = source.contents.records,
@@ -271,7 +272,7 @@ pub(crate) fn import(
 }
 
 /// Checks that the member can be imported, and returns its properties.
-fn plan(
+fn plan_member(
     data_dir: &Path,
     wal_dir: &Path,
     source: &Source,
@@ -292,33 +293,33 @@ fn plan(
         return Err(ImportError::DatabaseBehind { database, applied, snapshot_index });
     }
     let Wal { member_id, cluster_id, .. } = wal;
-    let is_begun_only = wal.has_only_founders;
+    let has_only_founders = wal.has_only_founders;
     // An etcd that was killed right after its first start has not stored its members yet.
     let lacks_founders = applied < wal.founders.len() as u64;
     let mut members =
-        if is_begun_only || lacks_founders { wal.founders } else { contents.members.clone() };
+        if has_only_founders || lacks_founders { wal.founders } else { contents.members.clone() };
     // The rolling hash needs the same order on all members.
     members.sort_unstable_by_key(|member| member.id);
-    if members.len() > 1 && !is_begun_only && !is_forced {
+    if members.len() > 1 && !has_only_founders && !is_forced {
         return Err(ImportError::SeveralMembers { data_dir, count: members.len() });
     }
-    let this = members.iter().find(|member| member.id == member_id);
-    if this.is_none_or(|member| member.is_learner && !is_forced) {
+    let own = members.iter().find(|member| member.id == member_id);
+    if own.is_none_or(|member| member.is_learner && !is_forced) {
         return Err(ImportError::OtherMember { data_dir, member_id });
     }
     let identity = Identity { cluster_id, member_id };
-    if is_begun_only {
+    if has_only_founders {
         return Ok(NewMember {
             identity,
             members,
             removed_members: Vec::new(),
-            mark: RESTORED,
+            log_start: RESTORED,
             hard_state: HardState::of_start(RESTORED),
             bumped: None,
             entries: Vec::new(),
         });
     }
-    let mark = LogId {
+    let log_start = LogId {
         index: applied.max(BOOTSTRAP.index + 1),
         // Databases from before etcd 3.5 do not store the term.
         term: [contents.term, wal.term, BOOTSTRAP.term]
@@ -326,15 +327,15 @@ fn plan(
             .find(|term| *term > 0)
             .unwrap_or(BOOTSTRAP.term),
     };
-    let entries = entries(wal.unapplied, mark, is_forced)
+    let entries = convert_entries(wal.unapplied, log_start, is_forced)
         .map_err(|(what, index)| ImportError::Unapplied { data_dir, what, index })?;
-    let last_index = entries.last().map_or(mark.index, |entry| entry.index);
+    let last_index = entries.last().map_or(log_start.index, |entry| entry.index);
     Ok(NewMember {
         identity,
         members,
         removed_members: contents.removed_members.clone(),
-        mark,
-        hard_state: HardState { term: wal.term.max(mark.term), vote: 0, commit: last_index },
+        log_start,
+        hard_state: HardState { term: wal.term.max(log_start.term), vote: 0, commit: last_index },
         bumped: None,
         entries,
     })
@@ -343,12 +344,12 @@ fn plan(
 /// Converts the entries that etcd's database has not applied to entries of kvorum's log: all that
 /// change data, without gaps. They are all committed, because a cluster of one commits every entry
 /// in its log. If an entry cannot be applied, returns what it changes, and its index.
-fn entries(
+fn convert_entries(
     unapplied: Vec<Unapplied>,
-    mark: LogId,
+    log_start: LogId,
     is_forced: bool,
 ) -> Result<Vec<Entry>, (&'static str, u64)> {
-    let mut last = mark;
+    let mut last = log_start;
     let mut entries = Vec::with_capacity(unapplied.len());
     for Unapplied { index, term, change } in unapplied {
         let command = match change {
@@ -362,7 +363,7 @@ fn entries(
         entries.push(Entry {
             index: last.index,
             term: last.term,
-            kind: NORMAL,
+            kind: ENTRY_NORMAL,
             data: command.encode_to_vec().into(),
             context: Bytes::new(),
         });
@@ -372,7 +373,7 @@ fn entries(
 
 /// Moves etcd's log out of a `--wal-dir`, which is now the directory of kvorum's log.
 fn move_logs(wal_dir: &Path, fsync: bool) -> Result<(), ImportError> {
-    let aside = wal_dir.join(WAL_ASIDE);
+    let aside = wal_dir.join(ETCD_WAL_BACKUP_DIR);
     fs::create_dir_all(&aside).map_err(failed("create", &aside))?;
     for (_, path) in wal::files(wal_dir)? {
         let Some(name) = path.file_name() else { continue };

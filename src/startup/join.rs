@@ -126,20 +126,20 @@ pub fn find<'a>(
     resolve: Resolve<'_>,
 ) -> Result<&'a MemberRecord, JoinError> {
     if named.len() != cluster.members.len() {
-        return Err(JoinError::Count { cluster: text(cluster), named: named.len() });
+        return Err(JoinError::Count { cluster: format_cluster(cluster), named: named.len() });
     }
-    let mut this = None;
+    let mut own = None;
     for member in &cluster.members {
         let mut last = String::new();
         let found = named.iter().find(|(_, urls)| {
             same_urls(&member.peer_urls, urls, resolve).map_err(|error| last = error).is_ok()
         });
         match found {
-            Some((found, _)) if found == name => this = Some(member),
+            Some((found, _)) if found == name => own = Some(member),
             Some(_) => {}
             None => {
                 return Err(JoinError::NoMatch {
-                    cluster: text(cluster),
+                    cluster: format_cluster(cluster),
                     id: member.id,
                     urls: member.peer_urls.clone(),
                     last,
@@ -151,7 +151,7 @@ pub fn find<'a>(
     if learners as u64 > max_learners {
         return Err(JoinError::TooManyLearners { learners, max: max_learners });
     }
-    this.ok_or_else(|| JoinError::NotNamed(name.to_owned()))
+    own.ok_or_else(|| JoinError::NotNamed(name.to_owned()))
 }
 
 /// Resolves `host:port`. Prefers an IPv4 address. Blocks.
@@ -161,7 +161,7 @@ pub fn find<'a>(
 pub fn resolve(host_and_port: &str) -> io::Result<SocketAddr> {
     let (host, port) = host_and_port.rsplit_once(':').unwrap_or((host_and_port, ""));
     let port = port.parse().map_err(|_| io::Error::other("invalid port"))?;
-    if let Some(address) = address(host).or_else(|| localhost::address(host)) {
+    if let Some(address) = parse_ip(host).or_else(|| localhost::address(host)) {
         return Ok(SocketAddr::new(address, port));
     }
     let mut addresses = dns::addresses_blocking(host, port)?;
@@ -188,13 +188,13 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
     if a.len() != b.len() {
         return Err(format!("len({a:?}) != len({b:?})"));
     }
-    let sorted = |urls: &[String], each: &dyn Fn(&str) -> Result<String, String>| {
-        let mut urls = urls.iter().map(|url| each(url)).collect::<Result<Vec<_>, _>>()?;
+    let sorted = |urls: &[String], convert: &dyn Fn(&str) -> Result<String, String>| {
+        let mut urls = urls.iter().map(|url| convert(url)).collect::<Result<Vec<_>, _>>()?;
         urls.sort_unstable();
         Ok::<_, String>(urls)
     };
-    let spelled = |url: &str| Ok(normalized(url));
-    if sorted(a, &spelled)? == sorted(b, &spelled)? {
+    let normalize = |url: &str| Ok(normalized(url));
+    if sorted(a, &normalize)? == sorted(b, &normalize)? {
         return Ok(());
     }
     let resolved = |url: &str| resolved(url, resolve);
@@ -206,21 +206,21 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
 }
 
 /// Splits `http://host:80` into scheme, host and port; `None` for a Unix socket.
-fn parts(url: &str) -> Option<(&str, &str, &str)> {
+fn split_url(url: &str) -> Option<(&str, &str, &str)> {
     let (scheme, authority) = url.split_once("://")?;
     let (host, port) = authority.rsplit_once(':')?;
     ["http", "https"].contains(&scheme).then_some((scheme, host, port))
 }
 
-fn address(host: &str) -> Option<IpAddr> {
+fn parse_ip(host: &str) -> Option<IpAddr> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
 /// The URL with its IP address, if any, in canonical form.
 fn normalized(url: &str) -> String {
-    let Some((scheme, host, port)) = parts(url) else { return url.to_owned() };
-    match (address(host), port.parse()) {
+    let Some((scheme, host, port)) = split_url(url) else { return url.to_owned() };
+    match (parse_ip(host), port.parse()) {
         (Some(ip), Ok(port)) => format!("{scheme}://{}", SocketAddr::new(ip, port)),
         _ => url.to_owned(),
     }
@@ -228,8 +228,8 @@ fn normalized(url: &str) -> String {
 
 /// The URL with its host name replaced by the address. `localhost` is not resolved.
 fn resolved(url: &str, resolve: Resolve<'_>) -> Result<String, String> {
-    match parts(url) {
-        Some((scheme, host, port)) if host != "localhost" && address(host).is_none() => {
+    match split_url(url) {
+        Some((scheme, host, port)) if host != "localhost" && parse_ip(host).is_none() => {
             let found = resolve(&format!("{host}:{port}"));
             let found = found.map_err(|error| format!("failed to resolve {url:?} ({error})"))?;
             Ok(format!("{scheme}://{found}"))
@@ -239,7 +239,7 @@ fn resolved(url: &str, resolve: Resolve<'_>) -> Result<String, String> {
 }
 
 /// Formats a cluster as etcd does.
-fn text(cluster: &MembersResponse) -> String {
+fn format_cluster(cluster: &MembersResponse) -> String {
     let members = cluster.members.iter().map(|MemberRecord { id, name, peer_urls, .. }| {
         format!("{{ID:{id:x} Name:{name} PeerURLs:[{}]}}", peer_urls.join(" "))
     });

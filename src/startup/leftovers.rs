@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::directories::OnDisk;
+use super::directories::MemberDirs;
 use super::error::OpenError;
 use super::{import, overwritten};
 use crate::etcd_files::file::SnapshotFile;
@@ -19,7 +19,7 @@ use crate::storage::DiskGenerations;
 /// The extension of the files that etcd has beside its database.
 const ETCD_SNAPSHOT_EXTENSION: &str = "snap";
 
-impl OnDisk<'_> {
+impl MemberDirs<'_> {
     /// Refuses to create an empty store here if there are signs of data. Changes nothing.
     pub(super) fn refuse_signs_of_data(&self) -> Result<(), OpenError> {
         // A log shows whose directory this is, and the creation of that member was only interrupted.
@@ -27,7 +27,7 @@ impl OnDisk<'_> {
             return Ok(());
         }
         let member_dir = self.member_dir.clone();
-        if let Some(found) = self.misplaced()? {
+        if let Some(found) = self.find_misplaced_file()? {
             return Err(OpenError::Misplaced { found, member_dir });
         }
         if let Some(found) = self.own_leftovers()?.into_iter().next() {
@@ -45,7 +45,7 @@ impl OnDisk<'_> {
     pub(super) fn own_leftovers(&self) -> Result<Vec<PathBuf>, OpenError> {
         let dir = &self.member_dir;
         let mut found = Vec::new();
-        if marker::is_marker(&marker::path(dir)).map_err(|error| self.unusable(error))? {
+        if marker::is_marker(&marker::path(dir)).map_err(|error| self.data_dir_error(error))? {
             found.push(marker::path(dir));
         }
         let names = [directories::FILE_NAME, proofs::FILE_NAME, overwritten::LIST];
@@ -59,21 +59,21 @@ impl OnDisk<'_> {
     fn etcd_leftovers(&self) -> Result<Vec<PathBuf>, OpenError> {
         let mut found = self.entries(&self.member_dir.join("snap"))?;
         found.retain(|path| path.extension().is_some_and(|end| end == ETCD_SNAPSHOT_EXTENSION));
-        found.extend(etcd_log(&self.log_dir));
+        found.extend(first_etcd_log_file(&self.log_dir));
         Ok(found)
     }
 
     /// A file of a member that is not in its place.
-    fn misplaced(&self) -> Result<Option<PathBuf>, OpenError> {
+    fn find_misplaced_file(&self) -> Result<Option<PathBuf>, OpenError> {
         // These can have the content of a directory `member`.
-        let mut dirs = vec![self.data_dir.to_owned(), self.data_dir.join(import::ASIDE)];
+        let mut dirs = vec![self.data_dir.to_owned(), self.data_dir.join(import::ETCD_BACKUP_DIR)];
         dirs.extend(self.entries(self.data_dir)?.into_iter().map(|path| path.join("member")));
-        if let Some(found) = dirs.iter().find_map(|dir| part_of_a_member(dir)) {
+        if let Some(found) = dirs.iter().find_map(|dir| find_member_file(dir)) {
             return Ok(Some(found));
         }
         // The content of `member/wal` can end up here. An etcd's log is in its place if this is the `--wal-dir`.
         if self.data_dir != self.log_dir
-            && let Some(found) = log_in(self.data_dir)
+            && let Some(found) = first_log_file(self.data_dir)
         {
             return Ok(Some(found));
         }
@@ -83,29 +83,29 @@ impl OnDisk<'_> {
     }
 
     fn entries(&self, dir: &Path) -> Result<Vec<PathBuf>, OpenError> {
-        files::entries(dir).map_err(|error| self.unusable(error))
+        files::entries(dir).map_err(|error| self.data_dir_error(error))
     }
 }
 
 /// A file that shows that `dir` has the content of a directory `member`. One that cannot be read may belong to anybody.
-fn part_of_a_member(dir: &Path) -> Option<PathBuf> {
+fn find_member_file(dir: &Path) -> Option<PathBuf> {
     let database = marker::path(dir);
     if database.is_file() {
         return Some(database);
     }
     let checkpoint =
         DiskGenerations::any(dir).ok().flatten().filter(|path| path.join("db").is_file());
-    checkpoint.or_else(|| log_in(&dir.join("wal")))
+    checkpoint.or_else(|| first_log_file(&dir.join("wal")))
 }
 
 /// The first file of a log of kvorum or etcd in `dir`.
-fn log_in(dir: &Path) -> Option<PathBuf> {
+fn first_log_file(dir: &Path) -> Option<PathBuf> {
     let segment = Log::segment_paths(dir).unwrap_or_default().into_iter().next();
-    segment.or_else(|| etcd_log(dir))
+    segment.or_else(|| first_etcd_log_file(dir))
 }
 
 /// The first file of an etcd's log in `dir`.
-fn etcd_log(dir: &Path) -> Option<PathBuf> {
+fn first_etcd_log_file(dir: &Path) -> Option<PathBuf> {
     let (_, path) = wal::files(dir).ok()?.into_iter().next()?;
     Some(path)
 }

@@ -61,7 +61,7 @@ pub(super) fn has_list(member_dir: &Path) -> bool {
 /// Durably removes what is left of an earlier member. Its other checkpoints are removed as unused later.
 pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
     let list = fs::read(member_dir.join(LIST))?;
-    let left = overwritten(member_dir, log_dir, &String::from_utf8_lossy(&list))?;
+    let left = stale_files(member_dir, log_dir, &String::from_utf8_lossy(&list))?;
     for path in &left {
         fs::remove_file(path)?;
         files::sync_parent(path)?;
@@ -75,7 +75,7 @@ pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn overwritten(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
+fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut left) = (BTreeSet::new(), Vec::new());
     for (path, line) in describe(member_dir, log_dir)? {
         if list.lines().any(|listed| listed == line) {

@@ -82,8 +82,8 @@ pub fn restore(
     restore: &Restore,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Restored, RestoreError> {
-    let this = restore.initial_cluster.iter().find(|(name, _)| *name == restore.name);
-    let (_, urls) = this.ok_or_else(|| RestoreError::NotInCluster(restore.name.clone()))?;
+    let own = restore.initial_cluster.iter().find(|(name, _)| *name == restore.name);
+    let (_, urls) = own.ok_or_else(|| RestoreError::NotInCluster(restore.name.clone()))?;
     check_directories(restore)?;
     let failed =
         |error| StageError::Directory { action: "lock", path: restore.data_dir.clone(), error };

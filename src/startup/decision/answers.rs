@@ -68,7 +68,8 @@ impl Answer {
         if let Some(responder) = &self.cluster.responder {
             return Some(responder.member_id);
         }
-        let at_url = self.cluster.members.iter().find(|one| one.peer_urls.contains(&self.url));
+        let at_url =
+            self.cluster.members.iter().find(|member| member.peer_urls.contains(&self.url));
         at_url.map(|member| member.id)
     }
 

@@ -47,8 +47,8 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
     for node in &flags.others {
         let answer = match answers.of(node) {
             Ok(answer) => answer,
-            Err(silence) => {
-                objections.push((node.name.clone(), silence));
+            Err(objection) => {
+                objections.push((node.name.clone(), objection));
                 continue;
             }
         };

@@ -16,7 +16,7 @@ use crate::state::reconfig::quorum;
 const GONE_AFTER: Duration = Duration::from_secs(3);
 
 /// The listed nodes that have data, with their answers. Some may still be starting.
-type WithData<'a> = [(&'a Node, &'a Answer)];
+type NodesWithData<'a> = [(&'a Node, &'a Answer)];
 
 pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
     let mut with_data = Vec::new();
@@ -28,7 +28,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
         }
     }
     if flags.force == Force::IfOthersAreGone
-        && let Some(decision) = instead_of_forcing(flags, own, answers, &with_data)
+        && let Some(decision) = ignore_or_delay_force(flags, own, answers, &with_data)
     {
         return decision;
     }
@@ -66,7 +66,7 @@ fn objections_to_restored(
     let mut objections = Vec::new();
     for node in flags.others.iter().filter(|node| !own.has_peer(node)) {
         match answers.of(node) {
-            Err(silence) => objections.push((node.name.clone(), silence)),
+            Err(objection) => objections.push((node.name.clone(), objection)),
             // The pods of another namespace have the same names, but another token.
             Ok(answer) if would_create_other_cluster(flags, answer) => {
                 objections.push((node.name.clone(), Objection::OtherFlags));
@@ -83,11 +83,11 @@ fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
 }
 
 /// `None` if the member may be forced now.
-fn instead_of_forcing(
+fn ignore_or_delay_force(
     flags: &Flags,
     own: &OwnMember,
     answers: &Answers,
-    with_data: &WithData<'_>,
+    with_data: &NodesWithData<'_>,
 ) -> Option<Decision> {
     let mut objections = Vec::new();
     for (node, answer) in with_data {
@@ -101,8 +101,8 @@ fn instead_of_forcing(
     }
     if answers.waited < GONE_AFTER {
         for node in &flags.others {
-            if let Err(silence) = answers.of(node) {
-                objections.push((node.name.clone(), silence));
+            if let Err(objection) = answers.of(node) {
+                objections.push((node.name.clone(), objection));
             }
         }
     }
@@ -113,14 +113,14 @@ fn reason_not_to_force(
     flags: &Flags,
     own: &OwnMember,
     answer: &Answer,
-    with_data: &WithData<'_>,
+    with_data: &NodesWithData<'_>,
 ) -> Option<NotForced> {
     let responder = answer.cluster.responder.as_ref();
     if responder.is_some_and(|responder| responder.has_leader) {
         return Some(NotForced::HasLeader);
     }
     // An election may be under way, or may need this member.
-    if has_majority(own, answer, with_data) {
+    if has_quorum(own, answer, with_data) {
         return Some(NotForced::HasMajority);
     }
     // A forced member has a leader only when it has applied its log.
@@ -131,20 +131,21 @@ fn reason_not_to_force(
     if is_own_cluster(own, answer) && answer.cluster.applied_index > own.last_entry.index {
         return Some(NotForced::HasNewerData);
     }
-    if responder.is_some_and(|responder| responder.may_force && goes_first(responder, flags, own)) {
+    if responder.is_some_and(|responder| responder.may_force && has_priority(responder, flags, own))
+    {
         return Some(NotForced::HasNewerLog);
     }
     None
 }
 
 /// Orders two forced members by their logs, as raft orders candidates, and then by their names.
-fn goes_first(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
+fn has_priority(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
     let theirs = (other.last_term, other.last_index, &other.name);
     theirs > (own.last_entry.term, own.last_entry.index, &flags.own.name)
 }
 
 /// Whether a majority of the voters that `answer` lists is there, this member included.
-fn has_majority(own: &OwnMember, answer: &Answer, with_data: &WithData<'_>) -> bool {
+fn has_quorum(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
     let mut ids = Vec::new();
     for (_, other) in with_data {
         if !other.contradicts(answer) {
@@ -175,9 +176,9 @@ fn is_unrelated(own: &OwnMember, answer: &Answer) -> bool {
 
 /// Whether another member than this one was forced, which gave it a new directory ID, and now has a working cluster.
 /// If only this one was forced, the others stop when they call it.
-fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &WithData<'_>) -> bool {
+fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
     let is_other_forced = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
-    is_other_forced && has_majority(own, answer, with_data)
+    is_other_forced && has_quorum(own, answer, with_data)
 }
 
 /// Whether the member `own_id` of the cluster `ours` is meant to be in the cluster `theirs`, which its flags lead to.

@@ -69,7 +69,7 @@ pub enum ForceError {
 ///
 /// # Errors
 /// [`ForceError::Told`] or [`ForceError::Directory`].
-pub(crate) fn refuse_if_told(member_dir: &Path, member_id: u64) -> Result<(), ForceError> {
+pub(crate) fn refuse_if_removed(member_dir: &Path, member_id: u64) -> Result<(), ForceError> {
     let path = StopFile::Removed.path(member_dir);
     match path.try_exists() {
         Ok(false) => Ok(()),
@@ -88,28 +88,28 @@ pub(crate) fn leave_alone(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
 ) -> Result<(), ForceError> {
-    let this = state.member_id();
+    let own_id = state.member_id();
     let applied = state.applied().index;
     if applied == 0 {
-        return Err(ForceError::NoData(this));
+        return Err(ForceError::NoData(own_id));
     }
-    let record = state.members().get(this).ok_or(ForceError::Removed(this))?;
+    let record = state.members().get(own_id).ok_or(ForceError::Removed(own_id))?;
     let committed = recovered.hard_state.commit.max(applied);
     let mut others: BTreeSet<u64> =
         state.members().records().iter().map(|member| member.id).collect();
-    let mut logged = Vec::new();
+    let mut logged_changes = Vec::new();
     for span in recovered.unread.iter().filter(|span| span.last.index > applied) {
-        logged.extend(log.read(span)?.iter().filter_map(member_change));
+        logged_changes.extend(log.read(span)?.iter().filter_map(member_change));
     }
-    logged.extend(recovered.entries.iter().filter_map(member_change));
-    for (index, change) in logged.into_iter().filter(|(index, _)| *index > applied) {
+    logged_changes.extend(recovered.entries.iter().filter_map(member_change));
+    for (index, change) in logged_changes.into_iter().filter(|(index, _)| *index > applied) {
         match change {
             Change::Add(member) => {
                 others.insert(member.id);
             }
-            Change::Remove(id) if id == this => {
+            Change::Remove(id) if id == own_id => {
                 if index <= committed {
-                    return Err(ForceError::Removed(this));
+                    return Err(ForceError::Removed(own_id));
                 }
                 // This removal may or may not have been committed. Drop it and everything after it.
                 recovered.entries.retain(|entry| entry.index < index);
@@ -118,33 +118,33 @@ pub(crate) fn leave_alone(
             _ => {}
         }
     }
-    others.remove(&this);
+    others.remove(&own_id);
     // Raft needs a voter at all times, so promote this member first.
-    let promote = (Change::Promote(this), raft::Change::Vote(this));
+    let promote = (Change::Promote(own_id), raft::Change::Vote(own_id));
     let remove = |id: &u64| (Change::Remove(*id), raft::Change::Remove(*id));
     let changes: Vec<(Change, raft::Change)> =
         record.is_learner.then_some(promote).into_iter().chain(others.iter().map(remove)).collect();
     if changes.is_empty() {
         return Ok(());
     }
-    let mut place = recovered.last();
-    place.term = place.term.max(recovered.hard_state.term);
+    let mut log_id = recovered.last();
+    log_id.term = log_id.term.max(recovered.hard_state.term);
     let mut entries = Vec::with_capacity(changes.len());
-    for (change, of_raft) in changes {
-        place.index += 1;
+    for (change, conf_change) in changes {
+        log_id.index += 1;
         let change = MemberChange { change: Some(change), ..MemberChange::default() };
         // No member proposed this command, so it has no header and no waiting client.
         let request = Some(Request::MemberChange(change));
         let command = Command { request, header: None, identity: None };
-        entries.push(change_entry(place, of_raft, command.encode_to_vec())?);
+        entries.push(change_entry(log_id, conf_change, command.encode_to_vec())?);
     }
-    let hard_state = HardState { term: place.term, commit: place.index, ..recovered.hard_state };
+    let hard_state = HardState { term: log_id.term, commit: log_id.index, ..recovered.hard_state };
     log.append(&entries, Some(hard_state))?;
     log.sync()?;
     recovered.entries.extend(entries);
     recovered.hard_state = hard_state;
     tracing::warn!(
-        local_member_id = format!("{this:x}"),
+        local_member_id = format!("{own_id:x}"),
         removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
         wal_commit_index = committed,
         commit_index = hard_state.commit,
@@ -156,11 +156,11 @@ pub(crate) fn leave_alone(
 
 /// The index and the change of an entry that changes the members. It does not refer to the entry's memory.
 fn member_change(entry: &Entry) -> Option<(u64, Change)> {
-    Some((entry.index, change_of(&entry.context).filter(|_| is_change(entry))?))
+    Some((entry.index, decode_change(&entry.context).filter(|_| is_change(entry))?))
 }
 
 /// The membership change in an entry; `None` if this version does not know it.
-fn change_of(command: &[u8]) -> Option<Change> {
+fn decode_change(command: &[u8]) -> Option<Change> {
     match Command::decode(command).ok()?.request? {
         Request::MemberChange(MemberChange { change, .. }) => change,
         _ => None,

@@ -61,7 +61,7 @@ fn forced(state: &StateMachine, disk: &MemoryDisk) -> Result<Recovered, ForceErr
 /// The membership changes in the log from index `from` on.
 fn changes(recovered: &Recovered, from: u64) -> Vec<Change> {
     let entries = recovered.entries.iter().filter(|entry| entry.index >= from);
-    entries.map(|entry| change_of(&entry.context).expect("a change")).collect()
+    entries.map(|entry| decode_change(&entry.context).expect("a change")).collect()
 }
 
 #[test]

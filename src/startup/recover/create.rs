@@ -22,7 +22,7 @@ use crate::os::files;
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::snapshot::records;
-use crate::startup::directories::OnDisk;
+use crate::startup::directories::MemberDirs;
 use crate::startup::error::{Lost, OpenError};
 use crate::startup::join;
 use crate::startup::stage::{NewMember, RESTORED, Source, StageError};
@@ -34,9 +34,9 @@ use crate::storage::{
 
 /// The names of a new directory and of its parent are always synced: an earlier start may have
 /// created them just before a power failure.
-const SYNCED_MIN: usize = 2;
+const SYNCED_DIRS_MIN: usize = 2;
 
-impl OnDisk<'_> {
+impl MemberDirs<'_> {
     /// The log that an interrupted first start has left in a directory without `CURRENT`, if there is one.
     /// Refuses the files of a member that has run.
     pub(super) fn interrupted_start(
@@ -45,7 +45,7 @@ impl OnDisk<'_> {
     ) -> Result<Option<(Log, Recovered)>, OpenError> {
         let checkpoint = DiskGenerations::any(&self.member_dir)?;
         if Log::exists(&self.log_dir)? {
-            return self.begun_log(checkpoint, bootstrap).map(Some);
+            return self.open_interrupted_log(checkpoint, bootstrap).map(Some);
         }
         match checkpoint {
             Some(checkpoint) => Err(self.current_missing(Lost::CurrentAndMore, &checkpoint)),
@@ -53,10 +53,10 @@ impl OnDisk<'_> {
         }
     }
 
-    /// Creates a new or joining member. `begun` is the result of [`OnDisk::interrupted_start`].
-    pub(super) fn begin(
+    /// Creates a new or joining member. `existing_log` is the result of [`MemberDirs::interrupted_start`].
+    pub(super) fn create_member(
         &self,
-        begun: Option<(Log, Recovered)>,
+        existing_log: Option<(Log, Recovered)>,
         separate_log: bool,
         bootstrap: &Bootstrap,
     ) -> Result<Recovery, OpenError> {
@@ -65,14 +65,14 @@ impl OnDisk<'_> {
         if !bootstrap.joins && snapshot.is_none() {
             self.refuse_signs_of_data()?;
         }
-        let mark = if snapshot.is_some() { RESTORED } else { state.applied() };
-        let make = |dir: &Path, flag| {
-            let made = files::create_directory_durably(dir, self.fsync, SYNCED_MIN);
-            made.map_err(|error| OpenError::Directory { path: dir.to_owned(), flag, error })
+        let log_start = if snapshot.is_some() { RESTORED } else { state.applied() };
+        let create_dir = |dir: &Path, flag| {
+            let created = files::create_directory_durably(dir, self.fsync, SYNCED_DIRS_MIN);
+            created.map_err(|error| OpenError::Directory { path: dir.to_owned(), flag, error })
         };
-        make(&self.member_dir, "data-dir")?;
+        create_dir(&self.member_dir, "data-dir")?;
         if separate_log {
-            make(&self.log_dir, "wal-dir")?;
+            create_dir(&self.log_dir, "wal-dir")?;
         }
         if self.fsync {
             // Auto TLS, or a start that was killed, may have created more directories without a sync.
@@ -82,11 +82,11 @@ impl OnDisk<'_> {
             }
         }
         let identity = identity(&state);
-        let (mut log, mut recovered) = match begun {
-            Some(begun) => begun,
+        let (mut log, mut recovered) = match existing_log {
+            Some(existing_log) => existing_log,
             None => Log::open(self.log_options(identity, 0))?,
         };
-        let starts_later = recovered.start.index > mark.index;
+        let starts_later = recovered.start.index > log_start.index;
         if recovered.identity != identity || starts_later {
             return Err(OpenError::CorrectFlags(format!(
                 "the data directory {} was created for another member or cluster, and has no data: set \
@@ -100,13 +100,13 @@ impl OnDisk<'_> {
         if let Some(snapshot) = snapshot {
             let (mut generations, mut storage) =
                 DiskGenerations::begin_first(&self.member_dir, layout)?;
-            copy(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
-            begin_log(&mut log, &mut recovered, mark)?;
+            fill_from_snapshot(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
+            set_log_start(&mut log, &mut recovered, log_start)?;
             generations.switch()?;
             drop((log, storage, generations));
             return Ok(Recovery { is_new: true, ..self.recover(bootstrap)? });
         }
-        begin_log(&mut log, &mut recovered, mark)?;
+        set_log_start(&mut log, &mut recovered, log_start)?;
         let (mut generations, mut storage) =
             DiskGenerations::begin_first(&self.member_dir, layout)?;
         // A sync takes tens of milliseconds on macOS, and tests create many members.
@@ -127,7 +127,7 @@ impl OnDisk<'_> {
 
     /// Opens the log of a member whose creation was interrupted. Refuses a log with entries or a
     /// vote, because that member has run before.
-    fn begun_log(
+    fn open_interrupted_log(
         &self,
         checkpoint: Option<PathBuf>,
         bootstrap: &Bootstrap,
@@ -166,14 +166,14 @@ pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let mut storage = MemoryStorage::new();
     let mut state = first_state(bootstrap, Path::new("(memory)"))?;
     if let Some(snapshot) = initial_snapshot(bootstrap)? {
-        copy(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
+        fill_from_snapshot(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
         state = StateMachine::restore(records::recover(&storage)?);
     } else {
         records::fill(&mut storage, &state.take_delta())?;
     }
     let identity = identity(&state);
     let (mut log, mut recovered) = MemoryLog::open(&MemoryDisk::new(identity));
-    begin_log(&mut log, &mut recovered, state.applied())?;
+    set_log_start(&mut log, &mut recovered, state.applied())?;
     Ok(Recovery {
         start: start(&state, recovered),
         state,
@@ -200,7 +200,7 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
 }
 
 /// Writes the first checkpoint from a snapshot file and the members of the first state.
-fn copy(
+fn fill_from_snapshot(
     snapshot: &Source,
     bump_revision: u64,
     first: &StateMachine,
@@ -209,7 +209,7 @@ fn copy(
     let bumped = snapshot.bumped(bump_revision).map_err(OpenError::InitialSnapshot)?;
     let member =
         NewMember { bumped, ..NewMember::restored(identity(first), first.members().records()) };
-    member.copy(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
+    member.write_checkpoint(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }
 
 /// Returns the first state of a new or joining member.
@@ -222,14 +222,14 @@ pub(crate) fn first_state(
     if bootstrap.joins {
         let cluster = bootstrap.running.as_ref().ok_or(OpenError::NoPeerAnswered)?;
         let Bootstrap { name, max_learners, .. } = bootstrap;
-        let this = join::find(cluster, initial, name, *max_learners, &join::resolve)?;
+        let own = join::find(cluster, initial, name, *max_learners, &join::resolve)?;
         join::check_version(cluster, &version)?;
-        refuse_started(this, data_dir)?;
+        refuse_started(own, data_dir)?;
         let MembersResponse { cluster_id, members, .. } = cluster.clone();
-        return Ok(StateMachine::joining(this.id, cluster_id, members, version));
+        return Ok(StateMachine::joining(own.id, cluster_id, members, version));
     }
-    let this = initial.iter().find(|(name, _)| *name == bootstrap.name);
-    let (_, peer_urls) = this.ok_or_else(|| OpenError::not_listed(&bootstrap.name))?;
+    let own = initial.iter().find(|(name, _)| *name == bootstrap.name);
+    let (_, peer_urls) = own.ok_or_else(|| OpenError::not_listed(&bootstrap.name))?;
     let id = member_id(peer_urls, &bootstrap.cluster_token);
     let mut named = initial.clone();
     if bootstrap.unnamed {
@@ -237,11 +237,11 @@ pub(crate) fn first_state(
     }
     let mut members = Members::bootstrap(&named, &bootstrap.cluster_token);
     if !bootstrap.own_peer_urls.is_empty()
-        && let Some(this) = members.get(id).cloned()
+        && let Some(own) = members.get(id).cloned()
     {
         let peer_urls = bootstrap.own_peer_urls.clone();
         // This cannot fail, because no other member has these URLs.
-        let _ = members.change(Change::Update(MemberRecord { peer_urls, ..this }));
+        let _ = members.change(Change::Update(MemberRecord { peer_urls, ..own }));
     }
     Ok(StateMachine::bootstrap(id, members, version))
 }
@@ -258,7 +258,7 @@ fn refuse_started(member: &MemberRecord, data_dir: &Path) -> Result<(), OpenErro
 }
 
 /// Durably makes an empty log start at the applied index of a new member's state.
-fn begin_log(
+fn set_log_start(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
     start: LogId,

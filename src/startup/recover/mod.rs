@@ -54,7 +54,7 @@ use std::path::{Path, PathBuf};
 
 use super::claim::Claim;
 use super::current;
-use super::directories::OnDisk;
+use super::directories::MemberDirs;
 use super::error::{Lost, OpenError};
 use super::force;
 use super::import;
@@ -193,17 +193,18 @@ pub struct Recovery {
 ///
 /// # Errors
 /// An I/O error.
-pub fn is_new(place: &Place) -> Result<bool, OpenError> {
-    match place {
+pub fn is_new(location: &Place) -> Result<bool, OpenError> {
+    match location {
         Place::Memory => Ok(true),
         Place::Disk { data_dir, wal_dir, .. } => {
             check_directory(data_dir)?;
             // Only a complete staging directory counts. A restore that still runs may remove an
             // incomplete one before `open` claims the data directory.
-            let is_made = stage::is_complete(data_dir).and_then(|is_complete| {
-                Ok(is_complete || import::is_etcds(data_dir, wal_dir.as_deref())?)
+            let has_data = stage::is_complete(data_dir).and_then(|is_complete| {
+                Ok(is_complete || import::has_etcd_data(data_dir, wal_dir.as_deref())?)
             });
-            Ok(!is_made.map_err(|error| unusable(data_dir, error))? && is_first_start(place)?)
+            Ok(!has_data.map_err(|error| data_dir_error(data_dir, error))?
+                && is_first_start(location)?)
         }
     }
 }
@@ -213,27 +214,27 @@ pub fn is_new(place: &Place) -> Result<bool, OpenError> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn is_first_start(place: &Place) -> Result<bool, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(true) };
-    let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
-    Ok(DiskGenerations::is_new(&disk.member_dir)? || !disk.remains()?.is_empty())
+pub fn is_first_start(location: &Place) -> Result<bool, OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(true) };
+    let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
+    Ok(DiskGenerations::is_new(&dirs.member_dir)? || !dirs.remains()?.is_empty())
 }
 
 /// Checks that [`open`] can create an empty store in a directory without data. Changes nothing.
 ///
 /// # Errors
 /// [`OpenError::Incomplete`], [`OpenError::Misplaced`], or an I/O error.
-pub(crate) fn refuse_signs_of_data(place: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(()) };
-    OnDisk::of(data_dir, wal_dir.as_deref(), *fsync).refuse_signs_of_data()
+pub(crate) fn refuse_signs_of_data(location: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
+    MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync).refuse_signs_of_data()
 }
 
 /// Checks that this process may create the files of a member. Changes nothing.
 ///
 /// # Errors
 /// [`OpenError::Directory`].
-pub(crate) fn check_writable(place: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, .. } = place else { return Ok(()) };
+pub(crate) fn check_writable(location: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, .. } = location else { return Ok(()) };
     let member_dir = data_dir.join("member");
     for (dir, flag) in [(Some(&member_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
         let Some(dir) = dir else { continue };
@@ -250,34 +251,34 @@ pub(crate) fn check_writable(place: &Place) -> Result<(), OpenError> {
 fn check_directory(data_dir: &Path) -> Result<(), OpenError> {
     if data_dir.exists() && !data_dir.is_dir() {
         let error = io::Error::from(io::ErrorKind::NotADirectory);
-        return Err(unusable(data_dir, error));
+        return Err(data_dir_error(data_dir, error));
     }
     Ok(())
 }
 
-fn unusable(data_dir: &Path, error: io::Error) -> OpenError {
+fn data_dir_error(data_dir: &Path, error: io::Error) -> OpenError {
     OpenError::Directory { path: data_dir.to_owned(), flag: "data-dir", error }
 }
 
 /// Completes an interrupted restore or import, or refuses it. Imports the data of an etcd.
-fn adopt(
+fn finish_restore_or_import(
     claim: &Claim,
     wal_dir: Option<&Path>,
     fsync: bool,
     is_forced: bool,
 ) -> Result<(), OpenError> {
     let data_dir = claim.data_dir();
-    let failed = |error| unusable(data_dir, error);
-    let is_cut_short = stage::complete(data_dir).map_err(failed)?;
-    if import::is_etcds(data_dir, wal_dir).map_err(failed)? {
+    let failed = |error| data_dir_error(data_dir, error);
+    let has_incomplete_staging = stage::complete(data_dir).map_err(failed)?;
+    if import::has_etcd_data(data_dir, wal_dir).map_err(failed)? {
         if !DiskGenerations::is_new(&data_dir.join("member"))? {
             return Err(OpenError::MixedWithEtcd(data_dir.to_owned()));
         }
         import::import(claim, wal_dir, fsync, is_forced)?;
-    } else if is_cut_short {
+    } else if has_incomplete_staging {
         return Err(OpenError::RestoreCutShort(stage::directory(data_dir)));
     }
-    if let Some(path) = import::left_without_data(data_dir, wal_dir) {
+    if let Some(path) = import::empty_etcd_database(data_dir, wal_dir) {
         let path = path.display();
         tracing::warn!(
             %path,
@@ -294,8 +295,8 @@ fn adopt(
 /// # Errors
 /// [`OpenError`]. Nothing was changed, except that a new member may be incomplete. The next attempt
 /// completes it.
-pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
-    let opened = match place {
+pub fn open(location: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
+    let opened = match location {
         Place::Memory => return create::in_memory(bootstrap),
         Place::Disk { data_dir, wal_dir, fsync } => {
             open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Create)?
@@ -303,7 +304,7 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
     };
     let recovery = opened.must("an empty directory has got a member");
     let has_data = !recovery.is_new || bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
-    if bootstrap.force_new_cluster && has_data { force(place, recovery) } else { Ok(recovery) }
+    if bootstrap.force_new_cluster && has_data { force(location, recovery) } else { Ok(recovery) }
 }
 
 /// Like [`open`], but returns `None` instead of creating a member, and leaves the call of [`force`] to the caller.
@@ -311,10 +312,10 @@ pub fn open(place: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError>
 /// # Errors
 /// [`OpenError`].
 pub(crate) fn open_existing(
-    place: &Place,
+    location: &Place,
     bootstrap: &Bootstrap,
 ) -> Result<Option<Recovery>, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(None) };
+    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(None) };
     // The claim would create and sync the directory, only to remove it again.
     if matches!(data_dir.try_exists(), Ok(false)) {
         // A log without its data directory is refused below.
@@ -340,19 +341,19 @@ fn open_on_disk(
     bootstrap: &Bootstrap,
     if_empty: IfEmpty,
 ) -> Result<Option<Recovery>, OpenError> {
-    let disk = OnDisk::of(data_dir, wal_dir, fsync);
+    let dirs = MemberDirs::of(data_dir, wal_dir, fsync);
     check_directory(data_dir)?;
-    let claim = Claim::of(data_dir, fsync).map_err(|error| unusable(data_dir, error))?;
+    let claim = Claim::of(data_dir, fsync).map_err(|error| data_dir_error(data_dir, error))?;
     let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
-    adopt(&claim, wal_dir, fsync, bootstrap.force_new_cluster)?;
-    disk.remove_remains()?;
-    remove_overwritten(&disk)?;
-    refuse_if_stopped(&disk, bootstrap.force_new_cluster)?;
-    let opened = if DiskGenerations::is_new(&disk.member_dir)? {
-        refuse_if_saved(data_dir, &disk.member_dir)?;
-        match disk.interrupted_start(bootstrap) {
+    finish_restore_or_import(&claim, wal_dir, fsync, bootstrap.force_new_cluster)?;
+    dirs.remove_remains()?;
+    remove_overwritten(&dirs)?;
+    refuse_if_stopped(&dirs, bootstrap.force_new_cluster)?;
+    let opened = if DiskGenerations::is_new(&dirs.member_dir)? {
+        refuse_if_saved(data_dir, &dirs.member_dir)?;
+        match dirs.interrupted_start(bootstrap) {
             Ok(_) if if_empty == IfEmpty::Leave => return Ok(None),
-            Ok(begun) => disk.begin(begun, wal_dir.is_some(), bootstrap),
+            Ok(existing_log) => dirs.create_member(existing_log, wal_dir.is_some(), bootstrap),
             Err(error) => Err(error),
         }
     } else {
@@ -361,27 +362,27 @@ fn open_on_disk(
             dir_type = "member",
             "server has already been initialized; the flags --initial-* are ignored"
         );
-        disk.recover(bootstrap)
+        dirs.recover(bootstrap)
     };
     let recovery = match opened {
-        Err(error) if error.is_of_current() && current::repair(&disk)? => {
-            disk.recover(bootstrap)?
+        Err(error) if error.is_damaged_current() && current::repair(&dirs)? => {
+            dirs.recover(bootstrap)?
         }
-        Err(error) if rescue::rewrite(&disk.member_dir, &error, bootstrap.sled_limit)? => {
-            disk.recover(bootstrap)?
+        Err(error) if rescue::rewrite(&dirs.member_dir, &error, bootstrap.sled_limit)? => {
+            dirs.recover(bootstrap)?
         }
         opened => opened?,
     };
-    overwritten::remove_list(&disk.member_dir).map_err(|error| disk.unusable(error))?;
+    overwritten::remove_list(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;
     if recovery.is_new {
         // These are left if only the rest of the data was removed.
-        remove_stop_files(&disk)?;
+        remove_stop_files(&dirs)?;
     }
     if wal_dir.is_some() {
         // Stops an etcd that is started by mistake with only this --data-dir.
-        Log::guard(&disk.member_dir.join("wal"));
+        Log::guard(&dirs.member_dir.join("wal"));
     }
-    marker::put(&disk.member_dir, fsync);
+    marker::put(&dirs.member_dir, fsync);
     Ok(Some(recovery))
 }
 
@@ -389,16 +390,16 @@ fn open_on_disk(
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.
-pub(crate) fn force(place: &Place, recovery: Recovery) -> Result<Recovery, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(recovery) };
-    let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
+pub(crate) fn force(location: &Place, recovery: Recovery) -> Result<Recovery, OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
+    let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
     let Recovery { state, mut log, identity, .. } = recovery;
     let Start { hard_state, start: first, unread, entries, .. } = recovery.start;
     let mut recovered =
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
-    force::refuse_if_told(&disk.member_dir, state.member_id())?;
+    force::refuse_if_removed(&dirs.member_dir, state.member_id())?;
     force::leave_alone(&state, log.as_mut(), &mut recovered)?;
-    remove_stop_files(&disk)?;
+    remove_stop_files(&dirs)?;
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
 
@@ -406,19 +407,19 @@ pub(crate) fn force(place: &Place, recovery: Recovery) -> Result<Recovery, OpenE
 ///
 /// # Errors
 /// [`OpenError::Stopped`], or an I/O error.
-pub(crate) fn check_unforced(place: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = place else { return Ok(()) };
-    refuse_if_stopped(&OnDisk::of(data_dir, wal_dir.as_deref(), *fsync), false)
+pub(crate) fn check_unforced(location: &Place) -> Result<(), OpenError> {
+    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
+    refuse_if_stopped(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
 }
 
 /// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
-fn refuse_if_stopped(disk: &OnDisk<'_>, is_forced: bool) -> Result<(), OpenError> {
+fn refuse_if_stopped(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {
     // The flag may be left from before the directory was lost.
-    let holds = |stop: &StopFile| !is_forced || *stop == StopFile::SecondCluster;
-    for stop in StopFile::PREVENT_START.into_iter().filter(holds) {
-        let path = stop.path(&disk.member_dir);
-        if path.try_exists().map_err(|error| unusable(disk.data_dir, error))?
-            && Log::exists(&disk.log_dir)?
+    let applies = |stop: &StopFile| !is_forced || *stop == StopFile::SecondCluster;
+    for stop in StopFile::PREVENT_START.into_iter().filter(applies) {
+        let path = stop.path(&dirs.member_dir);
+        if path.try_exists().map_err(|error| data_dir_error(dirs.data_dir, error))?
+            && Log::exists(&dirs.log_dir)?
         {
             return Err(OpenError::Stopped { path, reason: stop.to_string() });
         }
@@ -426,9 +427,9 @@ fn refuse_if_stopped(disk: &OnDisk<'_>, is_forced: bool) -> Result<(), OpenError
     Ok(())
 }
 
-fn remove_stop_files(disk: &OnDisk<'_>) -> Result<(), OpenError> {
+fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
     for stop in StopFile::PREVENT_START {
-        stop.remove(&disk.member_dir).map_err(|error| disk.unusable(error))?;
+        stop.remove(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;
     }
     Ok(())
 }
@@ -441,7 +442,7 @@ fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> 
     }
 }
 
-impl OnDisk<'_> {
+impl MemberDirs<'_> {
     /// Opens a returning member.
     fn recover(&self, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
         if self.fsync {
@@ -449,7 +450,7 @@ impl OnDisk<'_> {
             // removes the earlier checkpoint and acknowledges writes, so both names must be durable first.
             let current = DiskGenerations::current(&self.member_dir);
             for name in [&current, &self.member_dir] {
-                files::sync_parent_if_possible(name).map_err(|error| self.unusable(error))?;
+                files::sync_parent_if_possible(name).map_err(|error| self.data_dir_error(error))?;
             }
         }
         let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
@@ -476,11 +477,11 @@ impl OnDisk<'_> {
         let reaches = if installed { 0 } else { applied };
         let (mut log, mut recovered) = Log::open_unread(self.log_options(identity, reaches))?;
         let checkpoint = generations.counting().unwrap_or_else(|| self.member_dir.clone());
-        self.check_fit(&recovered, &checkpoint, identity, applied)?;
+        self.check_log_matches_checkpoint(&recovered, &checkpoint, identity, applied)?;
         if installed {
             complete_install(&mut log, &mut recovered, state.applied())?;
         }
-        read_end(&log, &mut recovered, applied)?;
+        read_log_tail(&log, &mut recovered, applied)?;
         generations.discard();
         // In this order, so that an earlier version refuses the format and does not miss the log.
         generations.raise_format()?;
@@ -499,7 +500,7 @@ impl OnDisk<'_> {
 
 /// Reads the entries that every member keeps in memory: those that may not be committed, and the last
 /// few. The others stay on disk until they are needed.
-fn read_end(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
+fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
     let committed = recovered.hard_state.commit.max(applied);
     let mut bytes = 0;
     log::read_last(log, &mut recovered.unread, &mut recovered.entries, |span| {
@@ -574,13 +575,13 @@ pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
     }
 }
 
-fn remove_overwritten(disk: &OnDisk<'_>) -> Result<(), OpenError> {
-    if !overwritten::has_list(&disk.member_dir) {
+fn remove_overwritten(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
+    if !overwritten::has_list(&dirs.member_dir) {
         return Ok(());
     }
     // The earlier member may still run.
-    let _lock = DiskGenerations::locked(&disk.member_dir)?;
-    overwritten::remove(&disk.member_dir, &disk.log_dir).map_err(|error| disk.unusable(error))
+    let _lock = DiskGenerations::locked(&dirs.member_dir)?;
+    overwritten::remove(&dirs.member_dir, &dirs.log_dir).map_err(|error| dirs.data_dir_error(error))
 }
 
 #[cfg(test)]

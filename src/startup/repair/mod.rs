@@ -66,7 +66,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::directories::OnDisk;
+use super::directories::MemberDirs;
 use super::error::{Lost, OpenError};
 use super::recover::{Bootstrap, Place, first_state, identity};
 use crate::log::{BOOTSTRAP, Identity, Log, LogError, LogId, REACHES_UNKNOWN, Recovered};
@@ -93,7 +93,7 @@ pub(crate) struct Damage {
     sled_limit: SledLimit,
     /// The error that `examine` got, if `CURRENT` names no checkpoint but one may be intact.
     /// [`Damage::rebuild`] returns it if the log is not enough either.
-    unnamed: Option<OpenError>,
+    lost_current_error: Option<OpenError>,
 }
 
 /// Why a peer's snapshot could not replace the damaged checkpoint.
@@ -144,42 +144,42 @@ impl Damage {
     /// # Errors
     /// `error` itself if the checkpoint is not damaged; another error if the log cannot be used.
     pub(crate) fn examine(
-        place: &Place,
+        location: &Place,
         bootstrap: &Bootstrap,
         error: OpenError,
     ) -> Result<Damage, OpenError> {
-        let Place::Disk { data_dir, wal_dir, fsync } = place else { return Err(error) };
+        let Place::Disk { data_dir, wal_dir, fsync } = location else { return Err(error) };
         // A member with --force-new-cluster continues without peers, so it cannot ask them.
         if !error.is_damaged_checkpoint() || bootstrap.force_new_cluster {
             return Err(error);
         }
-        let disk = OnDisk::of(data_dir, wal_dir.as_deref(), *fsync);
+        let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
         let what = error.to_string();
-        let generations = DiskGenerations::of_damaged(&disk.member_dir)?;
-        let counting = generations.counting();
+        let generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
+        let current_dir = generations.counting();
         // Without a name in `CURRENT`, any checkpoint may know the log's end and the peers.
-        let known_of: Vec<Legible> = match &counting {
+        let checkpoints: Vec<Legible> = match &current_dir {
             Some(dir) => vec![records::legible(dir)],
             None => generations.all()?.iter().rev().map(|(_, dir)| records::legible(dir)).collect(),
         };
-        let named = counting.and_then(|_| known_of.first()?.head.as_ref());
-        let both = |log: LogError, member| {
+        let current_head = current_dir.and_then(|_| checkpoints.first()?.head.as_ref());
+        let log_damaged_too = |log: LogError, member| {
             let problem = format!(
                 "{what}. The raft log is damaged too: {log}. It has the member's votes, without which the \
                  member must not continue"
             );
             OpenError::ReAdd { member, problem }
         };
-        let known = named.map_or(Identity::default(), records::identity);
-        let is_unnamed = matches!(error, OpenError::Choose(_)) || error.lacks(Lost::Current);
-        if !Log::exists(&disk.log_dir)? {
-            if is_unnamed {
+        let expected_identity = current_head.map_or(Identity::default(), records::identity);
+        let is_current_lost = matches!(error, OpenError::Choose(_)) || error.lacks(Lost::Current);
+        if !Log::exists(&dirs.log_dir)? {
+            if is_current_lost {
                 return Err(error);
             }
-            let missing = LogError::Missing { dir: disk.log_dir.clone(), sequence: 1 };
-            return Err(both(missing, known.member_id));
+            let missing = LogError::Missing { dir: dirs.log_dir.clone(), sequence: 1 };
+            return Err(log_damaged_too(missing, expected_identity.member_id));
         }
-        let reaches = match named {
+        let reaches = match current_head {
             // An old checkpoint does not know the log's end. The log never had an installed
             // snapshot.
             _ if error.lacks(Lost::NewCheckpoint) => REACHES_UNKNOWN,
@@ -188,23 +188,24 @@ impl Damage {
             None => REACHES_UNKNOWN,
         };
         let open_log = |identity: Identity, reaches| {
-            let opened = Log::open_unread(disk.log_options(identity, reaches));
+            let opened = Log::open_unread(dirs.log_options(identity, reaches));
             opened.map(|(_, log)| log).map_err(|error| match error {
                 LogError::Damaged { .. } | LogError::Missing { .. } => {
-                    both(error, identity.member_id)
+                    log_damaged_too(error, identity.member_id)
                 }
                 other => OpenError::Log(other),
             })
         };
-        let mut log = open_log(known, reaches)?;
-        if named.is_some() && log.identity != known {
-            return Err(disk.other_member(log.identity, known));
+        let mut log = open_log(expected_identity, reaches)?;
+        if current_head.is_some() && log.identity != expected_identity {
+            return Err(dirs.identity_mismatch(log.identity, expected_identity));
         }
         let is_own = |head: &CheckpointHead| records::identity(head) == log.identity;
-        let own = known_of.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
-        let own: Vec<&Legible> = own.collect();
-        if named.is_none() {
-            let heads = own.iter().filter_map(|legible| legible.head.as_ref());
+        let own_checkpoints =
+            checkpoints.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
+        let own_checkpoints: Vec<&Legible> = own_checkpoints.collect();
+        if current_head.is_none() {
+            let heads = own_checkpoints.iter().filter_map(|legible| legible.head.as_ref());
             let written = heads.filter(|head| !head.installed);
             let reaches = written.map(|head| head.applied_index).max().unwrap_or(0);
             if log.last_index() < reaches {
@@ -212,7 +213,7 @@ impl Damage {
             }
         }
         // The list may have members that were removed since, but one current member is enough.
-        let mut members = own.iter().map(|legible| legible.members.as_slice());
+        let mut members = own_checkpoints.iter().map(|legible| legible.members.as_slice());
         let members = members.find(|members| !members.is_empty()).unwrap_or_default();
         let others = members.iter().filter(|member| member.id != log.identity.member_id);
         let mut peer_urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
@@ -224,12 +225,12 @@ impl Damage {
         Ok(Damage {
             what,
             data_dir: data_dir.clone(),
-            member_dir: disk.member_dir,
+            member_dir: dirs.member_dir,
             log,
             peer_urls,
             generations,
             sled_limit: bootstrap.sled_limit,
-            unnamed: is_unnamed.then_some(error),
+            lost_current_error: is_current_lost.then_some(error),
         })
     }
 
@@ -264,8 +265,8 @@ impl Damage {
     /// Checks whether the disk has room for a received snapshot and for the checkpoint made from
     /// it.
     pub(crate) fn has_room(&self) -> HasRoom {
-        let at = self.member_dir.clone();
-        Arc::new(move |bytes| space::has_room_for_snapshot(&at, bytes))
+        let member_dir = self.member_dir.clone();
+        Arc::new(move |bytes| space::has_room_for_snapshot(&member_dir, bytes))
     }
 
     /// The disk I/O that records that this member was removed, so that it cannot continue with
@@ -284,7 +285,8 @@ impl Damage {
         let Pulled { mut received_snapshot, index, term } = pulled;
         let announced = LogId { index, term };
         let Identity { cluster_id, member_id } = self.log.identity;
-        let mut storage = self.begin(received_snapshot.counted_bytes()).map_err(FillError::from)?;
+        let mut storage =
+            self.begin_checkpoint(received_snapshot.counted_bytes()).map_err(FillError::from)?;
         let restored =
             transfer::fill(&mut received_snapshot, &mut storage, cluster_id, member_id, &|| false)?;
         drop((storage, received_snapshot));
@@ -299,7 +301,7 @@ impl Damage {
         if found.index <= self.log.hard_state.commit && self.log.term(found.index) != Some(term) {
             return Err(ReplaceError::OtherHistory(found));
         }
-        Ok(self.put_in_place()?)
+        Ok(self.install_checkpoint()?)
     }
 
     /// Rebuilds the state of a member without peers from its log.
@@ -315,8 +317,8 @@ impl Damage {
                 && identity(state) == self.log.identity
         });
         let Some(mut state) = first else {
-            if let Some(unnamed) = self.unnamed.take() {
-                return Err(unnamed);
+            if let Some(lost_current_error) = self.lost_current_error.take() {
+                return Err(lost_current_error);
             }
             let start = self.log.start.index;
             return Err(OpenError::Restore(format!(
@@ -328,19 +330,19 @@ impl Damage {
                 self.data_dir.display()
             )));
         };
-        let mut storage = self.begin(0)?;
+        let mut storage = self.begin_checkpoint(0)?;
         records::fill(&mut storage, &state.take_delta())?;
         drop(storage);
-        self.put_in_place()
+        self.install_checkpoint()
     }
 
     /// Creates the checkpoint for records of this size.
-    fn begin(&self, counted_bytes: u64) -> Result<SledStorage, StorageError> {
+    fn begin_checkpoint(&self, counted_bytes: u64) -> Result<SledStorage, StorageError> {
         let limit = self.sled_limit.on_disk(Some(&self.member_dir));
         self.generations.begin_beside(limit.layout_for(counted_bytes))
     }
 
-    fn put_in_place(&mut self) -> Result<(), OpenError> {
+    fn install_checkpoint(&mut self) -> Result<(), OpenError> {
         let aside = self.generations.replace_damaged()?;
         if aside.is_empty() {
             tracing::warn!("the damaged checkpoint had no files left to keep. Check the disk");

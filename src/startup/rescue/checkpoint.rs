@@ -90,7 +90,7 @@ impl Checkpoint {
         let compact_revision = if history.is_some() { revision } else { -1 };
         let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
         let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
-        candidate.doubt_tables();
+        candidate.record_stale_tables();
         let cause = "the checkpoint's position in the raft log is lost".to_owned();
         candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
         candidate
@@ -107,18 +107,18 @@ impl Checkpoint {
         lost_value: &Bytes,
     ) -> Result<Candidate, StorageError> {
         let mut candidate = Candidate::empty(lost_value);
-        candidate.is_outdated = !self.tables.is_latest;
+        candidate.is_stale = !self.tables.is_latest;
         candidate.may_be_ahead = head.installed && self.tables.is_latest;
         let Ok(mut store) = Restore::new(head.revision, head.compact_revision) else {
             return Ok(candidate);
         };
-        let (mut last, mut is_lacking) = (Revision::default(), false);
+        let (mut last, mut has_gap) = (Revision::default(), false);
         let (mut added, mut lost) = (0, Vec::new());
         let compacted = Revision { main: head.compact_revision, sub: 0 };
         let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
         self.tables.versions(&self.dir, &runs_end, &mut |found| {
             let Found { key, value, place, lacks_value, follows_gap } = found;
-            is_lacking |= follows_gap;
+            has_gap |= follows_gap;
             let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };
             if revision.main > head.revision {
                 return;
@@ -134,11 +134,15 @@ impl Checkpoint {
                 kv = Bytes::copy_from_slice(&kv);
             }
             if store.add((revision, tombstone, kv), place).is_err() {
-                is_lacking = true;
+                has_gap = true;
                 return;
             }
-            if std::mem::take(&mut is_lacking) {
-                note_lost(&mut lost, last, revision.main - i64::from(revision.sub == 0));
+            if std::mem::take(&mut has_gap) {
+                record_lost_revisions(
+                    &mut lost,
+                    last,
+                    revision.main - i64::from(revision.sub == 0),
+                );
             }
             (last, added) = (revision, added + 1);
         })?;
@@ -146,8 +150,10 @@ impl Checkpoint {
         // Gaps only show where versions may be lost. Their number shows whether any is.
         match self.tables.version_count.filter(|_| last == expected) {
             Some(written) if added == written => lost.clear(),
-            Some(_) if lost.is_empty() => note_lost(&mut lost, Revision::default(), last.main),
-            _ if last < expected => note_lost(&mut lost, last, expected.main),
+            Some(_) if lost.is_empty() => {
+                record_lost_revisions(&mut lost, Revision::default(), last.main)
+            }
+            _ if last < expected => record_lost_revisions(&mut lost, last, expected.main),
             _ => {}
         }
         candidate.missing.append(&mut lost);
@@ -198,7 +204,7 @@ impl Checkpoint {
 }
 
 /// Adds the changes after the record `last`, up to a revision. The revision of `last` may have had more.
-fn note_lost(missing: &mut Vec<Missing>, last: Revision, to: i64) {
+fn record_lost_revisions(missing: &mut Vec<Missing>, last: Revision, to: i64) {
     let from = last.main.max(2);
     let to = to.max(from);
     match missing.last_mut() {

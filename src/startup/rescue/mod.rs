@@ -123,7 +123,7 @@ pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescue
     let _lock = lock(&member_dir)?;
     let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
     let lost_value = replay::lost_value().map_err(failed("get random numbers for", file))?;
-    let candidate = choose(&member_dir, &log_dir, &lost_value)?;
+    let candidate = best_candidate(&member_dir, &log_dir, &lost_value)?;
     write::write(candidate.ok_or_else(|| RescueError::NoData(path.to_owned()))?, file)
 }
 
@@ -139,7 +139,7 @@ fn lock(member_dir: &Path) -> Result<Option<File>, RescueError> {
 }
 
 /// See the module documentation. `lost_value` stands for the values that are lost.
-fn choose(
+fn best_candidate(
     member_dir: &Path,
     log_dir: &Path,
     lost_value: &Bytes,
@@ -170,7 +170,9 @@ fn choose(
         candidates.push(checkpoint.load_all(head, lost_value)?);
     }
     // Leases and users do not raise the revision. Of equal candidates, the first is chosen.
-    let rank = |one: &Candidate| (one.revision(), one.is_complete(), one.state.applied().index);
+    let rank = |candidate: &Candidate| {
+        (candidate.revision(), candidate.is_complete(), candidate.state.applied().index)
+    };
     Ok(candidates.into_iter().rev().max_by_key(rank))
 }
 

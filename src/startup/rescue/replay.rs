@@ -29,7 +29,7 @@ pub(super) struct Candidate {
     /// Whether the state has such values.
     pub(super) has_lost_values: bool,
     /// Whether the checkpoint once had a later state. Only the log can replace that.
-    pub(super) is_outdated: bool,
+    pub(super) is_stale: bool,
     /// Whether the state can be ahead of the log, as after a snapshot from the leader.
     pub(super) may_be_ahead: bool,
     /// What it lacks, except for values.
@@ -47,7 +47,7 @@ impl Candidate {
             ),
             lost_value: lost_value.clone(),
             has_lost_values: false,
-            is_outdated: false,
+            is_stale: false,
             may_be_ahead: false,
             missing: Vec::new(),
         }
@@ -62,7 +62,7 @@ impl Candidate {
     }
 
     /// Notes that leases, users and roles may be lost or outdated.
-    pub(super) fn doubt_tables(&mut self) {
+    pub(super) fn record_stale_tables(&mut self) {
         let auth = Missing::Auth { is_enabled: self.state.auth().is_enabled() };
         self.missing.retain(|missing| ![&Missing::Leases, &auth].contains(&missing));
         self.missing.extend([Missing::Leases, auth]);
@@ -85,8 +85,8 @@ impl Candidate {
             }
         };
         self.missing.push(missing);
-        if self.is_outdated {
-            self.doubt_tables();
+        if self.is_stale {
+            self.record_stale_tables();
         }
     }
 
@@ -106,9 +106,9 @@ impl Candidate {
                     last => format!("entries {index} to {last} of the raft log are lost"),
                 });
             };
-            let mark = LogId { index, term: entry.term };
+            let log_id = LogId { index, term: entry.term };
             let Some(command) = command(entry)? else {
-                self.state.apply_empty(mark);
+                self.state.apply_empty(log_id);
                 continue;
             };
             let compares_lost =
@@ -119,7 +119,7 @@ impl Candidate {
                 ));
             }
             if let Err(Error::Unreadable(error)) =
-                self.state.apply(mark, command, &mut Effects::default())
+                self.state.apply(log_id, command, &mut Effects::default())
             {
                 return Err(error);
             }
@@ -134,7 +134,8 @@ impl Candidate {
     fn compares_lost(&self, txn: &TxnRequest) -> bool {
         let store = self.state.store();
         let mut is_lost = false;
-        let compares = txn.compare.iter().filter(|one| one.target == CompareTarget::Value as i32);
+        let compares =
+            txn.compare.iter().filter(|compare| compare.target == CompareTarget::Value as i32);
         for compare in compares.filter(|_| self.has_lost_values) {
             let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
             store.scan(&range, store.revision(), usize::MAX, usize::MAX, &mut |_, version| {

@@ -35,9 +35,10 @@ pub(in crate::startup) fn rewrite(
     let Ok((mut generations, dir)) = DiskGenerations::of_current(member_dir) else {
         return Ok(false);
     };
-    let is_whole =
-        |tables: &Tables| tables.is_latest && Table::ALL.iter().all(|it| tables.is_complete(*it));
-    let Some(tables) = Tables::search(&dir)?.filter(is_whole) else { return Ok(false) };
+    let is_complete = |tables: &Tables| {
+        tables.is_latest && Table::ALL.iter().all(|table| tables.is_complete(*table))
+    };
+    let Some(tables) = Tables::search(&dir)?.filter(is_complete) else { return Ok(false) };
     let checkpoint = Checkpoint { dir, tables };
     let Some(head) = checkpoint.head() else { return Ok(false) };
     let lost_value = replay::lost_value()

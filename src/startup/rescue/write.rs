@@ -17,7 +17,7 @@ use crate::snapshot::state_lock::StateLock;
 
 /// Creates `path`. A lost value becomes a delete, so that its key does not get an earlier value.
 pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, RescueError> {
-    let Candidate { state, lost_value, missing: others, .. } = candidate;
+    let Candidate { state, lost_value, missing: other_missing, .. } = candidate;
     let (state, mut lost) = (Arc::new(StateLock::new(state)), BTreeMap::new());
     // An interrupted rescue leaves this file.
     let mut part = path.as_os_str().to_owned();
@@ -35,11 +35,12 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     let (store, is_alone) =
         (state.store(), state.member_id() != 0 && state.members().records().len() == 1);
     let (mut keys, mut missing) = (store.keys_total(), Vec::new());
-    for (at, key) in lost {
-        let is_current = store.get(&key, store.revision()).is_some_and(|now| now.revision == at);
+    for (revision, key) in lost {
+        let is_current =
+            store.get(&key, store.revision()).is_some_and(|latest| latest.revision == revision);
         keys -= u64::from(is_current);
-        missing.push(Missing::Value { key, revision: at.main, is_current });
+        missing.push(Missing::Value { key, revision: revision.main, is_current });
     }
-    missing.extend(others);
+    missing.extend(other_missing);
     Ok(Rescued { revision: store.revision(), keys, is_alone, missing })
 }

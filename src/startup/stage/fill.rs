@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::source::Source;
-use super::{StageError, StagingDirectory, names};
+use super::{StageError, StagingDirectory, entry_names};
 use crate::etcd_files::decode::{self, Contents, DecodeError};
 use crate::etcd_files::marker;
 use crate::log::{
@@ -21,8 +21,8 @@ use crate::version::ETCD_STORAGE_VERSION;
 pub const RESTORED: LogId = LogId { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.term };
 
 /// Key versions are written in batches of at most this many bytes or records.
-const RUN_BYTES: usize = 8 << 20;
-const RUN_RECORDS: usize = 1 << 16;
+const BATCH_BYTES_MAX: usize = 8 << 20;
+const BATCH_RECORDS_MAX: usize = 1 << 16;
 /// Progress is reported after each of so many records.
 const RECORDS_PER_PROGRESS: u64 = 4096;
 
@@ -35,12 +35,12 @@ pub struct NewMember {
     /// The ids of removed members.
     pub removed_members: Vec<u64>,
     /// The index and term at which the member's log begins.
-    pub mark: LogId,
+    pub log_start: LogId,
     /// Raft's initial hard state.
     pub hard_state: HardState,
     /// The new revision if it was bumped. All revisions before it are compacted.
     pub bumped: Option<Revision>,
-    /// The log entries after `mark`. They are committed, and the first start applies them.
+    /// The log entries after `log_start`. They are committed, and the first start applies them.
     pub entries: Vec<Entry>,
 }
 
@@ -51,7 +51,7 @@ impl NewMember {
             identity,
             members,
             removed_members: Vec::new(),
-            mark: RESTORED,
+            log_start: RESTORED,
             hard_state: HardState::of_start(RESTORED),
             bumped: None,
             entries: Vec::new(),
@@ -59,20 +59,20 @@ impl NewMember {
     }
 
     /// Writes its first checkpoint. `progress` receives the number of key versions that were written.
-    pub(crate) fn copy(
+    pub(crate) fn write_checkpoint(
         &self,
         source: &Source,
         storage: &mut dyn Storage,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
         let Source { file, database, contents, .. } = source;
-        let (mut run, mut run_bytes, mut count) = (Vec::new(), 0, 0);
+        let (mut batch, mut batch_bytes, mut count) = (Vec::new(), 0, 0);
         let read = decode::read(database, |revision, tombstone, kv| {
-            run.push((records::key(revision), records::value(tombstone, kv)));
-            run_bytes += kv.len();
-            if run_bytes >= RUN_BYTES || run.len() >= RUN_RECORDS {
-                storage.append_versions(&mut run.drain(..)).map_err(Carry::Storage)?;
-                run_bytes = 0;
+            batch.push((records::key(revision), records::value(tombstone, kv)));
+            batch_bytes += kv.len();
+            if batch_bytes >= BATCH_BYTES_MAX || batch.len() >= BATCH_RECORDS_MAX {
+                storage.append_versions(&mut batch.drain(..)).map_err(CopyError::Storage)?;
+                batch_bytes = 0;
             }
             count += 1;
             if count % RECORDS_PER_PROGRESS == 0 {
@@ -82,16 +82,16 @@ impl NewMember {
         });
         let read = match read {
             Ok(read) => read,
-            Err(Carry::Storage(error)) => return Err(error.into()),
-            Err(Carry::Decode(error)) => return Err(file.content_error(error).into()),
+            Err(CopyError::Storage(error)) => return Err(error.into()),
+            Err(CopyError::Decode(error)) => return Err(file.content_error(error).into()),
         };
         if (read.rolling, read.records) != (contents.rolling, contents.records) {
             return Err(StageError::Changed(file.path().to_owned()));
         }
         if let Some(bumped) = self.bumped {
-            run.push((records::key(bumped), records::value(false, b"")));
+            batch.push((records::key(bumped), records::value(false, b"")));
         }
-        storage.append_versions(&mut run.into_iter())?;
+        storage.append_versions(&mut batch.into_iter())?;
         let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
         let auth = contents.auth.iter().cloned();
         let auth = auth.map(|row| ((row.table, row.key), Some(row.value)));
@@ -128,10 +128,10 @@ impl NewMember {
         for member in &self.members {
             rolling.member(member.id, Some(member));
         }
-        rolling.entry(self.mark);
+        rolling.entry(self.log_start);
         CheckpointHead {
-            applied_index: self.mark.index,
-            applied_term: self.mark.term,
+            applied_index: self.log_start.index,
+            applied_term: self.log_start.term,
             revision,
             compact_revision,
             cluster_id: self.identity.cluster_id,
@@ -166,14 +166,14 @@ impl StagingDirectory {
         let layout =
             SledLimit::default().on_disk(Some(&self.dir)).layout_for(source.counted_bytes());
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir, layout)?;
-        member.copy(source, &mut storage, progress)?;
-        self.begin_log(member, log_dir, fsync)?;
+        member.write_checkpoint(source, &mut storage, progress)?;
+        self.create_log(member, log_dir, fsync)?;
         drop(storage);
         generations.switch()?;
         Ok(())
     }
 
-    fn begin_log(
+    fn create_log(
         &mut self,
         member: &NewMember,
         log_dir: Option<&Path>,
@@ -181,10 +181,10 @@ impl StagingDirectory {
     ) -> Result<(), StageError> {
         let dir = log_dir.map_or_else(|| self.dir.join("wal"), Path::to_owned);
         if !dir.exists() {
-            self.made.push(dir.clone());
+            self.created_dirs.push(dir.clone());
         } else if !Log::exists(&dir)? {
             let failed = |error| StageError::Directory { action: "list", path: dir.clone(), error };
-            self.found = Some((dir.clone(), names(&dir).map_err(failed)?));
+            self.existing_log_dir = Some((dir.clone(), entry_names(&dir).map_err(failed)?));
         }
         let options = Options {
             dir: dir.clone(),
@@ -200,14 +200,14 @@ impl StagingDirectory {
             return Err(StageError::LogInUse(dir));
         }
         let HardState { term, vote, commit } = member.hard_state;
-        log.install(member.mark, HardState { term, vote, commit: member.mark.index })?;
+        log.install(member.log_start, HardState { term, vote, commit: member.log_start.index })?;
         for entry in &member.entries {
             let appended = log.append(std::slice::from_ref(entry), None)?;
-            if appended.waiting_bytes >= RUN_BYTES as u64 {
+            if appended.waiting_bytes >= BATCH_BYTES_MAX as u64 {
                 log.sync()?;
             }
         }
-        if commit > member.mark.index {
+        if commit > member.log_start.index {
             log.append(&[], Some(member.hard_state))?;
         }
         log.close()?;
@@ -220,13 +220,13 @@ impl StagingDirectory {
 }
 
 /// The errors while the database is copied.
-enum Carry {
+enum CopyError {
     Storage(StorageError),
     Decode(DecodeError),
 }
 
-impl From<DecodeError> for Carry {
-    fn from(error: DecodeError) -> Carry {
-        Carry::Decode(error)
+impl From<DecodeError> for CopyError {
+    fn from(error: DecodeError) -> CopyError {
+        CopyError::Decode(error)
     }
 }

@@ -161,11 +161,11 @@ pub fn complete(data_dir: &Path) -> io::Result<bool> {
     if !is_complete(data_dir)? || data_dir.join(MEMBER).try_exists()? {
         return Ok(true);
     }
-    name(data_dir)?;
+    rename_to_member(data_dir)?;
     Ok(false)
 }
 
-fn name(data_dir: &Path) -> io::Result<()> {
+fn rename_to_member(data_dir: &Path) -> io::Result<()> {
     // A restore adds its list of files last, and a killed one may not have synced `CURRENT`.
     files::sync_directory(&data_dir.join(STAGING))?;
     fs::rename(data_dir.join(STAGING), data_dir.join(MEMBER))?;
@@ -177,10 +177,10 @@ pub struct StagingDirectory {
     data_dir: PathBuf,
     dir: PathBuf,
     /// Directories to remove, last first, unless the member is completed.
-    made: Vec<PathBuf>,
+    created_dirs: Vec<PathBuf>,
     /// The log directory and its entries, if it existed before but held no log. New entries are
     /// removed unless the member is completed.
-    found: Option<(PathBuf, HashSet<OsString>)>,
+    existing_log_dir: Option<(PathBuf, HashSet<OsString>)>,
 }
 
 impl StagingDirectory {
@@ -205,16 +205,16 @@ impl StagingDirectory {
         fs::DirBuilder::new().mode(0o700).create(&dir).map_err(failed("create"))?;
         Ok(StagingDirectory {
             data_dir: data_dir.to_owned(),
-            made: vec![dir.clone()],
-            found: None,
+            created_dirs: vec![dir.clone()],
+            existing_log_dir: None,
             dir,
         })
     }
 
     /// Keeps the staging directory even if a later step fails. The next start then renames it.
     pub fn keep(&mut self) {
-        self.made.clear();
-        self.found = None;
+        self.created_dirs.clear();
+        self.existing_log_dir = None;
     }
 
     /// Renames the staging directory to `member`. The rename is durable on return.
@@ -223,7 +223,7 @@ impl StagingDirectory {
     /// [`StageError::Directory`]. The next start completes the rename if necessary.
     pub fn finish(mut self) -> Result<(), StageError> {
         self.keep();
-        name(&self.data_dir).map_err(|error| StageError::Directory {
+        rename_to_member(&self.data_dir).map_err(|error| StageError::Directory {
             action: "rename",
             path: self.dir.clone(),
             error,
@@ -234,13 +234,13 @@ impl StagingDirectory {
 
 impl Drop for StagingDirectory {
     fn drop(&mut self) {
-        for path in self.made.drain(..).rev() {
+        for path in self.created_dirs.drain(..).rev() {
             // A directory that cannot be removed is incomplete. A start refuses it, and the next
             // attempt removes it.
             let _ = fs::remove_dir_all(&path);
         }
-        let Some((dir, before)) = self.found.take() else { return };
-        for name in names(&dir).unwrap_or_default().difference(&before) {
+        let Some((dir, before)) = self.existing_log_dir.take() else { return };
+        for name in entry_names(&dir).unwrap_or_default().difference(&before) {
             // The log creates no directories here.
             let _ = fs::remove_file(dir.join(name));
         }
@@ -248,6 +248,6 @@ impl Drop for StagingDirectory {
 }
 
 /// The names of a directory's entries.
-fn names(dir: &Path) -> io::Result<HashSet<OsString>> {
+fn entry_names(dir: &Path) -> io::Result<HashSet<OsString>> {
     fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
 }
