@@ -71,7 +71,8 @@ enum Candidate {
 /// [`OpenError::Choose`] if the log continues from at least one of them; an I/O error.
 pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
     let mut generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
-    let (mut intact, mut descriptions) = (Vec::new(), Vec::new());
+    let mut intact = Vec::new();
+    let mut descriptions = Vec::new();
     for (number, dir) in generations.all()? {
         let name = format!("ckpt-{number}");
         match examine(&dir)? {

@@ -22,13 +22,18 @@ impl MemberDirs<'_> {
     /// None of them is a file of etcd. Changes nothing.
     pub(super) fn remains(&self) -> Result<Vec<PathBuf>, OpenError> {
         let default_log_dir = self.member_dir.join("wal");
-        if self.fsync || self.log_dir != default_log_dir && Log::exists(&self.log_dir)? {
+        if self.fsync {
+            return Ok(Vec::new());
+        }
+        let has_separate_log = self.log_dir != default_log_dir && Log::exists(&self.log_dir)?;
+        if has_separate_log {
             return Ok(Vec::new());
         }
         let list = |dir: &Path| files::entries(dir).map_err(|error| self.data_dir_error(error));
         let name =
             |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let (mut checkpoints, mut segments) = (list(&self.member_dir)?, list(&default_log_dir)?);
+        let mut checkpoints = list(&self.member_dir)?;
+        let mut segments = list(&default_log_dir)?;
         checkpoints.retain(|path| name(path).starts_with("ckpt-"));
         segments.retain(|path| name(path).ends_with(".segment"));
         let current = DiskGenerations::current(&self.member_dir);
@@ -38,7 +43,8 @@ impl MemberDirs<'_> {
             // With `--wal-dir`, only the guard file is here.
             Log::exists(&default_log_dir)? || Log::is_guarded(&default_log_dir),
         ];
-        if parts.iter().filter(|is_there| !**is_there).count() < MISSING_PARTS_MIN {
+        let missing_parts = parts.iter().filter(|exists| !**exists).count();
+        if missing_parts < MISSING_PARTS_MIN {
             return Ok(Vec::new());
         }
         let mut remains = self.own_leftovers()?;

@@ -34,7 +34,6 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::claim::Claim;
-use super::restore::RESTORED;
 use super::stage::{NewMember, Source, StageError, StagingDirectory};
 use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::marker;
@@ -178,7 +177,8 @@ pub(crate) fn has_etcd_data(data_dir: &Path, wal_dir: Option<&Path>) -> io::Resu
     }
     // A damaged marker file must not prevent a kvorum member from starting.
     let is_short = fs::metadata(&path).map_err(with_path)?.len() < marker::DATABASE_BYTES_MIN;
-    Ok(!(is_short && DiskGenerations::current(&data_dir.join("member")).exists()))
+    let is_damaged_marker = is_short && DiskGenerations::current(&data_dir.join("member")).exists();
+    Ok(!is_damaged_marker)
 }
 
 /// Returns the path of etcd's database if that etcd never stored any data. There are two cases:
@@ -192,8 +192,8 @@ pub(crate) fn empty_etcd_database(data_dir: &Path, wal_dir: Option<&Path>) -> Op
     let default_log_dir = data_dir.join("member").join("wal");
     let has_no_log = |dir: &Path| wal::files(dir).is_ok_and(|files| files.is_empty());
     let never_ran = has_no_log(&default_log_dir) && wal_dir.is_none_or(has_no_log);
-    ((never_ran || Log::is_guarded(&default_log_dir)) && is_database_empty(&path) == Some(true))
-        .then_some(path)
+    let failed_to_start = never_ran || Log::is_guarded(&default_log_dir);
+    if failed_to_start && is_database_empty(&path) == Some(true) { Some(path) } else { None }
 }
 
 /// Whether a database has no rows, or not even the bucket for keys, which etcd creates before it
@@ -283,14 +283,20 @@ fn plan_member(
     let contents = &source.contents;
     let applied = contents.consistent_index;
     if wal.last_index < applied {
-        let (wal_dir, last_index) = (wal_dir.to_owned(), wal.last_index);
-        return Err(ImportError::LogBehind { wal_dir, last_index, applied });
+        return Err(ImportError::LogBehind {
+            wal_dir: wal_dir.to_owned(),
+            last_index: wal.last_index,
+            applied,
+        });
     }
     // The entries that add the initial members are not data. A database that lacks only these
     // belongs to a new member.
     if wal.snapshot_index > applied.max(wal.founders.len() as u64) {
-        let (database, snapshot_index) = (database(&data_dir), wal.snapshot_index);
-        return Err(ImportError::DatabaseBehind { database, applied, snapshot_index });
+        return Err(ImportError::DatabaseBehind {
+            database: database(&data_dir),
+            applied,
+            snapshot_index: wal.snapshot_index,
+        });
     }
     let Wal { member_id, cluster_id, .. } = wal;
     let has_only_founders = wal.has_only_founders;
@@ -309,15 +315,7 @@ fn plan_member(
     }
     let identity = Identity { cluster_id, member_id };
     if has_only_founders {
-        return Ok(NewMember {
-            identity,
-            members,
-            removed_members: Vec::new(),
-            log_start: RESTORED,
-            hard_state: HardState::of_start(RESTORED),
-            bumped: None,
-            entries: Vec::new(),
-        });
+        return Ok(NewMember::restored(identity, members));
     }
     let log_start = LogId {
         index: applied.max(BOOTSTRAP.index + 1),

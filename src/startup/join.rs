@@ -100,12 +100,14 @@ pub enum JoinError {
 /// # Errors
 /// [`JoinError::Downgrading`], [`JoinError::Later`].
 pub fn check_version(cluster: &MembersResponse, own: &str) -> Result<(), JoinError> {
-    let (version, own) = (Minor::parse(own), own.to_owned());
+    let version = Minor::parse(own);
+    let own = own.to_owned();
     let MembersResponse { cluster_version, downgrade_target, .. } = cluster;
     if !downgrade_target.is_empty() {
-        let is_target = Minor::parse(downgrade_target) == version;
-        let target = downgrade_target.clone();
-        return if is_target { Ok(()) } else { Err(JoinError::Downgrading { target, own }) };
+        if Minor::parse(downgrade_target) == version {
+            return Ok(());
+        }
+        return Err(JoinError::Downgrading { target: downgrade_target.clone(), own });
     }
     if Minor::parse(cluster_version) > version {
         return Err(JoinError::Later { cluster: cluster_version.clone(), own });
@@ -130,19 +132,26 @@ pub fn find<'a>(
     }
     let mut own = None;
     for member in &cluster.members {
-        let mut last = String::new();
-        let found = named.iter().find(|(_, urls)| {
-            same_urls(&member.peer_urls, urls, resolve).map_err(|error| last = error).is_ok()
-        });
-        match found {
-            Some((found, _)) if found == name => own = Some(member),
+        let mut last_error = String::new();
+        let mut matching_name = None;
+        for (listed_name, urls) in named {
+            match same_urls(&member.peer_urls, urls, resolve) {
+                Ok(()) => {
+                    matching_name = Some(listed_name);
+                    break;
+                }
+                Err(error) => last_error = error,
+            }
+        }
+        match matching_name {
+            Some(listed_name) if listed_name == name => own = Some(member),
             Some(_) => {}
             None => {
                 return Err(JoinError::NoMatch {
                     cluster: format_cluster(cluster),
                     id: member.id,
                     urls: member.peer_urls.clone(),
-                    last,
+                    last: last_error,
                 });
             }
         }
@@ -198,7 +207,8 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
         return Ok(());
     }
     let resolved = |url: &str| resolved(url, resolve);
-    let (a, b) = (sorted(a, &resolved)?, sorted(b, &resolved)?);
+    let a = sorted(a, &resolved)?;
+    let b = sorted(b, &resolved)?;
     match a.iter().zip(&b).find(|(a, b)| a != b) {
         Some((a, b)) => Err(format!("resolved urls: {a:?} != {b:?}")),
         None => Ok(()),
@@ -209,7 +219,7 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
 fn split_url(url: &str) -> Option<(&str, &str, &str)> {
     let (scheme, authority) = url.split_once("://")?;
     let (host, port) = authority.rsplit_once(':')?;
-    ["http", "https"].contains(&scheme).then_some((scheme, host, port))
+    if matches!(scheme, "http" | "https") { Some((scheme, host, port)) } else { None }
 }
 
 fn parse_ip(host: &str) -> Option<IpAddr> {

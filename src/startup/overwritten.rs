@@ -44,7 +44,8 @@ fn describe(member_dir: &Path, log_dir: &Path) -> io::Result<Vec<(PathBuf, Strin
         paths.extend(files::entries(&checkpoint)?.into_iter().filter(|path| path.is_file()));
     }
     let with_line = |path: PathBuf| {
-        let (file, mut beginning) = (File::open(&path)?, Vec::new());
+        let file = File::open(&path)?;
+        let mut beginning = Vec::new();
         let size = file.metadata()?.len();
         file.take(CHECKED_BYTES).read_to_end(&mut beginning)?;
         let name = path.file_name().unwrap_or_default().display();
@@ -76,7 +77,8 @@ pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
 }
 
 fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
-    let (mut found, mut left) = (BTreeSet::new(), Vec::new());
+    let mut found = BTreeSet::new();
+    let mut left = Vec::new();
     for (path, line) in describe(member_dir, log_dir)? {
         if list.lines().any(|listed| listed == line) {
             found.insert(line);

@@ -122,7 +122,8 @@ pub fn restore(
 /// the remains of an earlier attempt. That attempt may have created the log in `--wal-dir`. Opening the log later
 /// checks that it belongs to this member and is empty.
 fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
-    let (staging, wal_dir) = (stage::directory(&restore.data_dir), restore.wal_dir.as_deref());
+    let staging = stage::directory(&restore.data_dir);
+    let wal_dir = restore.wal_dir.as_deref();
     let real_wal_dir = wal_dir.and_then(|dir| dir.canonicalize().ok());
     let is_empty = |dir: &Path| {
         let is_allowed = |entry: &PathBuf| {
@@ -135,9 +136,15 @@ fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
     if !is_empty(&restore.data_dir) {
         return Err(RestoreError::DataDir(restore.data_dir.clone()));
     }
-    let is_its = |dir: &Path| staging.exists() && Log::is_all_of(dir).is_ok_and(|is_its| is_its);
-    let in_the_way = wal_dir.filter(|dir| !is_empty(dir) && !is_its(dir));
-    in_the_way.map_or(Ok(()), |dir| Err(RestoreError::WalDir(dir.to_owned())))
+    if let Some(dir) = wal_dir
+        && !is_empty(dir)
+    {
+        let is_from_earlier_attempt = staging.exists() && matches!(Log::is_all_of(dir), Ok(true));
+        if !is_from_earlier_attempt {
+            return Err(RestoreError::WalDir(dir.to_owned()));
+        }
+    }
+    Ok(())
 }
 
 /// etcdutl's default for `--data-dir`: a directory in the current directory.

@@ -78,8 +78,9 @@ fn objections_to_restored(
 }
 
 fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
-    let (Some(founder), theirs) = (flags.founder, answer.cluster.cluster_id) else { return false };
-    answer.is_empty() && theirs != 0 && theirs != founder.identity.cluster_id
+    let Some(founder) = flags.founder else { return false };
+    let their_id = answer.cluster.cluster_id;
+    answer.is_empty() && their_id != 0 && their_id != founder.identity.cluster_id
 }
 
 /// `None` if the member may be forced now.

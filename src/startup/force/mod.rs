@@ -120,13 +120,34 @@ pub(crate) fn leave_alone(
     }
     others.remove(&own_id);
     // Raft needs a voter at all times, so promote this member first.
-    let promote = (Change::Promote(own_id), raft::Change::Vote(own_id));
-    let remove = |id: &u64| (Change::Remove(*id), raft::Change::Remove(*id));
-    let changes: Vec<(Change, raft::Change)> =
-        record.is_learner.then_some(promote).into_iter().chain(others.iter().map(remove)).collect();
+    let mut changes = Vec::new();
+    if record.is_learner {
+        changes.push((Change::Promote(own_id), raft::Change::Vote(own_id)));
+    }
+    for id in &others {
+        changes.push((Change::Remove(*id), raft::Change::Remove(*id)));
+    }
     if changes.is_empty() {
         return Ok(());
     }
+    append_committed(log, recovered, changes)?;
+    tracing::warn!(
+        local_member_id = format!("{own_id:x}"),
+        removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
+        wal_commit_index = committed,
+        commit_index = recovered.hard_state.commit,
+        "forcing restart member: all others are removed from the cluster; \
+         start without --force-new-cluster from now on"
+    );
+    Ok(())
+}
+
+/// Appends one entry for each membership change, commits the entries, and syncs the log. Updates `recovered` to match.
+fn append_committed(
+    log: &mut dyn LogStore,
+    recovered: &mut Recovered,
+    changes: Vec<(Change, raft::Change)>,
+) -> Result<(), ForceError> {
     let mut log_id = recovered.last();
     log_id.term = log_id.term.max(recovered.hard_state.term);
     let mut entries = Vec::with_capacity(changes.len());
@@ -143,20 +164,13 @@ pub(crate) fn leave_alone(
     log.sync()?;
     recovered.entries.extend(entries);
     recovered.hard_state = hard_state;
-    tracing::warn!(
-        local_member_id = format!("{own_id:x}"),
-        removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
-        wal_commit_index = committed,
-        commit_index = hard_state.commit,
-        "forcing restart member: all others are removed from the cluster; \
-         start without --force-new-cluster from now on"
-    );
     Ok(())
 }
 
 /// The index and the change of an entry that changes the members. It does not refer to the entry's memory.
 fn member_change(entry: &Entry) -> Option<(u64, Change)> {
-    Some((entry.index, decode_change(&entry.context).filter(|_| is_change(entry))?))
+    let change = decode_change(&entry.context)?;
+    if is_change(entry) { Some((entry.index, change)) } else { None }
 }
 
 /// The membership change in an entry; `None` if this version does not know it.

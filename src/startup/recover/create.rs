@@ -66,21 +66,7 @@ impl MemberDirs<'_> {
             self.refuse_signs_of_data()?;
         }
         let log_start = if snapshot.is_some() { RESTORED } else { state.applied() };
-        let create_dir = |dir: &Path, flag| {
-            let created = files::create_directory_durably(dir, self.fsync, SYNCED_DIRS_MIN);
-            created.map_err(|error| OpenError::Directory { path: dir.to_owned(), flag, error })
-        };
-        create_dir(&self.member_dir, "data-dir")?;
-        if separate_log {
-            create_dir(&self.log_dir, "wal-dir")?;
-        }
-        if self.fsync {
-            // Auto TLS, or a start that was killed, may have created more directories without a sync.
-            files::sync_ancestors(self.data_dir);
-            if separate_log {
-                files::sync_ancestors(&self.log_dir);
-            }
-        }
+        self.create_directories(separate_log)?;
         let identity = identity(&state);
         let (mut log, mut recovered) = match existing_log {
             Some(existing_log) => existing_log,
@@ -110,7 +96,8 @@ impl MemberDirs<'_> {
         let (mut generations, mut storage) =
             DiskGenerations::begin_first(&self.member_dir, layout)?;
         // A sync takes tens of milliseconds on macOS, and tests create many members.
-        (storage.skips_next_sync, generations.skips_next_sync) = (!self.fsync, !self.fsync);
+        storage.skips_next_sync = !self.fsync;
+        generations.skips_next_sync = !self.fsync;
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
         log.rename_old_segments()?;
@@ -123,6 +110,26 @@ impl MemberDirs<'_> {
             identity,
             is_new: true,
         })
+    }
+
+    /// Creates the member directory, and `--wal-dir` if `separate_log` is set.
+    fn create_directories(&self, separate_log: bool) -> Result<(), OpenError> {
+        let create_dir = |dir: &Path, flag| {
+            let created = files::create_directory_durably(dir, self.fsync, SYNCED_DIRS_MIN);
+            created.map_err(|error| OpenError::Directory { path: dir.to_owned(), flag, error })
+        };
+        create_dir(&self.member_dir, "data-dir")?;
+        if separate_log {
+            create_dir(&self.log_dir, "wal-dir")?;
+        }
+        if self.fsync {
+            // Auto TLS, or a start that was killed, may have created more directories without a sync.
+            files::sync_ancestors(self.data_dir);
+            if separate_log {
+                files::sync_ancestors(&self.log_dir);
+            }
+        }
+        Ok(())
     }
 
     /// Opens the log of a member whose creation was interrupted. Refuses a log with entries or a
@@ -154,7 +161,8 @@ impl MemberDirs<'_> {
 
     fn current_missing(&self, lost: Lost, found: &Path) -> OpenError {
         let current = DiskGenerations::current(&self.member_dir);
-        let (current, found) = (current.display(), found.display());
+        let current = current.display();
+        let found = found.display();
         let problem = format!(
             "{current} is missing, which names the checkpoint in use, although {found} exists"
         );
@@ -187,8 +195,11 @@ pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
 
 /// Reads and checks the file of `--initial-snapshot`. A joining member gets its data from the leader.
 fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> {
-    let path = bootstrap.initial_snapshot.as_ref().filter(|_| !bootstrap.joins);
-    path.map(|path| Source::open(path, false)).transpose().map_err(|error| match error {
+    let Some(path) = &bootstrap.initial_snapshot else { return Ok(None) };
+    if bootstrap.joins {
+        return Ok(None);
+    }
+    Source::open(path, false).map(Some).map_err(|error| match error {
         // Its own text names a flag that the server does not have.
         StageError::File(FileError::HashMissing { path, .. }) => OpenError::CorrectFlags(format!(
             "cannot start from --initial-snapshot: {} is incomplete, or is not a snapshot file. Give a \

@@ -115,10 +115,9 @@ impl Bootstrap {
         // The members need not have different names.
         let members =
             cluster.members.iter().map(|member| (member.id.to_string(), member.peer_urls.clone()));
-        let (name, initial_cluster) = (id.to_string(), members.collect());
         Bootstrap {
-            name,
-            initial_cluster,
+            name: id.to_string(),
+            initial_cluster: members.collect(),
             joins: true,
             running: Some(cluster),
             max_learners: u64::MAX,
@@ -200,11 +199,14 @@ pub fn is_new(location: &Place) -> Result<bool, OpenError> {
             check_directory(data_dir)?;
             // Only a complete staging directory counts. A restore that still runs may remove an
             // incomplete one before `open` claims the data directory.
-            let has_data = stage::is_complete(data_dir).and_then(|is_complete| {
-                Ok(is_complete || import::has_etcd_data(data_dir, wal_dir.as_deref())?)
-            });
-            Ok(!has_data.map_err(|error| data_dir_error(data_dir, error))?
-                && is_first_start(location)?)
+            let failed = |error| data_dir_error(data_dir, error);
+            if stage::is_complete(data_dir).map_err(failed)? {
+                return Ok(false);
+            }
+            if import::has_etcd_data(data_dir, wal_dir.as_deref()).map_err(failed)? {
+                return Ok(false);
+            }
+            is_first_start(location)
         }
     }
 }
@@ -303,7 +305,8 @@ pub fn open(location: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenErr
         }
     };
     let recovery = opened.must("an empty directory has got a member");
-    let has_data = !recovery.is_new || bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
+    let starts_from_snapshot = bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
+    let has_data = !recovery.is_new || starts_from_snapshot;
     if bootstrap.force_new_cluster && has_data { force(location, recovery) } else { Ok(recovery) }
 }
 
@@ -414,9 +417,12 @@ pub(crate) fn check_unforced(location: &Place) -> Result<(), OpenError> {
 
 /// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
 fn refuse_if_stopped(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {
-    // The flag may be left from before the directory was lost.
-    let applies = |stop: &StopFile| !is_forced || *stop == StopFile::SecondCluster;
-    for stop in StopFile::PREVENT_START.into_iter().filter(applies) {
+    for stop in StopFile::PREVENT_START {
+        // `--force-new-cluster` does not override `SecondCluster`: the flag may be left over from before the
+        // directory was lost.
+        if is_forced && stop != StopFile::SecondCluster {
+            continue;
+        }
         let path = stop.path(&dirs.member_dir);
         if path.try_exists().map_err(|error| data_dir_error(dirs.data_dir, error))?
             && Log::exists(&dirs.log_dir)?
@@ -512,8 +518,9 @@ fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(
 /// Refuses the data of a cluster with a later version than this member's, `own`. That version may
 /// have written what this one does not understand.
 fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenError> {
-    let (cluster, version) = (Minor::parse(state.cluster_version()), Minor::parse(own));
-    if version.is_none() || cluster <= version {
+    let cluster_version = Minor::parse(state.cluster_version());
+    let own_version = Minor::parse(own);
+    if own_version.is_none() || cluster_version <= own_version {
         return Ok(());
     }
     Err(OpenError::Later { cluster: state.cluster_version().to_owned(), own: own.to_owned() })

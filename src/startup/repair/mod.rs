@@ -162,7 +162,10 @@ impl Damage {
             Some(dir) => vec![records::legible(dir)],
             None => generations.all()?.iter().rev().map(|(_, dir)| records::legible(dir)).collect(),
         };
-        let current_head = current_dir.and_then(|_| checkpoints.first()?.head.as_ref());
+        let current_head = match checkpoints.first() {
+            Some(checkpoint) if current_dir.is_some() => checkpoint.head.as_ref(),
+            _ => None,
+        };
         let log_damaged_too = |log: LogError, member| {
             let problem = format!(
                 "{what}. The raft log is damaged too: {log}. It has the member's votes, without which the \
@@ -205,23 +208,12 @@ impl Damage {
             checkpoints.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
         let own_checkpoints: Vec<&Legible> = own_checkpoints.collect();
         if current_head.is_none() {
-            let heads = own_checkpoints.iter().filter_map(|legible| legible.head.as_ref());
-            let written = heads.filter(|head| !head.installed);
-            let reaches = written.map(|head| head.applied_index).max().unwrap_or(0);
+            let reaches = highest_logged_index(&own_checkpoints);
             if log.last_index() < reaches {
                 log = open_log(log.identity, reaches)?;
             }
         }
-        // The list may have members that were removed since, but one current member is enough.
-        let mut members = own_checkpoints.iter().map(|legible| legible.members.as_slice());
-        let members = members.find(|members| !members.is_empty()).unwrap_or_default();
-        let others = members.iter().filter(|member| member.id != log.identity.member_id);
-        let mut peer_urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
-        if members.is_empty() {
-            peer_urls = bootstrap.other_peer_urls();
-        }
-        peer_urls.sort_unstable();
-        peer_urls.dedup();
+        let peer_urls = last_known_peer_urls(&own_checkpoints, log.identity.member_id, bootstrap);
         Ok(Damage {
             what,
             data_dir: data_dir.clone(),
@@ -230,7 +222,7 @@ impl Damage {
             peer_urls,
             generations,
             sled_limit: bootstrap.sled_limit,
-            lost_current_error: is_current_lost.then_some(error),
+            lost_current_error: if is_current_lost { Some(error) } else { None },
         })
     }
 
@@ -291,14 +283,16 @@ impl Damage {
             transfer::fill(&mut received_snapshot, &mut storage, cluster_id, member_id, &|| false)?;
         drop((storage, received_snapshot));
         let state = StateMachine::restore(restored);
-        let (found, least) = (state.applied(), self.at_least());
+        let found = state.applied();
+        let least = self.at_least();
         if found != announced || found.index < least {
             return Err(ReplaceError::OtherIndex { found, announced, least });
         }
         if !state.members().records().iter().any(|member| member.id == member_id) {
             return Err(ReplaceError::NotAMember(member_id));
         }
-        if found.index <= self.log.hard_state.commit && self.log.term(found.index) != Some(term) {
+        let is_committed_locally = found.index <= self.log.hard_state.commit;
+        if is_committed_locally && self.log.term(found.index) != Some(term) {
             return Err(ReplaceError::OtherHistory(found));
         }
         Ok(self.install_checkpoint()?)
@@ -356,6 +350,34 @@ impl Damage {
         }
         Ok(())
     }
+}
+
+/// The highest index that the log must have contained, according to these checkpoints. An installed snapshot does not
+/// count, because the log never had its entries.
+fn highest_logged_index(checkpoints: &[&Legible]) -> u64 {
+    let heads = checkpoints.iter().filter_map(|checkpoint| checkpoint.head.as_ref());
+    heads.filter(|head| !head.installed).map(|head| head.applied_index).max().unwrap_or(0)
+}
+
+/// The peer URLs of the other members, from the first checkpoint with a readable member list, or else from
+/// `--initial-cluster`.
+fn last_known_peer_urls(
+    checkpoints: &[&Legible],
+    own_id: u64,
+    bootstrap: &Bootstrap,
+) -> Vec<String> {
+    // The list may have members that were removed since, but one current member is enough.
+    let with_members = checkpoints.iter().find(|checkpoint| !checkpoint.members.is_empty());
+    let mut peer_urls: Vec<String> = match with_members {
+        Some(checkpoint) => {
+            let others = checkpoint.members.iter().filter(|member| member.id != own_id);
+            others.flat_map(|other| other.peer_urls.clone()).collect()
+        }
+        None => bootstrap.other_peer_urls(),
+    };
+    peer_urls.sort_unstable();
+    peer_urls.dedup();
+    peer_urls
 }
 
 #[cfg(test)]

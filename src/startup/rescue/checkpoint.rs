@@ -36,16 +36,22 @@ pub(super) fn all(member_dir: &Path) -> Vec<PathBuf> {
 impl Checkpoint {
     /// The checkpoint that `CURRENT` names. Without that, the one with the most entries or versions.
     pub(super) fn find(member_dir: &Path) -> Result<Option<Checkpoint>, RescueError> {
-        let named = DiskGenerations::named(member_dir);
+        let dirs = match DiskGenerations::named(member_dir) {
+            Some(current) => vec![current],
+            None => all(member_dir),
+        };
         let mut found = Vec::new();
-        for dir in named.map_or_else(|| all(member_dir), |dir| vec![dir]) {
+        for dir in dirs {
             let tables = Tables::read(&dir, TemporaryDirectory::new()?.path())?;
             found.push(Checkpoint { dir, tables });
         }
-        let is_alone = found.len() == 1;
+        // `last_revision` reads all versions, which is not needed if there is no choice.
+        if found.len() == 1 {
+            return Ok(found.pop());
+        }
         Ok(found.into_iter().max_by_key(|checkpoint| {
             let applied = checkpoint.head().map(|head| head.applied_index);
-            (!is_alone).then(|| (checkpoint.last_revision().unwrap_or_default(), applied))
+            (checkpoint.last_revision().unwrap_or_default(), applied)
         }))
     }
 
@@ -84,19 +90,21 @@ impl Checkpoint {
     ) -> Result<Candidate, RescueError> {
         let revision = self.last_revision()?;
         // A rewrite has removed the versions before the compact revision.
-        let history = (head.is_none() && revision > 1).then_some(Missing::History(revision));
+        let lacks_history = head.is_none() && revision > 1;
         // A crash can leave a part of the last revision, unless the head counts it.
         let may_be_partial = revision > head.as_ref().map_or(1, |head| head.revision);
-        let compact_revision = if history.is_some() { revision } else { -1 };
+        let compact_revision = if lacks_history { revision } else { -1 };
         let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
         let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
         candidate.record_stale_tables();
         let cause = "the checkpoint's position in the raft log is lost".to_owned();
         candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
-        candidate
-            .missing
-            .extend(may_be_partial.then_some(Missing::Revisions { from: revision, to: revision }));
-        candidate.missing.extend(history);
+        if may_be_partial {
+            candidate.missing.push(Missing::Revisions { from: revision, to: revision });
+        }
+        if lacks_history {
+            candidate.missing.push(Missing::History(revision));
+        }
         Ok(candidate)
     }
 
@@ -112,8 +120,11 @@ impl Checkpoint {
         let Ok(mut store) = Restore::new(head.revision, head.compact_revision) else {
             return Ok(candidate);
         };
-        let (mut last, mut has_gap) = (Revision::default(), false);
-        let (mut added, mut lost) = (0, Vec::new());
+        let mut last = Revision::default();
+        // Whether versions may be lost between `last` and the next version that is added.
+        let mut has_gap = false;
+        let mut added = 0;
+        let mut lost = Vec::new();
         let compacted = Revision { main: head.compact_revision, sub: 0 };
         let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
         self.tables.versions(&self.dir, &runs_end, &mut |found| {
@@ -137,18 +148,19 @@ impl Checkpoint {
                 has_gap = true;
                 return;
             }
-            if std::mem::take(&mut has_gap) {
-                record_lost_revisions(
-                    &mut lost,
-                    last,
-                    revision.main - i64::from(revision.sub == 0),
-                );
+            if has_gap {
+                // The gap includes this revision, unless this version is its first change.
+                let gap_end = if revision.sub == 0 { revision.main - 1 } else { revision.main };
+                record_lost_revisions(&mut lost, last, gap_end);
+                has_gap = false;
             }
-            (last, added) = (revision, added + 1);
+            last = revision;
+            added += 1;
         })?;
         let expected = records::revision(&self.tables.last_version).unwrap_or_default();
         // Gaps only show where versions may be lost. Their number shows whether any is.
-        match self.tables.version_count.filter(|_| last == expected) {
+        let expected_count = if last == expected { self.tables.version_count } else { None };
+        match expected_count {
             Some(written) if added == written => lost.clear(),
             Some(_) if lost.is_empty() => {
                 record_lost_revisions(&mut lost, Revision::default(), last.main)
@@ -173,7 +185,8 @@ impl Checkpoint {
 
     /// The users and roles. Notes in `missing` if some may be lost.
     fn load_auth(&self, token_key: Bytes, missing: &mut Vec<Missing>) -> AuthStore {
-        let (mut rows, mut is_complete) = (Vec::new(), true);
+        let mut rows = Vec::new();
+        let mut is_complete = true;
         for table in [AuthTable::Auth, AuthTable::User, AuthTable::Role] {
             for (key, value) in self.tables.rows(records::auth_table(table)) {
                 rows.push(AuthRow { table, key: key.clone(), value: value.clone() });

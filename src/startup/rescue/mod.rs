@@ -100,10 +100,15 @@ pub fn member_dir(path: &Path) -> Option<PathBuf> {
     let is_ours = |dir: &PathBuf| {
         marker::is_marker(&marker::path(dir)).unwrap_or(false) || !checkpoint::all(dir).is_empty()
     };
-    let above = path.ancestors().nth(2).filter(|dir| marker::path(dir) == path);
+    let mut dirs = vec![path.join("member"), path.clone()];
     // A `member/snap/db` beside kvorum's files can be the database of an etcd.
-    let above = above.filter(|_| marker::is_marker(&path).unwrap_or(false)).map(Path::to_owned);
-    [path.join("member"), path].into_iter().chain(above).find(is_ours)
+    if let Some(grandparent) = path.ancestors().nth(2)
+        && marker::path(grandparent) == path
+        && marker::is_marker(&path).unwrap_or(false)
+    {
+        dirs.push(grandparent.to_owned());
+    }
+    dirs.into_iter().find(is_ours)
 }
 
 /// Writes `file` from the data directory at `path`. `wal_dir` is the member's `--wal-dir`. Blocks.
@@ -147,14 +152,15 @@ fn best_candidate(
     let checkpoint = Checkpoint::find(member_dir)?;
     let head = checkpoint.as_ref().and_then(Checkpoint::head);
     let log = salvage::read(log_dir, head.as_ref().map_or(0, |head| head.applied_index))?;
-    if let Some((of_log, head)) = log.as_ref().and_then(|log| log.identity).zip(head.as_ref())
-        && of_log != records::identity(head)
+    if let Some(head) = &head
+        && let Some(log_identity) = log.as_ref().and_then(|log| log.identity)
+        && log_identity != records::identity(head)
     {
         return Err(RescueError::OtherLog(log_dir.to_owned()));
     }
     let mut candidates = Vec::new();
-    if let Some((checkpoint, head)) = checkpoint.as_ref().zip(head.clone()) {
-        let mut candidate = checkpoint.load(head, lost_value)?;
+    if let (Some(checkpoint), Some(head)) = (&checkpoint, &head) {
+        let mut candidate = checkpoint.load(head.clone(), lost_value)?;
         candidate.replay(log.as_ref(), log_dir);
         if candidate.is_complete() {
             return Ok(Some(candidate));

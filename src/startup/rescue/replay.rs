@@ -64,7 +64,7 @@ impl Candidate {
     /// Notes that leases, users and roles may be lost or outdated.
     pub(super) fn record_stale_tables(&mut self) {
         let auth = Missing::Auth { is_enabled: self.state.auth().is_enabled() };
-        self.missing.retain(|missing| ![&Missing::Leases, &auth].contains(&missing));
+        self.missing.retain(|missing| *missing != Missing::Leases && *missing != auth);
         self.missing.extend([Missing::Leases, auth]);
     }
 
@@ -76,8 +76,8 @@ impl Candidate {
             Some(log) => {
                 let Err(cause) = self.apply_all(log) else { return };
                 let mut changed = BTreeSet::new();
-                for (_, entry) in log.entries.range(self.state.applied().index.saturating_add(1)..)
-                {
+                let first_unapplied = self.state.applied().index.saturating_add(1);
+                for (_, entry) in log.entries.range(first_unapplied..) {
                     let request = command(entry).ok().flatten().and_then(|command| command.request);
                     changed.extend(request.iter().flat_map(changed_by));
                 }
@@ -100,8 +100,8 @@ impl Candidate {
         }
         for index in applied.index.saturating_add(1)..=log.last_index {
             let Some(entry) = log.entries.get(&index) else {
-                let next = log.entries.range(index..).next().map(|(next, _)| next - 1);
-                return Err(match next.unwrap_or(log.last_index) {
+                let gap_end = log.entries.range(index..).next().map(|(next, _)| next - 1);
+                return Err(match gap_end.unwrap_or(log.last_index) {
                     last if last == index => format!("entry {index} of the raft log is lost"),
                     last => format!("entries {index} to {last} of the raft log are lost"),
                 });
@@ -124,7 +124,8 @@ impl Candidate {
                 return Err(error);
             }
         }
-        if log.lacks_end || (log.last_index < applied.index && !self.may_be_ahead) {
+        let ends_too_early = log.last_index < applied.index && !self.may_be_ahead;
+        if log.lacks_end || ends_too_early {
             return end_lost();
         }
         Ok(())
@@ -132,11 +133,14 @@ impl Candidate {
 
     /// Whether a transaction compares a value that is lost.
     fn compares_lost(&self, txn: &TxnRequest) -> bool {
+        if !self.has_lost_values {
+            return false;
+        }
         let store = self.state.store();
         let mut is_lost = false;
         let compares =
             txn.compare.iter().filter(|compare| compare.target == CompareTarget::Value as i32);
-        for compare in compares.filter(|_| self.has_lost_values) {
+        for compare in compares {
             let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
             store.scan(&range, store.revision(), usize::MAX, usize::MAX, &mut |_, version| {
                 is_lost |= version

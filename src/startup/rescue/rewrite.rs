@@ -43,11 +43,14 @@ pub(in crate::startup) fn rewrite(
     let Some(head) = checkpoint.head() else { return Ok(false) };
     let lost_value = replay::lost_value()
         .map_err(|error| StorageError::io(member_dir, "get random numbers", error))?;
-    let (installed, candidate) = (head.installed, checkpoint.load(head, &lost_value)?);
+    let installed = head.installed;
+    let candidate = checkpoint.load(head, &lost_value)?;
     drop(checkpoint);
     let state = Arc::new(StateLock::new(candidate.state));
 
-    let (mut kept, mut kept_bytes) = (records::snapshot(&state, &Arc::default()).1, 0);
+    // One pass over the versions that compaction has kept looks for a lost value, and sums their size for the layout.
+    let mut kept = records::snapshot(&state, &Arc::default()).1;
+    let mut kept_bytes = 0;
     let lacks_value = kept.any(|(.., kv)| {
         kept_bytes += counted_bytes(1, kv.len() as u64);
         lost_key(&kv, &lost_value).is_some()

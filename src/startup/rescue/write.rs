@@ -18,7 +18,8 @@ use crate::snapshot::state_lock::StateLock;
 /// Creates `path`. A lost value becomes a delete, so that its key does not get an earlier value.
 pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, RescueError> {
     let Candidate { state, lost_value, missing: other_missing, .. } = candidate;
-    let (state, mut lost) = (Arc::new(StateLock::new(state)), BTreeMap::new());
+    let state = Arc::new(StateLock::new(state));
+    let mut lost = BTreeMap::new();
     // An interrupted rescue leaves this file.
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
@@ -31,14 +32,17 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     });
     written.map_err(failed("write", path))?;
     let state = state.blocking_read();
+    let store = state.store();
     // Without the checkpoint's head, the first members of the cluster are unknown.
-    let (store, is_alone) =
-        (state.store(), state.member_id() != 0 && state.members().records().len() == 1);
-    let (mut keys, mut missing) = (store.keys_total(), Vec::new());
+    let is_alone = state.member_id() != 0 && state.members().records().len() == 1;
+    let mut keys = store.keys_total();
+    let mut missing = Vec::new();
     for (revision, key) in lost {
         let is_current =
             store.get(&key, store.revision()).is_some_and(|latest| latest.revision == revision);
-        keys -= u64::from(is_current);
+        if is_current {
+            keys -= 1;
+        }
         missing.push(Missing::Value { key, revision: revision.main, is_current });
     }
     missing.extend(other_missing);

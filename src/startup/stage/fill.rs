@@ -66,7 +66,9 @@ impl NewMember {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
         let Source { file, database, contents, .. } = source;
-        let (mut batch, mut batch_bytes, mut count) = (Vec::new(), 0, 0);
+        let mut batch = Vec::new();
+        let mut batch_bytes = 0;
+        let mut count = 0;
         let read = decode::read(database, |revision, tombstone, kv| {
             batch.push((records::key(revision), records::value(tombstone, kv)));
             batch_bytes += kv.len();
@@ -85,7 +87,7 @@ impl NewMember {
             Err(CopyError::Storage(error)) => return Err(error.into()),
             Err(CopyError::Decode(error)) => return Err(file.content_error(error).into()),
         };
-        if (read.rolling, read.records) != (contents.rolling, contents.records) {
+        if read.rolling != contents.rolling || read.records != contents.records {
             return Err(StageError::Changed(file.path().to_owned()));
         }
         if let Some(bumped) = self.bumped {
@@ -110,10 +112,12 @@ impl NewMember {
     /// once.
     fn head(&self, contents: &Contents) -> CheckpointHead {
         let mut rolling = contents.rolling;
-        let (mut revision, mut compact_revision) = (contents.revision(), contents.compact_revision);
+        let mut revision = contents.revision();
+        let mut compact_revision = contents.compact_revision;
         if let Some(bumped) = self.bumped {
             rolling.record(bumped, false, b"");
-            (revision, compact_revision) = (bumped.main, bumped.main);
+            revision = bumped.main;
+            compact_revision = bumped.main;
         }
         rolling.compaction(compact_revision);
         for lease in &contents.leases {

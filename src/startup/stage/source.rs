@@ -34,9 +34,10 @@ impl Source {
         // Both checks take about the same time, so they run in parallel. A wrong checksum is
         // reported first: it explains why the content is wrong.
         let (hashed, checked) = thread::scope(|scope| {
-            let hashed = (!skip_hash_check).then(|| scope.spawn(|| file.check_hash()));
+            let hash_thread =
+                if skip_hash_check { None } else { Some(scope.spawn(|| file.check_hash())) };
             let checked = check(&file);
-            (hashed.map(thread::ScopedJoinHandle::join), checked)
+            (hash_thread.map(thread::ScopedJoinHandle::join), checked)
         });
         match hashed {
             Some(Ok(hashed)) => hashed?,
