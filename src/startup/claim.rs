@@ -5,7 +5,7 @@
 //! restore    lock ─▶ check: empty? ─▶ read the file, fill member.new ─▶ rename to member ─▶ unlock
 //! ```
 //!
-//! A second process waits briefly (`PATIENCE` of `file_lock`). Then it is refused, or it finds the
+//! A second process waits briefly (`file_lock::LOCK_TIMEOUT`). Then it is refused, or it finds the
 //! member that the first process created. If the first process gave up and removed the directory,
 //! the second creates it again. So a start never treats a directory as new while a restore is
 //! filling it, and a restore never completes under a running server. Once the member exists, its
@@ -22,8 +22,7 @@ use std::path::{Path, PathBuf};
 use crate::os::file_lock::{DirectoryLock, FileLock};
 use crate::os::files;
 
-/// How often the directory is created again if another process removes it meanwhile. After that,
-/// the other process keeps it.
+/// Limits the retries if another process keeps removing the directory. After that, the directory counts as in use.
 const LOCK_ATTEMPTS_MAX: usize = 10;
 
 /// An exclusive lock on a data directory. Dropping it releases the lock and removes the directories
@@ -70,6 +69,7 @@ impl Claim {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
+            // Another process has removed the directory: create it again and retry.
             created_dirs.extend(files::create_directory_durably(data_dir, fsync, 0)?);
             // Parents first.
             created_dirs.sort_unstable();
@@ -86,11 +86,11 @@ impl Claim {
 }
 
 impl Drop for Claim {
-    /// The lock is released after this, because fields are dropped last. A process that waits for
-    /// it then sees that the directory is gone.
+    /// Removes the directories while the lock is still held, because fields are dropped last. A process that waits for
+    /// the lock then sees that the directory is gone.
     fn drop(&mut self) {
         for path in self.created_dirs.iter().rev() {
-            // This fails if the directory is not empty. Keep it then.
+            // Only an empty directory can be removed. A directory with content stays, and so do its parents.
             if fs::remove_dir(path).is_err() {
                 break;
             }

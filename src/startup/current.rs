@@ -52,15 +52,15 @@ use crate::pb::kvorumpb::CheckpointHead;
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{DiskGenerations, SledStorage, StorageError};
 
-/// What a checkpoint directory contains.
+/// The condition of a checkpoint that `CURRENT` could name.
 enum Candidate {
-    /// It was never completed, so it was never current.
+    /// The checkpoint was never completed, so it was never current.
     Unfinished,
-    /// It belongs to a cluster with several members.
+    /// The checkpoint belongs to a cluster with several members.
     HasPeers,
-    /// It is complete and readable.
+    /// The checkpoint is complete and readable.
     Intact(CheckpointHead),
-    /// It cannot be read.
+    /// The checkpoint cannot be read.
     Damaged(StorageError),
 }
 
@@ -68,7 +68,7 @@ enum Candidate {
 /// repaired; if not, nothing was changed. Blocks on disk operations.
 ///
 /// # Errors
-/// [`OpenError::Choose`] if the log continues from at least one of them; an I/O error.
+/// [`OpenError::Choose`] if there are several checkpoints and the log continues from at least one; an I/O error.
 pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
     let mut generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
     let mut intact = Vec::new();
@@ -88,8 +88,8 @@ pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
         }
     }
     if descriptions.len() > 1 {
-        // It is unclear which checkpoint knows how far the log reached, so a torn end is not cut
-        // off.
+        // The operator must choose. Any of the checkpoints could know how far the log reached, so a torn last record is
+        // not truncated.
         intact.retain(|(_, dir, head)| {
             log_continues_from(dirs, dir, head, REACHES_UNKNOWN).is_ok_and(|continues| continues)
         });
@@ -111,6 +111,7 @@ pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
     Ok(true)
 }
 
+/// Classifies the checkpoint in `dir`. Damage is a result, not an error.
 fn examine(dir: &Path) -> Result<Candidate, OpenError> {
     let failed = |error| StorageError::io(dir, "read", error);
     // Opening an empty directory would create a checkpoint in it.
@@ -132,6 +133,7 @@ fn examine(dir: &Path) -> Result<Candidate, OpenError> {
     }
 }
 
+/// Loads the whole checkpoint to verify it, and keeps only its head.
 fn read(dir: &Path) -> Result<Candidate, RecoverError> {
     let storage = SledStorage::open(dir)?;
     if !records::has_head(&storage)? {
@@ -180,6 +182,7 @@ fn log_continues_from(
     Err(OpenError::PutBack { lost: Lost::OwnCheckpoint, problem })
 }
 
+/// The error that asks the operator to choose a checkpoint, and suggests the one numbered `furthest`.
 fn several_checkpoints_error(
     dirs: &MemberDirs<'_>,
     descriptions: &[String],

@@ -17,7 +17,7 @@ use crate::storage::{
     DiskGenerations, Generations as _, Layout, SledLimit, Storage as _, StorageError, Usage,
 };
 
-/// `data_dir` must have a member of kvorum. Blocks.
+/// Rewrites the checkpoint in `data_dir`, which must hold a stopped kvorum member. Blocks.
 ///
 /// # Errors
 /// The directory is in use or damaged, or the disk is full. The old checkpoint stays then.
@@ -27,6 +27,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     let _claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
     let member_dir = data_dir.join("member");
     match rewrite(&member_dir) {
+        // Retry if the checkpoint had damage that could be repaired without loss.
         Err(error) if rescue::rewrite(&member_dir, &error, SledLimit::default())? => {
             rewrite(&member_dir)
         }
@@ -34,6 +35,7 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
     }
 }
 
+/// Loads the current checkpoint, writes its state to a new one, and switches `CURRENT` to that.
 fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
     let (mut generations, old) = DiskGenerations::open(member_dir)?;
     // The member may have been killed after it renamed `CURRENT`, and `begin` removes the earlier checkpoint.
@@ -54,6 +56,7 @@ fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
         // After an error it is unknown which checkpoint `CURRENT` names on disk, so both stay.
         generations.switch()?;
     }
+    // Close both checkpoints, then remove the one that is not current.
     let written = written.map(drop);
     drop((state, old));
     generations.discard();

@@ -50,6 +50,7 @@ impl<'a> MemberDirs<'a> {
         OpenError::Directory { path: self.data_dir.to_owned(), flag: "data-dir", error }
     }
 
+    /// The options for opening the log. `reaches` is an index that the log is known to have contained.
     pub(super) fn log_options(&self, identity: Identity, reaches: u64) -> Options {
         Options {
             dir: self.log_dir.clone(),
@@ -60,7 +61,7 @@ impl<'a> MemberDirs<'a> {
         }
     }
 
-    /// Log and checkpoint belong to different members.
+    /// The error for a log and a checkpoint that belong to different members.
     pub(super) fn identity_mismatch(&self, of_log: Identity, of_checkpoint: Identity) -> OpenError {
         OpenError::CorrectFlags(format!(
             "the raft log in {} is of member {:x} of cluster {:x}, and the checkpoint in {} of member {:x} \

@@ -18,8 +18,8 @@ use crate::storage::DiskGenerations;
 const MISSING_PARTS_MIN: usize = 2;
 
 impl MemberDirs<'_> {
-    /// The files and directories that would keep a new member from being created in a removed directory.
-    /// None of them is a file of etcd. Changes nothing.
+    /// The files and directories that are left in a partly removed directory, and would prevent the creation of a new
+    /// member. Empty if the directory does not count as removed. Never includes a file of etcd. Changes nothing.
     pub(super) fn remains(&self) -> Result<Vec<PathBuf>, OpenError> {
         let default_log_dir = self.member_dir.join("wal");
         if self.fsync {

@@ -1,4 +1,4 @@
-//! Why a member cannot be read back, by what the operator does next.
+//! The errors of opening or creating a member, grouped by the operator's next step.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use crate::log::LogError;
 use crate::snapshot::records::RecoverError;
 use crate::storage::StorageError;
 
-/// See the module documentation.
+/// Why a member cannot be opened or created. Each variant is documented with the operator's next step.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Correct the permissions of a directory, or the flag that names it.
@@ -22,7 +22,7 @@ pub enum OpenError {
         path: PathBuf,
         /// The flag that names it.
         flag: &'static str,
-        /// What the operating system reported.
+        /// The error of the operating system.
         error: io::Error,
     },
     /// Wait until the other process has finished.
@@ -99,9 +99,9 @@ pub enum OpenError {
         re_add(0)
     )]
     PutBack {
-        /// What is missing.
+        /// The missing files.
         lost: Lost,
-        /// What was found.
+        /// A description of the problem.
         problem: String,
     },
     /// Put the rest of the directory back, or restore a snapshot.
@@ -158,7 +158,7 @@ pub enum OpenError {
     ReAdd {
         /// The member; 0 if its ID is unknown.
         member: u64,
-        /// What was found.
+        /// A description of the problem.
         problem: String,
     },
     /// Mount the member's directory, or remove the member and add it again.
@@ -176,13 +176,13 @@ pub enum OpenError {
         /// The reason, and the next steps.
         reason: String,
     },
-    /// As the checkpoint's error says.
+    /// Follow the advice in the storage error.
     #[error("cannot open the checkpoint: {0}")]
     Storage(#[from] StorageError),
-    /// As the checkpoint's error says.
+    /// Follow the advice in the checkpoint error.
     #[error("cannot read the checkpoint: {0}")]
     Checkpoint(#[from] RecoverError),
-    /// As the log's error says.
+    /// Follow the advice in the log error.
     #[error("cannot open the raft log: {0}")]
     Log(#[from] LogError),
 }
@@ -224,7 +224,7 @@ impl OpenError {
         }
     }
 
-    /// What to add to the text if the data itself keeps the member from starting.
+    /// A suffix for the error text that suggests a rescue. Empty unless the data itself prevents the start.
     pub(crate) fn advice(&self) -> String {
         use OpenError::{Checkpoint, Choose, Log, MixedWithEtcd, PutBack, ReAdd, Restore, Storage};
         match self {

@@ -11,14 +11,14 @@
 //! The member keeps its id, its cluster id and its peer URLs. No file of etcd is deleted. To return
 //! to etcd, stop kvorum, remove `member`, and rename `member.etcd` to `member`.
 //!
-//! What is imported depends on etcd's log:
+//! The import depends on etcd's log:
 //!
-//! - It has only the entries that add the initial members: the directory was restored, or no client
+//! - The log has only the entries that add the initial members: the directory was restored, or no client
 //!   has written yet. The directories of the other members are equal then, so each member is
 //!   imported separately. Its log begins where `kvorum snapshot restore` begins logs.
-//! - It ends at the applied index of the database. The member of a cluster of one continues at the
+//! - The log ends at the applied index of the database. The member of a cluster of one continues at the
 //!   same raft index.
-//! - It ends after the applied index of the database, because etcd was killed. The member continues
+//! - The log ends after the applied index of the database, because etcd was killed. The member continues
 //!   in the same way. The missing entries are copied to kvorum's log, and the first start applies
 //!   them.
 //!
@@ -70,7 +70,7 @@ pub enum ImportError {
     Unapplied {
         /// The data directory.
         data_dir: PathBuf,
-        /// What the entry changes.
+        /// The kind of data that the entry changes.
         what: &'static str,
         /// The entry's index.
         index: u64,
@@ -255,6 +255,7 @@ pub(crate) fn import(
     staging.fill(&source, &member, wal_dir, fsync, &mut |_| {})?;
     let member_dir = data_dir.join("member");
     fs::rename(&member_dir, &aside).map_err(failed("rename", &member_dir))?;
+    // etcd's directory is gone from `member`, so after an error the next start must find the staging directory.
     staging.keep();
     // Sync before the next rename. Otherwise a power failure could leave both names for one member.
     files::sync_directory(data_dir).map_err(failed("sync", data_dir))?;

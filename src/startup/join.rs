@@ -222,6 +222,7 @@ fn split_url(url: &str) -> Option<(&str, &str, &str)> {
     if matches!(scheme, "http" | "https") { Some((scheme, host, port)) } else { None }
 }
 
+/// Parses a host as an IP address in canonical form. An IPv6 address may be in brackets.
 fn parse_ip(host: &str) -> Option<IpAddr> {
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.parse().ok().map(|address: IpAddr| address.to_canonical())

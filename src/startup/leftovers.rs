@@ -1,7 +1,7 @@
 //! Finds signs that a directory without a checkpoint and a log is meant to have data.
 //!
-//! etcd's data is in `member/snap/db`, so scripts back up that file or its directory. They also unpack archives one level
-//! too high or too low. A member that started empty there would tell its clients that their keys are gone.
+//! etcd's data is in `member/snap/db`, so scripts back up that file or its directory. They also unpack archives one
+//! level too high or too low. A member that started empty there would tell its clients that their keys are gone.
 
 use std::path::{Path, PathBuf};
 
@@ -63,21 +63,21 @@ impl MemberDirs<'_> {
         Ok(found)
     }
 
-    /// A file of a member that is not in its place.
+    /// Finds a member's file at the wrong level of the data directory.
     fn find_misplaced_file(&self) -> Result<Option<PathBuf>, OpenError> {
-        // These can have the content of a directory `member`.
+        // The content of `member` can end up in these directories.
         let mut dirs = vec![self.data_dir.to_owned(), self.data_dir.join(import::ETCD_BACKUP_DIR)];
         dirs.extend(self.entries(self.data_dir)?.into_iter().map(|path| path.join("member")));
         if let Some(found) = dirs.iter().find_map(|dir| find_member_file(dir)) {
             return Ok(Some(found));
         }
-        // The content of `member/wal` can end up here. An etcd's log is in its place if this is the `--wal-dir`.
+        // The content of `member/wal` can end up in the data directory, where it belongs only if that is `--wal-dir`.
         if self.data_dir != self.log_dir
             && let Some(found) = first_log_file(self.data_dir)
         {
             return Ok(Some(found));
         }
-        // These can have the content of `member/snap`.
+        // The content of `member/snap` can end up in these directories.
         let dirs = [self.data_dir, &self.member_dir, &self.member_dir.join("snap/snap")];
         Ok(dirs.into_iter().map(|dir| dir.join("db")).find(|path| is_database(path)))
     }
@@ -87,7 +87,8 @@ impl MemberDirs<'_> {
     }
 }
 
-/// A file that shows that `dir` has the content of a directory `member`. One that cannot be read may belong to anybody.
+/// Finds a file that shows that `dir` has the content of a directory `member`. An unreadable directory is ignored,
+/// because it may belong to anybody.
 fn find_member_file(dir: &Path) -> Option<PathBuf> {
     let database = marker::path(dir);
     if database.is_file() {

@@ -6,15 +6,15 @@
 //! |--------------------|----------------------------------------|-----------------------|
 //! | data of a member   | load the checkpoint and the raft log   | [`recover`]           |
 //! | empty              | create a cluster or join a running one | [`recover`], [`join`] |
-//! | a part of a member | refuse to create an empty store        | `leftovers`         |
-//! | data of an etcd    | convert it                             | `import`            |
-//! | damaged `CURRENT`  | write it again                         | `current`           |
-//! | damaged checkpoint | replace it with the state of a peer    | `repair`            |
+//! | a part of a member | refuse to create an empty store        | `leftovers`           |
+//! | data of an etcd    | convert it                             | `import`              |
+//! | damaged `CURRENT`  | write it again                         | `current`             |
+//! | damaged checkpoint | replace it with the state of a peer    | `repair`              |
 //!
 //! [`rescue`] saves the data of a member that does not start. [`defragment`] rewrites the checkpoint of
 //! a stopped one.
 //!
-//! `assemble` then creates the parts of the running member.
+//! `runtime::assemble` then creates the parts of the running member.
 
 pub mod claim;
 pub(crate) mod current;

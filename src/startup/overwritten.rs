@@ -18,6 +18,7 @@ use crate::peer::{directories, proofs};
 use crate::runtime::stop_file::StopFile;
 use crate::storage::DiskGenerations;
 
+/// The name of the file, in the member directory, that lists the restored files.
 pub(super) const LIST: &str = "restored";
 /// The checksum of a file covers this many bytes. They include the first record that a member appends to its log.
 const CHECKED_BYTES: u64 = 64 * 1024;
@@ -31,7 +32,7 @@ pub(super) fn write_list(member_dir: &Path, wal_dir: Option<&Path>) -> io::Resul
     file.sync_all()
 }
 
-/// The last line is a checksum, so that a list without some of its lines matches no directory.
+/// Encodes the list. The last line is a checksum, so that a list without some of its lines matches no directory.
 fn encode(lines: &BTreeSet<String>) -> String {
     let text: String = lines.iter().flat_map(|line| [line, "\n"]).collect();
     format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
@@ -76,6 +77,7 @@ pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The files of the earlier member. Empty unless all files in `list` are present and unchanged.
 fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
     let mut found = BTreeSet::new();
     let mut left = Vec::new();

@@ -1,7 +1,7 @@
-//! The answers of the other nodes, and for which node each one counts.
+//! The responses of the other nodes to the `Members` RPC, and how each one is attributed to a node.
 //!
-//! In Kubernetes a pod can get the address that another one had, while DNS still gives it for that one. So a node
-//! says who it is, and the URL at which it was reached counts only if it runs an earlier kvorum.
+//! In Kubernetes a pod can get the former address of another pod, while DNS still has the stale record. So a response
+//! identifies its sender. The called URL is used only for an earlier kvorum, which does not, and for `--join`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::peer::directories::DirectoryIds;
 use crate::state::reconfig::quorum;
 
-/// A response to the call `Members`.
+/// A response to the `Members` RPC.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answer {
     /// The URL that was called.
@@ -48,6 +48,7 @@ impl Answers {
 }
 
 impl Answer {
+    /// Whether `node` sent this response. Falls back to the called URL if the sender or the node's name is unknown.
     fn is_from(&self, node: &Node) -> bool {
         match &self.cluster.responder {
             Some(responder) if !node.name.is_empty() => {
@@ -63,7 +64,7 @@ impl Answer {
         self.cluster.members.is_empty()
     }
 
-    /// The ID of the member that has answered, if it can be told.
+    /// The ID of the member that responded, if it is known.
     pub(super) fn member_id(&self) -> Option<u64> {
         if let Some(responder) = &self.cluster.responder {
             return Some(responder.member_id);
@@ -82,14 +83,14 @@ impl Answer {
         !member.client_urls.is_empty() || self.directories.get(member.id).is_some()
     }
 
-    /// A cluster is *established* if its unused voters are not a majority. Nodes that create their data late
+    /// A cluster is *established* if its unused voters are not a quorum. Nodes that create their data late
     /// therefore cannot elect a leader that lacks the cluster's data.
     pub(super) fn is_established(&self) -> bool {
         let unused = self.voters().filter(|voter| !self.is_used(voter));
         !self.is_empty() && unused.count() < quorum(self.voters().count())
     }
 
-    /// Whether the two members would refuse each other.
+    /// Whether the two members would reject each other, because their cluster IDs or known directory IDs differ.
     pub(super) fn contradicts(&self, other: &Answer) -> bool {
         self.cluster.cluster_id != other.cluster.cluster_id
             || !self.directories.conflicts(&other.directories).is_empty()

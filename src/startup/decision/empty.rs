@@ -9,7 +9,7 @@ use super::outcome::{Decision, Objection, Refusal};
 use crate::pb::kvorumpb::MembersResponse;
 
 pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
-    // With etcd's flags, the list of any member will do.
+    // For `new` and `existing`, the member list of any running member is enough.
     let running = answers.received.iter().find(|answer| !answer.is_empty());
     let running = running.map(|answer| &answer.cluster);
     match (flags.mode, flags.founder) {
@@ -27,7 +27,8 @@ pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
     }
 }
 
-/// As in etcd, silence is normal here, because the members of a new cluster start in any order.
+/// Decides for `--initial-cluster-state=new`: creates the member unless it has run before or was removed.
+/// As in etcd, no response is needed, because the members of a new cluster start in any order.
 fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> Decision {
     let Some(cluster) = running else { return Decision::Create };
     let id = founder.identity.member_id;
@@ -41,6 +42,8 @@ fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> D
     }
 }
 
+/// Decides for `--initial-cluster-state=auto`: creates the member if no other node objects. Otherwise joins an
+/// established cluster, or waits if there is none.
 fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decision {
     let mut established: Vec<&Answer> = Vec::new();
     let mut objections = Vec::new();
@@ -74,6 +77,7 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
     }
 }
 
+/// The reason, if any, why this node must not create itself as an initial member, given another node's response.
 fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection> {
     let MembersResponse { cluster_id, members, applied_index, .. } = &answer.cluster;
     if answer.is_empty() && *cluster_id == 0 {
@@ -86,7 +90,8 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     if answer.is_empty() {
         return if has_same_start { None } else { Some(Objection::OtherFlags) };
     }
-    // An interrupted join of this node has asked for that removal. A member created now could help to commit it.
+    // An interrupted join of this node has proposed the removal of this member ID. A member created now could help to
+    // commit its own removal.
     let last_removed = answer.cluster.responder.as_ref().map(|responder| responder.last_removed);
     if last_removed == Some(founder.identity.member_id) {
         return Some(Objection::HasData);
@@ -95,7 +100,7 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     if is_just_created {
         return None;
     }
-    // The others elect a leader as soon as they are a majority, so the last node usually gets here.
+    // The others elect a leader as soon as they are a quorum, so the last node to start usually gets here.
     let own = members.iter().find(|member| member.id == founder.identity.member_id);
     let is_own_unused = own.is_some_and(|own| !answer.is_used(own));
     if is_own_unused && answer.is_established() { None } else { Some(Objection::HasData) }

@@ -1,4 +1,4 @@
-//! What a start knows before it asks the other nodes: its flags and its directory.
+//! The local inputs of the decision: the flags and the content of the data directory.
 
 use crate::log::{BOOTSTRAP, Identity, LogId};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
@@ -21,16 +21,16 @@ pub(crate) enum Mode {
     Auto,
 }
 
-/// What `--force-new-cluster` means for this start.
+/// The effect of `--force-new-cluster` on this start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Force {
     /// The flag is not set.
     No,
-    /// As in etcd, it removes all other members.
+    /// The flag removes all other members, as in etcd.
     Always,
-    /// With `auto`, it does so only if the others are gone.
+    /// With `auto`, the flag removes the other members only if they are gone.
     IfOthersAreGone,
-    /// They are not gone. The flag now only ends the wait of a restored member.
+    /// The other members are not gone. The flag now only ends the wait of a restored member.
     Ignored,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Node {
     pub(crate) urls: Vec<String>,
 }
 
-/// The member that a node would be in a new cluster.
+/// This node as an initial member of the cluster that its flags would create.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Founder {
     pub(crate) identity: Identity,
@@ -84,8 +84,8 @@ impl Flags {
         Flags { mode, force, has_wal_dir: false, own, others, founder }
     }
 
-    /// What this node answers to the call `Members` until it has decided. An empty node has no members. Its
-    /// cluster ID is that of the cluster which it would create, or 0 if it only joins.
+    /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
+    /// reports the ID of the cluster that it would create, or 0 if it only joins.
     pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
         let mut responder = Responder {
             name: self.own.name.clone(),
@@ -124,7 +124,7 @@ impl Founder {
     }
 }
 
-/// What is in the data directory.
+/// The content of the data directory.
 #[derive(Debug)]
 pub(crate) enum Directory {
     /// No data, or only the first files of an interrupted start.
@@ -140,25 +140,26 @@ pub(crate) struct OwnMember {
     pub(crate) applied_index: u64,
     /// The IDs of the members' data directories.
     pub(crate) directories: Known,
-    /// Whether its log begins with a restored snapshot.
+    /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
     pub(crate) last_entry: LogId,
-    /// The member of the last removal in its log, which the checkpoint may lack.
+    /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub(crate) last_removed: Option<u64>,
 }
 
 impl OwnMember {
-    /// Whether it was restored, and has neither been forced nor worked with another member since. So nothing
-    /// shows yet that the cluster of the snapshot has ended.
+    /// Whether the member was restored, and has neither been forced nor worked with another member since. The cluster
+    /// that the snapshot came from may then still exist.
     pub(super) fn is_restored(&self) -> bool {
         self.begins_with_restore && self.directories.is_unused()
     }
 
+    /// Whether the member is the learner of an unfinished join.
     pub(super) fn is_joining(&self) -> bool {
         self.members.iter().any(|member| member.id == self.identity.member_id && is_joining(member))
     }
 
-    /// Whether another one of its members has the URLs of this node.
+    /// Whether all URLs of `node` belong to other members of this member's cluster.
     pub(super) fn has_peer(&self, node: &Node) -> bool {
         let peers = self.members.iter().filter(|member| member.id != self.identity.member_id);
         let peer_urls: Vec<&String> = peers.flat_map(|peer| &peer.peer_urls).collect();

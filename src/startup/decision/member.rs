@@ -11,13 +11,14 @@ use super::outcome::{Decision, NotForced, Objection, Refusal};
 use crate::pb::kvorumpb::{MemberRecord, Responder};
 use crate::state::reconfig::quorum;
 
-/// How long a node must be silent before a forced member treats it as gone. The network of a new container can be
+/// How long a node must be unreachable before a forced member treats it as gone. The network of a new container can be
 /// late, and other forced nodes may be starting.
 const GONE_AFTER: Duration = Duration::from_secs(3);
 
 /// The listed nodes that have data, with their answers. Some may still be starting.
 type NodesWithData<'a> = [(&'a Node, &'a Answer)];
 
+/// Applies the second table in the documentation of the parent module, row by row.
 pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
     let mut with_data = Vec::new();
     for node in &flags.others {
@@ -32,6 +33,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     {
         return decision;
     }
+    // Refuse to run a second cluster beside the one that the flags lead to.
     for (node, answer) in &with_data {
         let is_other_cluster =
             is_unrelated(own, answer) || was_forced_apart(own, answer, &with_data);
@@ -77,13 +79,14 @@ fn objections_to_restored(
     objections
 }
 
+/// Whether `answer` is from a node without data whose flags give another cluster ID than this node's flags.
 fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
     let Some(founder) = flags.founder else { return false };
     let their_id = answer.cluster.cluster_id;
     answer.is_empty() && their_id != 0 && their_id != founder.identity.cluster_id
 }
 
-/// `None` if the member may be forced now.
+/// Decides whether `--force-new-cluster` is ignored or must wait. Returns `None` if the member may be forced now.
 fn ignore_or_delay_force(
     flags: &Flags,
     own: &OwnMember,
@@ -95,7 +98,7 @@ fn ignore_or_delay_force(
         if let Some(reason) = reason_not_to_force(flags, own, answer, with_data) {
             return Some(Decision::IgnoreForce(node.name.clone(), reason));
         }
-        // The other node may not have heard this one, and may force too. So this one waits until it has decided.
+        // The other node may have missed this node's response, and may force too. Wait until it has decided.
         if answer.cluster.responder.as_ref().is_some_and(|responder| responder.may_force) {
             objections.push((node.name.clone(), Objection::MayForce));
         }
@@ -110,6 +113,7 @@ fn ignore_or_delay_force(
     if objections.is_empty() { None } else { Some(Decision::Wait(objections)) }
 }
 
+/// The reason, if any, to ignore `--force-new-cluster`, given another node's response.
 fn reason_not_to_force(
     flags: &Flags,
     own: &OwnMember,
@@ -120,7 +124,7 @@ fn reason_not_to_force(
     if responder.is_some_and(|responder| responder.has_leader) {
         return Some(NotForced::HasLeader);
     }
-    // An election may be under way, or may need this member.
+    // An election may be in progress, or may need this member's vote.
     if has_quorum(own, answer, with_data) {
         return Some(NotForced::HasMajority);
     }
@@ -139,13 +143,14 @@ fn reason_not_to_force(
     None
 }
 
-/// Orders two forced members by their logs, as raft orders candidates, and then by their names.
+/// Whether `other` wins if both members are forced. The more up-to-date log wins, as in a raft election, and the name
+/// breaks a tie.
 fn has_priority(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
     let theirs = (other.last_term, other.last_index, &other.name);
     theirs > (own.last_entry.term, own.last_entry.index, &flags.own.name)
 }
 
-/// Whether a majority of the voters that `answer` lists is there, this member included.
+/// Whether a quorum of the voters that `answer` lists is reachable, counting this member.
 fn has_quorum(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
     let mut ids = Vec::new();
     for (_, other) in with_data {
@@ -160,7 +165,7 @@ fn has_quorum(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -
     present.count() >= quorum(answer.voters().count())
 }
 
-/// The members for which this one and `answer` know different directories.
+/// The members whose directory ID in `answer` differs from the ID that this member has stored.
 fn conflicts(own: &OwnMember, answer: &Answer) -> Vec<u64> {
     own.directories.stored().ids.conflicts(&answer.directories)
 }
@@ -169,14 +174,15 @@ fn is_own_cluster(own: &OwnMember, answer: &Answer) -> bool {
     answer.cluster.cluster_id == own.identity.cluster_id && conflicts(own, answer).is_empty()
 }
 
-/// A restore from the same flags gives the same cluster ID, but other directory IDs.
+/// Whether `answer` is from an unrelated cluster. The cluster ID is not enough to tell: a restore with the same flags
+/// gives the same cluster ID, but other directory IDs.
 fn is_unrelated(own: &OwnMember, answer: &Answer) -> bool {
     answer.cluster.cluster_id != own.identity.cluster_id
         || own.directories.is_unrelated(&answer.directories)
 }
 
-/// Whether another member than this one was forced, which gave it a new directory ID, and now has a working cluster.
-/// If only this one was forced, the others stop when they call it.
+/// Whether another member was forced, which gave it a new directory ID, and now has a cluster with a quorum.
+/// If only this member was forced, the others stop when they call it.
 fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
     let is_other_forced = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
     is_other_forced && has_quorum(own, answer, with_data)

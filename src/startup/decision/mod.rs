@@ -28,7 +28,7 @@
 //! | any, forced      | any others                                                             | force           |
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard         |
 //! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait            |
-//! | any              | any others                                                             | return          |
+//! | any              | any others                                                             | restart         |
 //!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
 //! (`answers`).
@@ -56,7 +56,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
         (Mode::Auto, Directory::Member(_)) if flags.force == Force::IfOthersAreGone => {
             all.collect()
         }
-        // The links check the peers later, so a start need not wait for those that are down.
+        // Peers are checked later, when they connect, so a start need not wait for peers that are down.
         (Mode::Join | Mode::Auto, Directory::Member(own)) => {
             all.filter(|node| !own.has_peer(node)).collect()
         }
@@ -71,7 +71,7 @@ pub(crate) fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u
     if may_discard && own.is_joining() { Some(own.identity.member_id) } else { None }
 }
 
-/// See the module documentation.
+/// Decides what this start does, by the tables in the module documentation.
 pub(crate) fn decide(flags: &Flags, directory: &Directory, answers: &Answers) -> Decision {
     match directory {
         Directory::Empty => empty::decide(flags, answers),

@@ -16,13 +16,13 @@ pub(crate) enum Decision {
     },
     /// Continue as the member in the directory.
     Return,
-    /// The same, without all other members.
+    /// Continue as the member in the directory, and remove all other members.
     Force,
     /// Decide again without `--force-new-cluster`, because of the node with this name.
     IgnoreForce(String, NotForced),
-    /// Decide again as a node without data.
+    /// Discard the member in the directory, and decide again as a node without data.
     Discard,
-    /// Ask again, because of the nodes with these names.
+    /// Wait and retry, because of the nodes with these names.
     Wait(Vec<(String, Objection)>),
     Refuse(Refusal),
 }

@@ -1,4 +1,4 @@
-//! `--force-new-cluster`: one member of a cluster that lost its majority continues alone.
+//! `--force-new-cluster`: one member of a cluster that lost its quorum continues alone.
 //!
 //! As in etcd, this appends committed entries to the raft log that remove all other members. The
 //! member then starts normally, applies these entries, and is alone:
@@ -8,8 +8,9 @@
 //! after    … applied │ committed │ tail │ promote this, remove x, remove y │ ◀─ commit index
 //! ```
 //!
-//! All entries are in one log record: it is written completely or not at all. Repeating the
-//! operation does no harm. The members are removed permanently; their ids are never used again.
+//! All entries are in one log record, which is written completely or not at all. The operation is
+//! idempotent. The members are removed permanently; their IDs are never used again. The server also gives the data
+//! directory a new ID, and tells the old members that they were removed (`crate::peer::directories`).
 //!
 //! etcd discards the entries after the commit index. kvorum keeps and commits them. The log stores
 //! the commit index only with each append, so these entries may include acknowledged writes. For
@@ -40,7 +41,7 @@ pub enum ForceError {
          old: use the data directory of another member, or restore a snapshot"
     )]
     Removed(u64),
-    /// Another member has said so, as this file records.
+    /// Another member has reported this member's removal, which this file records.
     #[error("{}. To use this data anyway, delete {}", ForceError::Removed(*.0), .1.display())]
     Told(u64, PathBuf),
     /// The member never received any data.
@@ -97,6 +98,7 @@ pub(crate) fn leave_alone(
     let committed = recovered.hard_state.commit.max(applied);
     let mut others: BTreeSet<u64> =
         state.members().records().iter().map(|member| member.id).collect();
+    // Unapplied entries may add members, which must be removed too, or may remove this member.
     let mut logged_changes = Vec::new();
     for span in recovered.unread.iter().filter(|span| span.last.index > applied) {
         logged_changes.extend(log.read(span)?.iter().filter_map(member_change));
@@ -167,7 +169,7 @@ fn append_committed(
     Ok(())
 }
 
-/// The index and the change of an entry that changes the members. It does not refer to the entry's memory.
+/// The index and the change of a membership change entry. The result does not keep the entry's buffer alive.
 fn member_change(entry: &Entry) -> Option<(u64, Change)> {
     let change = decode_change(&entry.context)?;
     if is_change(entry) { Some((entry.index, change)) } else { None }

@@ -89,6 +89,7 @@ impl MemberDirs<'_> {
             fill_from_snapshot(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
             set_log_start(&mut log, &mut recovered, log_start)?;
             generations.switch()?;
+            // The snapshot's data is only in the checkpoint. Close everything, and open the member as after a restart.
             drop((log, storage, generations));
             return Ok(Recovery { is_new: true, ..self.recover(bootstrap)? });
         }
@@ -145,6 +146,7 @@ impl MemberDirs<'_> {
         let opened = Log::open_unread(self.log_options(Identity::default(), reaches));
         let has_snapshot = bootstrap.initial_snapshot.is_some();
         match (checkpoint, opened) {
+            // A start from `--initial-snapshot` was interrupted just before it wrote `CURRENT`.
             (_, Ok(opened)) if has_snapshot && opened.1.is_empty_at(RESTORED) => Ok(opened),
             (Some(checkpoint), Err(LogError::Damaged { .. })) => {
                 Err(self.current_missing(Lost::Current, &checkpoint))
@@ -159,6 +161,7 @@ impl MemberDirs<'_> {
         }
     }
 
+    /// The error for a missing `CURRENT`. `found` is the checkpoint or log that shows that a member existed.
     fn current_missing(&self, lost: Lost, found: &Path) -> OpenError {
         let current = DiskGenerations::current(&self.member_dir);
         let current = current.display();
@@ -170,6 +173,7 @@ impl MemberDirs<'_> {
     }
 }
 
+/// Creates a new or joining member whose log and checkpoint are in memory.
 pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let mut storage = MemoryStorage::new();
     let mut state = first_state(bootstrap, Path::new("(memory)"))?;
@@ -200,7 +204,7 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
         return Ok(None);
     }
     Source::open(path, false).map(Some).map_err(|error| match error {
-        // Its own text names a flag that the server does not have.
+        // The original error text names `--skip-hash-check`, which the server does not have.
         StageError::File(FileError::HashMissing { path, .. }) => OpenError::CorrectFlags(format!(
             "cannot start from --initial-snapshot: {} is incomplete, or is not a snapshot file. Give a \
              file of `kvorum snapshot save`; one of `kvorum state save` is for `kvorum state reset`",
@@ -259,7 +263,7 @@ pub(crate) fn first_state(
 
 /// Refuses to create a member that has run before. The peers know its client URLs then, because a
 /// running member publishes them. Without its data, it no longer knows its votes and the entries
-/// that it acknowledged, so the cluster could lose entries that a majority had acknowledged. (etcd
+/// that it acknowledged, so the cluster could lose entries that a quorum had acknowledged. (etcd
 /// accepts such a member with `--initial-cluster-state=existing`.)
 fn refuse_started(member: &MemberRecord, data_dir: &Path) -> Result<(), OpenError> {
     if member.client_urls.is_empty() {

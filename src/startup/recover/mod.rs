@@ -1,6 +1,7 @@
 //! Opens this member from its data directory, or creates it.
 //!
-//! A server first calls `open_existing`, and then lets `super::decision` choose. [`open`] knows three kinds of members:
+//! A server first calls `open_existing`, and then lets `super::decision` choose. [`open`] knows three kinds of
+//! members:
 //!
 //! | condition                          | member    | source of its ID and the member list |
 //! |------------------------------------|-----------|--------------------------------------|
@@ -9,7 +10,9 @@
 //! | otherwise                          | new       | the `--initial-*` flags              |
 //!
 //! - A **returning** member loads the checkpoint, which has the state as of its applied index. Then
-//!   raft applies the later entries from the log. The `--initial-*` flags do not matter here.
+//!   raft applies the later entries from the log. The `--initial-*` flags do not matter here. All log records are
+//!   checked, but only the log's tail stays in memory. Files that a killed process may have left unsynced are synced
+//!   before the start relies on them.
 //! - A **joining** member has an empty log and an empty raft configuration until it receives a
 //!   snapshot.
 //! - A **new** member founds a cluster with the other members in `--initial-cluster`. Its log
@@ -44,6 +47,7 @@
 //!
 //! - `super::current` replaces a lost or damaged `CURRENT` of a cluster with one member, if the
 //!   checkpoint is intact.
+//! - `super::rescue` rewrites a checkpoint that sled cannot read, if all its records are still found.
 //! - `super::repair` replaces a damaged or missing checkpoint if at least its name is left.
 //! - A damaged log is never repaired.
 
@@ -88,8 +92,8 @@ pub struct Bootstrap {
     pub cluster_token: String,
     /// `--name`: the name of this member in `initial_cluster`.
     pub name: String,
-    /// The peer URLs of a new member that is alone, if they are known only since it listens. IDs are
-    /// computed from those in `initial_cluster`. Empty: they are the same.
+    /// The actual peer URLs of a new single member, if they are known only after it has bound its ports. IDs are still
+    /// computed from the URLs in `initial_cluster`. Empty if the URLs are the same.
     pub own_peer_urls: Vec<String>,
     /// The cluster version that a new member starts with, `X.Y.Z`.
     pub cluster_version: String,
@@ -105,14 +109,14 @@ pub struct Bootstrap {
     pub initial_snapshot: Option<PathBuf>,
     /// `--initial-snapshot-bump-revision`.
     pub bump_revision: u64,
-    /// How much a new checkpoint may have in sled.
+    /// The limit for the data that a new checkpoint keeps in sled.
     pub sled_limit: SledLimit,
 }
 
 impl Bootstrap {
-    /// For the learner `id`, which this cluster has added for `--join`.
+    /// The settings for starting as the learner `id`, which `cluster` has added for `--join`.
     pub(crate) fn as_added(&self, id: u64, cluster: MembersResponse) -> Bootstrap {
-        // The members need not have different names.
+        // IDs serve as names, because member names need not be unique.
         let members =
             cluster.members.iter().map(|member| (member.id.to_string(), member.peer_urls.clone()));
         Bootstrap {
@@ -159,7 +163,7 @@ impl Place {
         }
     }
 
-    /// The directories whose disks the member fills.
+    /// The directories that the member writes to, and whose free space matters.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
         match self {
             Place::Memory => Vec::new(),
@@ -330,13 +334,15 @@ pub(crate) fn open_existing(
     open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Leave)
 }
 
-/// What happens to a directory without a member.
+/// Whether to create a member in a directory that has none.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfEmpty {
     Create,
     Leave,
 }
 
+/// Locks the data directory, cleans up after interrupted operations, and opens or creates the member. Returns `None`
+/// only for [`IfEmpty::Leave`].
 fn open_on_disk(
     data_dir: &Path,
     wal_dir: Option<&Path>,
@@ -367,6 +373,7 @@ fn open_on_disk(
         );
         dirs.recover(bootstrap)
     };
+    // Two kinds of damage can be repaired without peers. Each guard attempts its repair, and is true on success.
     let recovery = match opened {
         Err(error) if error.is_damaged_current() && current::repair(&dirs)? => {
             dirs.recover(bootstrap)?
@@ -378,7 +385,7 @@ fn open_on_disk(
     };
     overwritten::remove_list(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;
     if recovery.is_new {
-        // These are left if only the rest of the data was removed.
+        // Stop files of an earlier member remain if only the rest of its data was removed.
         remove_stop_files(&dirs)?;
     }
     if wal_dir.is_some() {
@@ -389,7 +396,8 @@ fn open_on_disk(
     Ok(Some(recovery))
 }
 
-/// Removes all other members from a member that [`open_existing`] has opened with [`Bootstrap::force_new_cluster`]. Blocks.
+/// Removes all other members from the cluster of a member that [`open_existing`] has opened with
+/// [`Bootstrap::force_new_cluster`]. Blocks.
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.
@@ -415,7 +423,8 @@ pub(crate) fn check_unforced(location: &Place) -> Result<(), OpenError> {
     refuse_if_stopped(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
 }
 
-/// Keeps a supervisor from starting a member whose operator must first decide which data to keep.
+/// Refuses to start a member that has a stop file. Its operator must first decide which data to keep, so a supervisor
+/// must not simply restart it.
 fn refuse_if_stopped(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {
     for stop in StopFile::PREVENT_START {
         // `--force-new-cluster` does not override `SecondCluster`: the flag may be left over from before the
@@ -440,7 +449,7 @@ fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Keeps a member that has lost all its files from starting again without data.
+/// Refuses to start empty if the member has lost its files while it ran, and has saved its data to a snapshot file.
 fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> {
     match file_watch::saved_in(data_dir) {
         Some(file) if DiskGenerations::any(member_dir)?.is_none() => Err(OpenError::Saved(file)),
@@ -449,7 +458,7 @@ fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> 
 }
 
 impl MemberDirs<'_> {
-    /// Opens a returning member.
+    /// Opens a returning member: loads the checkpoint, opens the log, and checks that the two belong together.
     fn recover(&self, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
         if self.fsync {
             // A process may have been killed after it renamed `CURRENT` or the staging directory. This start
@@ -488,8 +497,9 @@ impl MemberDirs<'_> {
             complete_install(&mut log, &mut recovered, state.applied())?;
         }
         read_log_tail(&log, &mut recovered, applied)?;
+        // The current checkpoint is usable, so the others can be removed.
         generations.discard();
-        // In this order, so that an earlier version refuses the format and does not miss the log.
+        // Raise the format first, so that an earlier kvorum reports the format, and not a missing log.
         generations.raise_format()?;
         log.rename_old_segments()?;
         Ok(Recovery {
@@ -516,7 +526,7 @@ fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(
 }
 
 /// Refuses the data of a cluster with a later version than this member's, `own`. That version may
-/// have written what this one does not understand.
+/// have written data that this version does not understand.
 fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenError> {
     let cluster_version = Minor::parse(state.cluster_version());
     let own_version = Minor::parse(own);
@@ -562,6 +572,7 @@ pub(crate) fn identity(state: &StateMachine) -> Identity {
     Identity { cluster_id: state.members().cluster_id(), member_id: state.member_id() }
 }
 
+/// Builds the input for the raft node. The timing and the seed are placeholders, which the caller sets.
 pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
     // Empty for a joining member that has not received the state yet. With other members in its
     // configuration, it might vote or campaign although it does not know the current members.
@@ -582,6 +593,7 @@ pub(crate) fn start(state: &StateMachine, recovered: Recovered) -> Start {
     }
 }
 
+/// Removes the files of an earlier member if a restored member was copied over it.
 fn remove_overwritten(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
     if !overwritten::has_list(&dirs.member_dir) {
         return Ok(());

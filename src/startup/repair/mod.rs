@@ -17,7 +17,7 @@
 //! # Why this is safe
 //!
 //! A raft member must not forget two things: *its votes* (the hard state) and *the entries that it
-//! acknowledged*, because majorities count on them. Both are in the log, which is kept. The
+//! acknowledged*, because quorums count on them. Both are in the log, which is kept. The
 //! checkpoint only has the state after some committed entry, which follows from the log up to that
 //! entry (raft paper, §7). Every member has the same state after the same committed entry (State
 //! Machine Safety, §5.4.3). So any member of this cluster can provide it, not only the leader.
@@ -84,6 +84,7 @@ use crate::storage::{DiskGenerations, SledLimit, SledStorage, StorageError};
 /// A member with a damaged checkpoint and an intact log. Holds the lock on the member directory.
 #[derive(Debug)]
 pub(crate) struct Damage {
+    /// A description of the damage.
     what: String,
     data_dir: PathBuf,
     member_dir: PathBuf,
@@ -183,9 +184,9 @@ impl Damage {
             return Err(log_damaged_too(missing, expected_identity.member_id));
         }
         let reaches = match current_head {
-            // An old checkpoint does not know the log's end. The log never had an installed
-            // snapshot.
+            // An old checkpoint does not know how far the log reached.
             _ if error.lacks(Lost::NewCheckpoint) => REACHES_UNKNOWN,
+            // The log never had the entries of an installed snapshot.
             Some(head) if head.installed => 0,
             Some(head) => head.applied_index,
             None => REACHES_UNKNOWN,
@@ -203,6 +204,7 @@ impl Damage {
         if current_head.is_some() && log.identity != expected_identity {
             return Err(dirs.identity_mismatch(log.identity, expected_identity));
         }
+        // Ignore the checkpoints of other members. A checkpoint without a readable head may be this member's.
         let is_own = |head: &CheckpointHead| records::identity(head) == log.identity;
         let own_checkpoints =
             checkpoints.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
@@ -210,6 +212,7 @@ impl Damage {
         if current_head.is_none() {
             let reaches = highest_logged_index(&own_checkpoints);
             if log.last_index() < reaches {
+                // The log has lost its end. Opening it with the required index reports that as damage.
                 log = open_log(log.identity, reaches)?;
             }
         }
@@ -254,14 +257,13 @@ impl Damage {
         ReceivedSnapshots::open(Some(&self.member_dir.join("snap")))
     }
 
-    /// Checks whether the disk has room for a received snapshot and for the checkpoint made from
-    /// it.
+    /// Returns a check of whether the disk has room for a received snapshot and for the checkpoint made from it.
     pub(crate) fn has_room(&self) -> HasRoom {
         let member_dir = self.member_dir.clone();
         Arc::new(move |bytes| space::has_room_for_snapshot(&member_dir, bytes))
     }
 
-    /// The disk I/O that records that this member was removed, so that it cannot continue with
+    /// Returns a blocking job that records this member's removal on disk, so that the member cannot continue with
     /// `--force-new-cluster`.
     pub(crate) fn note_removal(&self) -> impl FnOnce() + use<> {
         let member_dir = self.member_dir.clone();
@@ -304,6 +306,8 @@ impl Damage {
     /// [`OpenError::Restore`] if the log does not have all entries since the cluster was
     /// created; an I/O error.
     pub(crate) fn rebuild(&mut self, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+        // The flags give the state before the first entry. That state is usable only if the log was never truncated,
+        // and the flags still describe the same member and cluster.
         let first = first_state(bootstrap, &self.data_dir);
         let first = first.ok().filter(|state| {
             self.log.start == BOOTSTRAP
@@ -330,12 +334,13 @@ impl Damage {
         self.install_checkpoint()
     }
 
-    /// Creates the checkpoint for records of this size.
+    /// Creates an empty checkpoint in `member/healing`, with the layout for records of this size.
     fn begin_checkpoint(&self, counted_bytes: u64) -> Result<SledStorage, StorageError> {
         let limit = self.sled_limit.on_disk(Some(&self.member_dir));
         self.generations.begin_beside(limit.layout_for(counted_bytes))
     }
 
+    /// Moves the damaged checkpoint aside, and makes the new one current (steps 4 and 5).
     fn install_checkpoint(&mut self) -> Result<(), OpenError> {
         let aside = self.generations.replace_damaged()?;
         if aside.is_empty() {

@@ -23,7 +23,7 @@ pub(super) struct Checkpoint {
     pub(super) tables: Tables,
 }
 
-/// The checkpoints of a member, also those that a repair has set aside.
+/// The checkpoint directories of a member, including those that a repair has moved aside.
 pub(super) fn all(member_dir: &Path) -> Vec<PathBuf> {
     let mut dirs = files::entries(member_dir).unwrap_or_default();
     dirs.retain(|dir| {
@@ -34,7 +34,7 @@ pub(super) fn all(member_dir: &Path) -> Vec<PathBuf> {
 }
 
 impl Checkpoint {
-    /// The checkpoint that `CURRENT` names. Without that, the one with the most entries or versions.
+    /// Reads the checkpoint that `CURRENT` names, or else the one with the highest revision, then applied index.
     pub(super) fn find(member_dir: &Path) -> Result<Option<Checkpoint>, RescueError> {
         let dirs = match DiskGenerations::named(member_dir) {
             Some(current) => vec![current],
@@ -55,11 +55,13 @@ impl Checkpoint {
         }))
     }
 
+    /// The head, if it is readable and its revisions are valid.
     pub(super) fn head(&self) -> Option<CheckpointHead> {
         let head = self.decoded::<CheckpointHead>(Table::Head).next();
         head.filter(|head| Restore::new(head.revision, head.compact_revision).is_ok())
     }
 
+    /// Whether the head is readable, and is the last one that was written.
     pub(super) fn has_latest_head(&self) -> bool {
         self.tables.is_latest && self.head().is_some()
     }
@@ -89,7 +91,7 @@ impl Checkpoint {
         lost_value: &Bytes,
     ) -> Result<Candidate, RescueError> {
         let revision = self.last_revision()?;
-        // A rewrite has removed the versions before the compact revision.
+        // Without a head, the compact revision is unknown, and a rewrite may have removed the versions before it.
         let lacks_history = head.is_none() && revision > 1;
         // A crash can leave a part of the last revision, unless the head counts it.
         let may_be_partial = revision > head.as_ref().map_or(1, |head| head.revision);
@@ -108,7 +110,8 @@ impl Checkpoint {
         Ok(candidate)
     }
 
-    /// The state as of this head.
+    /// Builds the state as of `head` from the intact records, and records which data may be lost. A version whose
+    /// value is lost gets the placeholder `lost_value`.
     pub(super) fn load(
         &self,
         head: CheckpointHead,
@@ -125,6 +128,7 @@ impl Checkpoint {
         let mut has_gap = false;
         let mut added = 0;
         let mut lost = Vec::new();
+        // Only versions before the compact revision can be stored in sorted runs.
         let compacted = Revision { main: head.compact_revision, sub: 0 };
         let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
         self.tables.versions(&self.dir, &runs_end, &mut |found| {
@@ -158,13 +162,15 @@ impl Checkpoint {
             added += 1;
         })?;
         let expected = records::revision(&self.tables.last_version).unwrap_or_default();
-        // Gaps only show where versions may be lost. Their number shows whether any is.
+        // Gaps only show where versions may be lost. The version count shows whether any is.
         let expected_count = if last == expected { self.tables.version_count } else { None };
         match expected_count {
             Some(written) if added == written => lost.clear(),
+            // The count differs without a visible gap, so any revision may be affected.
             Some(_) if lost.is_empty() => {
                 record_lost_revisions(&mut lost, Revision::default(), last.main)
             }
+            // The newest versions are lost.
             _ if last < expected => record_lost_revisions(&mut lost, last, expected.main),
             _ => {}
         }
@@ -216,8 +222,10 @@ impl Checkpoint {
     }
 }
 
-/// Adds the changes after the record `last`, up to a revision. The revision of `last` may have had more.
+/// Records that changes may be lost from the version `last` up to the revision `to`, and merges adjacent ranges. The
+/// range includes the revision of `last`, which may have had more changes.
 fn record_lost_revisions(missing: &mut Vec<Missing>, last: Revision, to: i64) {
+    // The first write of a store has revision 2.
     let from = last.main.max(2);
     let to = to.max(from);
     match missing.last_mut() {

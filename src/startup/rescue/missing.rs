@@ -1,4 +1,4 @@
-//! What a rescued snapshot lacks, in words for the operator.
+//! Describes to the operator which data a rescued snapshot lacks.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,21 +22,21 @@ pub enum Missing {
     Revisions {
         /// The first revision that may lack changes.
         from: i64,
-        /// The last one.
+        /// The last revision that may lack changes.
         to: i64,
     },
     /// The history before this revision, because the compact revision is unknown.
     History(i64),
-    /// Leases may be lost, or be those of an earlier time.
+    /// Leases may be lost or stale.
     Leases,
-    /// Users and roles may be lost, or be those of an earlier time.
+    /// Users and roles may be lost or stale.
     Auth {
         /// Whether authentication is enabled in the file.
         is_enabled: bool,
     },
     /// There is no raft log.
     Log {
-        /// Where it was looked for.
+        /// The directory in which the log was expected.
         dir: PathBuf,
         /// The checkpoint's revision.
         revision: i64,
@@ -45,9 +45,9 @@ pub enum Missing {
     Writes {
         /// The last revision in the file.
         revision: i64,
-        /// Why they were not applied.
+        /// Why the entries were not applied.
         cause: String,
-        /// The keys, ranges and leases that the intact ones may have changed.
+        /// The keys, ranges and leases that the intact, unapplied entries may have changed.
         changed: BTreeSet<String>,
     },
 }

@@ -1,7 +1,7 @@
 //! Writes a snapshot file from a data directory that may be damaged: `kvorum snapshot rescue`.
 //!
-//! The data directory is only read. The result is the first of these that lacks nothing, or else the
-//! one that reaches the highest revision:
+//! The data directory is only read, by the `salvage` modules of the log and the storage. The result is the first of
+//! these candidates if it lacks nothing, or else the candidate that reaches the highest revision:
 //!
 //! 1. The checkpoint, and the entries of the raft log that follow it.
 //! 2. The raft log alone, if it was never truncated.
@@ -9,7 +9,7 @@
 //!
 //! An entry is applied only if its effect does not depend on data that is lost.
 //!
-//! If the first of these lacks nothing, a start needs no operator: see `rewrite`.
+//! If the checkpoint lacks nothing, a start repairs it without an operator: see `rewrite`.
 
 mod checkpoint;
 mod missing;
@@ -44,13 +44,13 @@ pub enum RescueError {
          its --wal-dir if it has one", .0.display()
     )]
     NoData(PathBuf),
-    /// The file could be a backup.
+    /// The output file exists. It is not overwritten, because it could be a backup.
     #[error("{} exists: give the data directory, and then the name of a new file", .0.display())]
     Exists(PathBuf),
     /// `--wal-dir` may be mistyped.
     #[error("--wal-dir {} is not a directory: correct it, or leave it out if the raft log is lost", .0.display())]
     NoLogDirectory(PathBuf),
-    /// A server runs.
+    /// A server is using the data directory.
     #[error(
         "{} is in use by a server: stop it first, or run `kvorum snapshot save`", .0.display()
     )]
@@ -61,27 +61,28 @@ pub enum RescueError {
     /// A file cannot be read or written.
     #[error("cannot {action} {}: {error}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system reported.
+        /// The error of the operating system.
         error: io::Error,
     },
-    /// As the checkpoint's error says.
+    /// The checkpoint cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// As the log's error says.
+    /// The log cannot be read.
     #[error(transparent)]
     Log(#[from] LogError),
 }
 
+/// Adds the operation and the path to an error of the operating system.
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RescueError {
     let path = path.to_owned();
     move |error| RescueError::Io { action, path, error }
 }
 
-/// What the snapshot file has, and what it lacks.
+/// The result of a rescue.
 #[derive(Debug)]
 pub struct Rescued {
     /// The store's revision.
@@ -94,7 +95,7 @@ pub struct Rescued {
     pub missing: Vec<Missing>,
 }
 
-/// The directory `member` of kvorum, if `path` is that, its data directory or its `snap/db`.
+/// Finds kvorum's directory `member`. `path` may be that directory, the data directory, or `member/snap/db`.
 pub fn member_dir(path: &Path) -> Option<PathBuf> {
     let path = path.canonicalize().ok()?;
     let is_ours = |dir: &PathBuf| {
@@ -124,6 +125,7 @@ pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescue
         return Err(RescueError::Exists(file.to_owned()));
     }
     let member_dir = member_dir(path).unwrap_or_else(|| path.join("member"));
+    // Report an unreadable directory here. Later steps would treat it as empty.
     files::entries(&member_dir).map_err(failed("read", &member_dir))?;
     let _lock = lock(&member_dir)?;
     let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
@@ -143,7 +145,8 @@ fn lock(member_dir: &Path) -> Result<Option<File>, RescueError> {
     }
 }
 
-/// See the module documentation. `lost_value` stands for the values that are lost.
+/// Builds the three candidates of the module documentation, and returns the best. `lost_value` is the placeholder for
+/// lost values.
 fn best_candidate(
     member_dir: &Path,
     log_dir: &Path,
@@ -159,6 +162,7 @@ fn best_candidate(
         return Err(RescueError::OtherLog(log_dir.to_owned()));
     }
     let mut candidates = Vec::new();
+    // 1. The checkpoint, and the entries that follow it.
     if let (Some(checkpoint), Some(head)) = (&checkpoint, &head) {
         let mut candidate = checkpoint.load(head.clone(), lost_value)?;
         candidate.replay(log.as_ref(), log_dir);
@@ -167,15 +171,18 @@ fn best_candidate(
         }
         candidates.push(candidate);
     }
+    // 2. The log alone, if it was never truncated. This candidate wins a tie.
     if log.is_some_and(|log| log.first_index == Some(BOOTSTRAP.index + 1)) {
         let mut candidate = Candidate::empty(lost_value);
         candidate.replay(salvage::read(log_dir, 0)?.as_ref(), log_dir);
         candidates.insert(0, candidate);
     }
+    // 3. All versions in the checkpoint, if its head is lost or stale.
     if let Some(checkpoint) = checkpoint.filter(|checkpoint| !checkpoint.has_latest_head()) {
         candidates.push(checkpoint.load_all(head, lost_value)?);
     }
-    // Leases and users do not raise the revision. Of equal candidates, the first is chosen.
+    // The applied index counts too, because leases and users do not raise the revision. `rev` makes the first of equal
+    // candidates win.
     let rank = |candidate: &Candidate| {
         (candidate.revision(), candidate.is_complete(), candidate.state.applied().index)
     };
@@ -187,7 +194,7 @@ fn best_candidate(
 pub struct TemporaryDirectory(PathBuf);
 
 impl TemporaryDirectory {
-    /// Creates it below `TMPDIR`.
+    /// Creates a directory in `TMPDIR`.
     ///
     /// # Errors
     /// [`RescueError::Io`].
@@ -200,7 +207,7 @@ impl TemporaryDirectory {
         create().map_err(failed("create a directory in TMPDIR,", &parent))
     }
 
-    /// Its path.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -21,18 +21,18 @@ use crate::raft;
 use crate::state::members::Members;
 use crate::state::{Effects, StateMachine, protocol};
 
-/// A state that the snapshot file can have.
+/// A rescued state that could be written to the snapshot file.
 pub(super) struct Candidate {
     pub(super) state: StateMachine,
-    /// Stands for the values that are lost. No client knows it.
+    /// The placeholder for lost values. It is random, so that it equals no client's value.
     pub(super) lost_value: Bytes,
-    /// Whether the state has such values.
+    /// Whether the state contains the placeholder.
     pub(super) has_lost_values: bool,
-    /// Whether the checkpoint once had a later state. Only the log can replace that.
+    /// Whether the checkpoint once had a later state, which only replaying the log can restore.
     pub(super) is_stale: bool,
     /// Whether the state can be ahead of the log, as after a snapshot from the leader.
     pub(super) may_be_ahead: bool,
-    /// What it lacks, except for values.
+    /// The data that the state lacks, except for lost values.
     pub(super) missing: Vec<Missing>,
 }
 
@@ -61,15 +61,15 @@ impl Candidate {
         self.missing.is_empty() && !self.has_lost_values
     }
 
-    /// Notes that leases, users and roles may be lost or outdated.
+    /// Records that leases, users and roles may be lost or stale.
     pub(super) fn record_stale_tables(&mut self) {
         let auth = Missing::Auth { is_enabled: self.state.auth().is_enabled() };
         self.missing.retain(|missing| *missing != Missing::Leases && *missing != auth);
         self.missing.extend([Missing::Leases, auth]);
     }
 
-    /// Applies the entries that follow the state. A member that is alone acknowledges an entry before
-    /// its log says that it is committed, so all of them count.
+    /// Applies the entries that follow the state, and records in `missing` if some cannot be applied. Entries after the
+    /// stored commit index count too: a single member acknowledges a write before it logs the new commit index.
     pub(super) fn replay(&mut self, log: Option<&Salvaged>, dir: &Path) {
         let missing = match log {
             None => Missing::Log { dir: dir.to_owned(), revision: self.revision() },
@@ -90,12 +90,13 @@ impl Candidate {
         }
     }
 
-    /// Returns why not all entries were applied.
+    /// Applies entries until the log ends, or an entry is lost or may depend on lost data. The error says why not all
+    /// entries were applied.
     fn apply_all(&mut self, log: &Salvaged) -> Result<(), String> {
         let applied = self.state.applied();
         let end_lost = || Err("the end of the raft log is lost".to_owned());
         if log.entries.get(&applied.index).is_some_and(|entry| entry.term != applied.term) {
-            // A snapshot from the leader has replaced these entries, or a record that is lost has.
+            // The log conflicts with the state. A snapshot from the leader, or a lost record, has replaced its entries.
             return if self.may_be_ahead && !log.lacks_end { Ok(()) } else { end_lost() };
         }
         for index in applied.index.saturating_add(1)..=log.last_index {
@@ -156,7 +157,7 @@ impl Candidate {
     }
 }
 
-/// A new [`Candidate::lost_value`].
+/// Generates a random placeholder for [`Candidate::lost_value`].
 pub(super) fn lost_value() -> io::Result<Bytes> {
     let mut value = [0; 32];
     getrandom::fill(&mut value)?;
@@ -168,6 +169,7 @@ pub(super) fn lost_key(kv: &Bytes, lost_value: &Bytes) -> Option<Bytes> {
     KeyValue::decode(kv.clone()).ok().filter(|kv| kv.value == lost_value).map(|kv| kv.key)
 }
 
+/// Decodes the command of an entry; `None` if the entry has none.
 fn command(entry: &Entry) -> Result<Option<Command>, String> {
     let Some(command) = raft::command(entry) else { return Ok(None) };
     let unknown =
@@ -175,6 +177,7 @@ fn command(entry: &Entry) -> Result<Option<Command>, String> {
     protocol::decode(command).map(Some).map_err(unknown)
 }
 
+/// The operations of both branches of a transaction.
 fn operations(txn: &TxnRequest) -> impl Iterator<Item = &request_op::Request> {
     txn.success.iter().chain(&txn.failure).filter_map(|operation| operation.request.as_ref())
 }

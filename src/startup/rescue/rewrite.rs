@@ -3,6 +3,8 @@
 //! Much of sled's file is copies and earlier states of records. Damage there loses nothing, and neither does damage
 //! in a compacted value. A crash can leave such a file too. The new checkpoint has the state of the old one, and
 //! replaces it atomically. The raft log is not opened.
+//!
+//! Each record has an envelope by which it is found without sled. The rewrite happens only if all records are found.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,8 +16,8 @@ use crate::snapshot::state_lock::StateLock;
 use crate::startup::error::OpenError;
 use crate::storage::{DiskGenerations, SledLimit, StorageError, Table, Tables, counted_bytes};
 
-/// Returns whether it has removed the cause of `error`. The old checkpoint is not changed, and stays
-/// until the caller has opened the new one. Blocks.
+/// Rewrites the checkpoint if `error` reports damage that has lost no data, and returns whether it did. The old
+/// checkpoint is not changed, and stays until the caller has opened the new one. Blocks.
 ///
 /// # Errors
 /// An I/O error.

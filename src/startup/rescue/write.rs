@@ -15,7 +15,7 @@ use crate::pb::mvccpb::KeyValue;
 use crate::snapshot::save::Save;
 use crate::snapshot::state_lock::StateLock;
 
-/// Creates `path`. A lost value becomes a delete, so that its key does not get an earlier value.
+/// Writes the snapshot file at `path`. A lost value becomes a delete, so that its key does not get an earlier value.
 pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, RescueError> {
     let Candidate { state, lost_value, missing: other_missing, .. } = candidate;
     let state = Arc::new(StateLock::new(state));

@@ -23,7 +23,7 @@ pub const RESTORED: LogId = LogId { index: BOOTSTRAP.index + 1, term: BOOTSTRAP.
 /// Key versions are written in batches of at most this many bytes or records.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 const BATCH_RECORDS_MAX: usize = 1 << 16;
-/// Progress is reported after each of so many records.
+/// The number of records between two progress reports.
 const RECORDS_PER_PROGRESS: u64 = 4096;
 
 /// The properties of a new member that the database does not have, or that differ from it.
@@ -58,7 +58,7 @@ impl NewMember {
         }
     }
 
-    /// Writes its first checkpoint. `progress` receives the number of key versions that were written.
+    /// Writes the member's first checkpoint. `progress` receives the number of key versions that were written.
     pub(crate) fn write_checkpoint(
         &self,
         source: &Source,
@@ -87,6 +87,7 @@ impl NewMember {
             Err(CopyError::Storage(error)) => return Err(error.into()),
             Err(CopyError::Decode(error)) => return Err(file.content_error(error).into()),
         };
+        // The second pass must have read the same data as the first, in `Source::open`.
         if read.rolling != contents.rolling || read.records != contents.records {
             return Err(StageError::Changed(file.path().to_owned()));
         }
@@ -153,7 +154,7 @@ impl NewMember {
 }
 
 impl StagingDirectory {
-    /// Writes the checkpoint, the log and the mark that the staging directory is complete.
+    /// Writes the checkpoint, the log, and finally `CURRENT`, which marks the staging directory as complete.
     /// `log_dir` is the log directory if it is outside the member directory. `progress` receives
     /// the number of key versions that were written.
     ///
@@ -177,6 +178,7 @@ impl StagingDirectory {
         Ok(())
     }
 
+    /// Creates the raft log with the member's entries, and the files that make etcd refuse the directory.
     fn create_log(
         &mut self,
         member: &NewMember,
@@ -184,6 +186,7 @@ impl StagingDirectory {
         fsync: bool,
     ) -> Result<(), StageError> {
         let dir = log_dir.map_or_else(|| self.dir.join("wal"), Path::to_owned);
+        // Remember what `drop` must remove if this attempt fails.
         if !dir.exists() {
             self.created_dirs.push(dir.clone());
         } else if !Log::exists(&dir)? {
@@ -204,6 +207,7 @@ impl StagingDirectory {
             return Err(StageError::LogInUse(dir));
         }
         let HardState { term, vote, commit } = member.hard_state;
+        // The commit index must not exceed the last entry, so its final value is written after the entries.
         log.install(member.log_start, HardState { term, vote, commit: member.log_start.index })?;
         for entry in &member.entries {
             let appended = log.append(std::slice::from_ref(entry), None)?;
@@ -223,7 +227,7 @@ impl StagingDirectory {
     }
 }
 
-/// The errors while the database is copied.
+/// An error while the database is copied to the checkpoint.
 enum CopyError {
     Storage(StorageError),
     Decode(DecodeError),

@@ -16,7 +16,7 @@
 //! locked meanwhile ([`Claim`]), so a `member.new` that is found is never still in use.
 //!
 //! The database is read twice. The first pass writes nothing and finds all errors in the database
-//! ([`Source::open`]).
+//! ([`Source::open`]). `--initial-snapshot` reads and copies its file with the same code, without a staging directory.
 
 mod fill;
 mod source;
@@ -165,6 +165,7 @@ pub fn complete(data_dir: &Path) -> io::Result<bool> {
     Ok(false)
 }
 
+/// Durably renames the staging directory to `member`.
 fn rename_to_member(data_dir: &Path) -> io::Result<()> {
     // A restore adds its list of files last, and a killed one may not have synced `CURRENT`.
     files::sync_directory(&data_dir.join(STAGING))?;

@@ -19,7 +19,7 @@ pub struct Source {
     pub(super) database: Database,
     /// The content of the database, without the keys.
     pub contents: Contents,
-    /// The size of the versions.
+    /// The total size of the key versions.
     versions_bytes: u64,
 }
 
@@ -27,8 +27,7 @@ impl Source {
     /// Reads the whole file. Writes nothing and does not keep the keys.
     ///
     /// # Errors
-    /// The checksum, a page or a row is invalid, or a newer etcd wrote the file. The caller has to
-    /// check whether authentication is enabled.
+    /// The checksum, a page or a row is invalid, or a newer etcd wrote the file.
     pub fn open(path: &Path, skip_hash_check: bool) -> Result<Source, StageError> {
         let file = SnapshotFile::open(path)?;
         // Both checks take about the same time, so they run in parallel. A wrong checksum is
@@ -56,7 +55,7 @@ impl Source {
         Ok(Source { file, database, contents, versions_bytes })
     }
 
-    /// What its records count for a [`SledLimit`](crate::storage::SledLimit).
+    /// The bytes that the records are charged against a [`SledLimit`](crate::storage::SledLimit).
     pub(in crate::startup) fn counted_bytes(&self) -> u64 {
         counted_bytes(
             self.contents.records + self.contents.leases.len() as u64,
