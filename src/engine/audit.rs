@@ -22,10 +22,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits the messages about denied requests.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<Denied>);
+pub(crate) struct Audit(Mutex<DenialWindow>);
 
 #[derive(Default)]
-struct Denied {
+struct DenialWindow {
     since: Option<Instant>,
     count: u32,
 }
@@ -38,7 +38,7 @@ impl Audit {
         let mut omitted = 0;
         if denied.since.is_none_or(|since| since.elapsed() >= INTERVAL) {
             omitted = denied.count.saturating_sub(DENIED_MAX);
-            *denied = Denied { since: Some(Instant::now()), count: 0 };
+            *denied = DenialWindow { since: Some(Instant::now()), count: 0 };
         }
         denied.count += 1;
         (denied.count <= DENIED_MAX, omitted)
@@ -94,16 +94,16 @@ impl Audit {
 impl Engine {
     /// Logs a request that was denied to a client, who has proved to be `identity`. Other errors are
     /// not logged.
-    pub(super) fn note_denied(&self, error: &Error, identity: Option<&Identity>) {
-        self.note(error, identity, None);
+    pub(super) fn log_denied(&self, error: &Error, identity: Option<&Identity>) {
+        self.log_if_denial(error, identity, None);
     }
 
     /// The same for a client that tried to log in as this user.
-    pub(super) fn note_denied_login(&self, error: &Error, login: Option<&str>) {
-        self.note(error, None, login);
+    pub(super) fn log_denied_login(&self, error: &Error, login: Option<&str>) {
+        self.log_if_denial(error, None, login);
     }
 
-    fn note(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
+    fn log_if_denial(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
         let Some(client) = self.client.as_ref().filter(|_| Audit::is_denial(error)) else { return };
         let (is_logged, omitted) = self.parts.audit.count();
         if !is_logged {
@@ -143,7 +143,7 @@ impl Engine {
         let (engine, work) = (self.clone(), work(self.clone(), identity.clone()));
         let task = task::spawn(async move {
             let changed = work.await;
-            engine.note_change(change, &subject, identity.as_ref(), changed.as_ref().err());
+            engine.log_change(change, &subject, identity.as_ref(), changed.as_ref().err());
             changed
         });
         // This fails only if the runtime shuts down.
@@ -151,7 +151,7 @@ impl Engine {
     }
 
     /// Logs a change that succeeded, or whose result is unknown.
-    fn note_change(
+    fn log_change(
         &self,
         change: &str,
         subject: &str,

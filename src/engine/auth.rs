@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
-use super::caller::check_current;
+use super::caller::check_auth_revision;
 use super::commit::response;
 use super::{Engine, Snapshot};
 use crate::auth::tokens::Tokens;
@@ -105,7 +105,7 @@ impl Engine {
         self.linearizable_barrier().await?;
         let AuthenticateRequest { name, password } = request;
         let token = self.login(&name, password).await;
-        let token = token.inspect_err(|error| self.note_login(error, &name))?;
+        let token = token.inspect_err(|error| self.log_failed_login(error, &name))?;
         Ok(AuthenticateResponse { header: Some(self.header()), token })
     }
 
@@ -124,21 +124,21 @@ impl Engine {
             Err(Error::AuthNotEnabled) => return self.begin_snapshot().await,
             // `--auth-token` allows no passwords.
             Ok(_) if matches!(self.parts.tokens, Tokens::None) => return Err(Error::AuthFailed),
-            verified => verified.inspect_err(|error| self.note_login(error, &name))?.1,
+            verified => verified.inspect_err(|error| self.log_failed_login(error, &name))?.1,
         };
         let identity = Identity { user: name, auth_revision };
         let check = || {
             let state = self.outline();
-            check_current(&state.auth, Some(&identity))?;
+            check_auth_revision(&state.auth, Some(&identity))?;
             state.authorize(Some(&identity), Access::Root)
         };
-        check().inspect_err(|error| self.note_denied(error, Some(&identity)))?;
+        check().inspect_err(|error| self.log_denied(error, Some(&identity)))?;
         let snapshot = self.for_member().begin_snapshot().await?;
         check().map(|()| snapshot)
     }
 
-    fn note_login(&self, error: &Error, name: &str) {
-        self.note_denied_login(error, Some(name).filter(|name| name.len() <= NAME_BYTES_MAX));
+    fn log_failed_login(&self, error: &Error, name: &str) {
+        self.log_denied_login(error, Some(name).filter(|name| name.len() <= NAME_BYTES_MAX));
     }
 
     /// Returns the hash of the password, and the auth revision at which it was read.
@@ -201,7 +201,7 @@ impl Engine {
         let identity = self.authorize(Access::Root)?;
         let password = std::mem::take(&mut request.password);
         if request.options.is_none_or(|options| !options.no_password) {
-            request.hashed_password = self.hashed(password).await?;
+            request.hashed_password = self.hash_password(password).await?;
         }
         let name = request.name.clone();
         let change = Change::UserAdd(request);
@@ -220,7 +220,7 @@ impl Engine {
         let identity = self.authorize(Access::Root)?;
         let password = std::mem::take(&mut request.password);
         if !password.is_empty() {
-            request.hashed_password = self.hashed(password).await?;
+            request.hashed_password = self.hash_password(password).await?;
         }
         let name = request.name.clone();
         let change = Change::UserChangePassword(request);
@@ -229,7 +229,7 @@ impl Engine {
     }
 
     /// A password's hash, in the encoding that requests have it in.
-    async fn hashed(&self, password: String) -> Result<String, Error> {
+    async fn hash_password(&self, password: String) -> Result<String, Error> {
         Ok(STANDARD.encode(self.parts.passwords.hash(password).await?))
     }
 

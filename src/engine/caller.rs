@@ -86,22 +86,22 @@ impl Engine {
         if self.parts.is_absent.load(Ordering::Relaxed) {
             return Err(Error::Unimplemented(crate::advice::ONLY_IN_PROCESS));
         }
-        let has_proof = client.token.is_some() || client.common_name.is_some();
-        if !has_proof || !self.parts.shared.published.is_auth_enabled() {
+        let has_credentials = client.token.is_some() || client.common_name.is_some();
+        if !has_credentials || !self.parts.shared.published.is_auth_enabled() {
             return Ok(Some(Identity::default()));
         }
-        let proved = self.proved(client).ok_or(Error::InvalidAuthToken);
-        proved.map(Some).inspect_err(|error| self.note_denied(error, None))
+        let identity = self.verify_credentials(client).ok_or(Error::InvalidAuthToken);
+        identity.map(Some).inspect_err(|error| self.log_denied(error, None))
     }
 
     /// The name of a client's user, for the log. Empty if it has proved none.
     pub(crate) fn user_of(&self, client: &Credentials) -> String {
         let is_enabled = self.parts.shared.published.is_auth_enabled();
-        is_enabled.then(|| self.proved(client)).flatten().unwrap_or_default().user
+        is_enabled.then(|| self.verify_credentials(client)).flatten().unwrap_or_default().user
     }
 
     /// Returns `None` if the client's token is invalid.
-    pub(super) fn proved(&self, client: &Credentials) -> Option<Identity> {
+    pub(super) fn verify_credentials(&self, client: &Credentials) -> Option<Identity> {
         let auth = &self.outline().auth;
         if !auth.is_enabled() {
             return Some(Identity::default());
@@ -130,7 +130,7 @@ impl Engine {
         let identity = self.identity()?;
         if identity.is_some() && self.parts.shared.published.is_auth_enabled() {
             let allowed = self.outline().authorize(identity.as_ref(), access);
-            allowed.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
+            allowed.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
         }
         Ok(identity)
     }
@@ -143,7 +143,7 @@ impl Engine {
         let identity = self.identity()?;
         if let Some(identity) = &identity {
             let allowed = self.check_access(identity, access).await;
-            allowed.inspect_err(|error| self.note_denied(error, Some(identity)))?;
+            allowed.inspect_err(|error| self.log_denied(error, Some(identity)))?;
         }
         Ok(identity)
     }
@@ -199,12 +199,15 @@ impl Engine {
 /// Checks that no user or role changed since the identity was proved. As in etcd, a read ends with
 /// this check. Without it, a read of several steps could return keys that the client may no longer
 /// read. A JSON Web Token can also have a later revision, such as one from before a restore.
-pub(super) fn check_current(auth: &AuthStore, identity: Option<&Identity>) -> Result<(), Error> {
+pub(super) fn check_auth_revision(
+    auth: &AuthStore,
+    identity: Option<&Identity>,
+) -> Result<(), Error> {
     // A client that has proved nothing has no revision.
-    let is_other = |identity: &Identity| {
+    let has_other_revision = |identity: &Identity| {
         identity.auth_revision != 0 && identity.auth_revision != auth.revision()
     };
-    if auth.is_enabled() && identity.is_some_and(is_other) {
+    if auth.is_enabled() && identity.is_some_and(has_other_revision) {
         return Err(Error::AuthOldRevision);
     }
     Ok(())

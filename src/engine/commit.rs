@@ -32,11 +32,11 @@ impl Engine {
         identity: Option<Identity>,
         request: Request,
     ) -> Result<Response, Error> {
-        self.commit_in(self.trace(), identity, request).await
+        self.commit_traced(self.trace(), identity, request).await
     }
 
     /// Like [`Engine::commit`], for a request with its own span.
-    pub(super) async fn commit_in(
+    pub(super) async fn commit_traced(
         &self,
         trace: Option<&Trace>,
         identity: Option<Identity>,
@@ -50,13 +50,14 @@ impl Engine {
         let mut response = proposed.map_err(|error| {
             if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
                 // Determined again, because copying it for each write would cost more.
-                let identity = self.client.as_ref().and_then(|client| self.proved(client));
-                self.note_denied(&error, identity.as_ref());
+                let identity =
+                    self.client.as_ref().and_then(|client| self.verify_credentials(client));
+                self.log_denied(&error, identity.as_ref());
             }
-            self.explained(error, began)
+            self.refine_timeout(error, began)
         })?;
         if let Some(header) = response.header_mut() {
-            self.complete(header);
+            self.fill_header(header);
         }
         Ok(response)
     }
@@ -75,7 +76,7 @@ impl Engine {
 
     /// Returns `error`, or a more specific error if the request that began at `began` timed out
     /// because connections were lost.
-    fn explained(&self, error: Error, began: Instant) -> Error {
+    fn refine_timeout(&self, error: Error, began: Instant) -> Error {
         if error != Error::Timeout {
             return error;
         }
@@ -83,7 +84,7 @@ impl Engine {
         let members: Vec<u64> = self.member_records().iter().map(|member| member.id).collect();
         let is_connected =
             |id| self.parts.peers.active_since(id).is_some_and(|since| since < began);
-        if is_cut_off(self.member_id(), leader, &members, is_connected) {
+        if is_partitioned(self.member_id(), leader, &members, is_connected) {
             Error::TimeoutConnectionLost
         } else {
             error
@@ -104,7 +105,12 @@ pub(super) fn unexpected(expected: &str, response: &Response) -> Error {
 
 /// Whether `this` member has lost the connection to the leader or, if it is the leader itself, to a
 /// majority since the request began. False if there is no known leader (0).
-fn is_cut_off(this: u64, leader: u64, members: &[u64], is_connected: impl Fn(u64) -> bool) -> bool {
+fn is_partitioned(
+    this: u64,
+    leader: u64,
+    members: &[u64],
+    is_connected: impl Fn(u64) -> bool,
+) -> bool {
     if leader == 0 {
         false
     } else if leader == this {
@@ -131,9 +137,9 @@ mod tests {
             (2, &[], true),
         ];
         for (leader, connected, cut_off) in cases {
-            let found = is_cut_off(1, leader, &members, |id| connected.contains(&id));
+            let found = is_partitioned(1, leader, &members, |id| connected.contains(&id));
             assert_eq!(found, cut_off, "leader {leader}, connected to {connected:?}");
         }
-        assert!(!is_cut_off(1, 1, &[1], |_| false), "a lone member reaches all there are");
+        assert!(!is_partitioned(1, 1, &[1], |_| false), "a lone member reaches all there are");
     }
 }

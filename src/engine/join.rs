@@ -52,7 +52,7 @@ impl Engine {
         Ok(match step {
             Step::Add(max_learners) => {
                 let request = MemberAddRequest { peer_ur_ls: node.peer_urls, is_learner: true };
-                let added = client.add_within(request, max_learners).await?;
+                let added = client.add_member_with_limit(request, max_learners).await?;
                 Outcome::Added(added.member.must("the response has the new member").id)
             }
             Step::Remove(id) => {

@@ -54,7 +54,7 @@ impl Engine {
         let access = Access::Read(&key, &range_end);
         let begin =
             |store: &Store| RangeScan::new(request, store.revision(), store.compact_revision());
-        let scanned = self.scanned(access, begin, RangeScan::at, RangeScan::step).await;
+        let scanned = self.run_scan(access, begin, RangeScan::at, RangeScan::step).await;
         let read = match scanned {
             Ok(scan) => self.read_records(ListAnswer { range: scan.finish(), may_encode }).await,
             Err(error) => Err(error),
@@ -63,7 +63,7 @@ impl Engine {
         metrics.server_range_duration_seconds.observe(read.is_ok(), began.elapsed());
         metrics.mvcc_range_total.inc();
         let mut list = read?;
-        self.complete(&mut list.response.header);
+        self.fill_header(&mut list.response.header);
         Ok(list)
     }
 
@@ -77,9 +77,9 @@ impl Engine {
         check::check_put(&request)?;
         let span = self.span("put", || spans::put(&request));
         let identity = self.authorize(Access::User)?;
-        self.reserve(check::put_cost(&request)).await?;
+        self.reserve_space(check::put_cost(&request)).await?;
         let request = Request::Put(request);
-        let put = response!(Put, self.commit_in(span.as_deref(), identity, request).await?)?;
+        let put = response!(Put, self.commit_traced(span.as_deref(), identity, request).await?)?;
         self.read_records(put).await
     }
 
@@ -97,7 +97,7 @@ impl Engine {
         let identity = self.authorize(Access::User)?;
         let request = Request::DeleteRange(request);
         let allowance = self.reserve_response(identity.as_ref(), &request).await?;
-        let committed = self.commit_in(span.as_deref(), identity, request).await?;
+        let committed = self.commit_traced(span.as_deref(), identity, request).await?;
         self.respond_to_write(response!(DeleteRange, committed)?, allowance).await
     }
 
@@ -115,11 +115,11 @@ impl Engine {
         } else {
             let identity = self.authorize(Access::User)?;
             if check::txn_has_put(&request) {
-                self.reserve(check::txn_write_cost(&request)).await?;
+                self.reserve_space(check::txn_write_cost(&request)).await?;
             }
             let request = Request::Txn(request);
             let allowance = self.reserve_response(identity.as_ref(), &request).await?;
-            let committed = self.commit_in(span.as_deref(), identity, request).await?;
+            let committed = self.commit_traced(span.as_deref(), identity, request).await?;
             self.respond_to_write(response!(Txn, committed)?, allowance).await?
         };
         self.parts.shared.metrics.mvcc_txn_total.inc();
@@ -142,13 +142,13 @@ impl Engine {
         let durations = &self.parts.shared.metrics.server_request_duration_seconds;
         durations.observe(Op::ReadonlyTxn, scanned.is_ok(), began.elapsed());
         let mut response = self.read_records(scanned?.finish()).await?;
-        self.complete(&mut response.header);
+        self.fill_header(&mut response.header);
         Ok(response)
     }
 
     async fn scan_txn(&self, request: &TxnRequest) -> Result<TxnScan, Error> {
         let begin = |store: &Store| TxnScan::new(store, request);
-        self.scanned(Access::Txn(request), begin, TxnScan::at, TxnScan::step).await
+        self.run_scan(Access::Txn(request), begin, TxnScan::at, TxnScan::step).await
     }
 
     /// Compacts the history before a revision. With `physical`, this returns only after the
@@ -161,7 +161,8 @@ impl Engine {
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
         let span = self.span("compact", || spans::compact(&request));
         let identity = self.authorize(Access::Root)?;
-        let committing = self.commit_in(span.as_deref(), identity, Request::Compaction(request));
+        let committing =
+            self.commit_traced(span.as_deref(), identity, Request::Compaction(request));
         let compacted = committing.await;
         if request.physical && matches!(compacted, Ok(_) | Err(Error::Compacted)) {
             // As in etcd, a repeated compaction waits until the first one has finished.

@@ -13,7 +13,7 @@ use crate::peer::Client;
 use crate::state::Access;
 
 /// Pause before a failed call to the leader is retried; etcd's value.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Watches of the library that require a leader end after so many election timeouts without one, as gRPC
 /// streams do.
@@ -38,81 +38,82 @@ impl Engine {
 
     /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`].
     pub(crate) async fn leader_lost(self) {
-        let patience = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
+        let timeout = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
         let mut role = self.parts.shared.published.role.subscribe();
         // The sender lives as long as the engine.
         while role.wait_for(|role| role.leader == 0).await.is_ok() {
             let found = role.wait_for(|role| role.leader != 0);
-            if tokio::time::timeout(patience, found).await.is_err() {
+            if tokio::time::timeout(timeout, found).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Has the leader answer a request: with `here` if this member is the leader, otherwise with
-    /// `there`, on behalf of `identity`. Waits for a leader and retries as soon as there is another one,
+    /// Has the leader answer a request: with `local` if this member is the leader, otherwise with
+    /// `forward`, on behalf of `identity`. Waits for a leader and retries as soon as there is another one,
     /// up to the request timeout.
-    pub(super) async fn at_leader<T, Here, There>(
+    pub(super) async fn run_on_leader<T, Local, Forward>(
         &self,
         identity: Option<&Identity>,
-        here: impl Fn() -> Here,
-        there: impl Fn(Client) -> There,
+        local: impl Fn() -> Local,
+        forward: impl Fn(Client) -> Forward,
     ) -> Result<T, Error>
     where
-        Here: Future<Output = Result<T, Error>>,
-        There: Future<Output = Result<T, Option<Error>>>,
+        Local: Future<Output = Result<T, Error>>,
+        Forward: Future<Output = Result<T, Option<Error>>>,
     {
         Error::check_runtime()?;
         let deadline = Instant::now() + self.request_timeout();
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
-        let waits = !self.parts.shared.policies.abandon_unresponsive_leader;
-        let mut silent = None;
+        let waits_for_leader = !self.parts.shared.policies.abandon_unresponsive_leader;
+        let mut unresponsive = None;
         loop {
             let has_stopped = *stopped.borrow();
             // In this order, a call that need not wait sets no timer.
             let (leader, term) = tokio::select! {
                 biased;
-                role = role.wait_for(|role| role.leader != 0 || silent.is_some()), if !has_stopped => {
-                    role.map(|role| (silent.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
+                role = role.wait_for(|role| role.leader != 0 || unresponsive.is_some()), if !has_stopped => {
+                    role.map(|role| (unresponsive.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
                 () = tokio::time::sleep_until(deadline) => return Err(Error::NoLeader),
             };
-            let asked = async {
+            let attempt = async {
                 if leader == self.member_id() {
-                    return here().await;
+                    return local().await;
                 }
                 let _slow = paused_clock::slow_down();
                 let client = self.parts.peers.client_for(leader, identity);
                 let began = Instant::now();
                 // This future is large. Without the box, the leader would copy its space for each call.
-                let answer = Box::pin(there(client.ok_or(Error::NotLeader)?)).await;
-                let is_slow =
-                    silent.is_some() || began.elapsed() > self.parts.limits.election_timeout / 2;
-                silent = Some(leader).filter(|_| waits && is_slow && matches!(answer, Err(None)));
+                let answer = Box::pin(forward(client.ok_or(Error::NotLeader)?)).await;
+                let is_slow = unresponsive.is_some()
+                    || began.elapsed() > self.parts.limits.election_timeout / 2;
+                unresponsive = Some(leader)
+                    .filter(|_| waits_for_leader && is_slow && matches!(answer, Err(None)));
                 // A member that does not answer may no longer be the leader.
                 let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
-                answer.inspect_err(|error| self.note_denied(error, identity))
+                answer.inspect_err(|error| self.log_denied(error, identity))
             };
             let answer = tokio::select! {
                 biased;
-                answer = tokio::time::timeout_at(deadline, asked) => answer,
+                answer = tokio::time::timeout_at(deadline, attempt) => answer,
                 // The call to a leader that hangs would fail only when its connection is given up.
                 Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
-                    if leader != self.member_id() && !waits => continue,
+                    if leader != self.member_id() && !waits_for_leader => continue,
             };
             match answer {
                 Err(_) => return Err(Error::Timeout),
                 Ok(Err(Error::NotLeader | Error::NoLeader | Error::LeaderChanged)) => {
-                    if Instant::now() + RETRY_PAUSE >= deadline {
+                    if Instant::now() + RETRY_BACKOFF >= deadline {
                         return Err(Error::Timeout);
                     }
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                 }
                 // The leader is stopping, but this member is not: retry with the next leader.
                 Ok(Err(Error::Stopped)) if leader != self.member_id() => {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_BACKOFF).await;
                 }
                 Ok(answered) => return answered,
             }

@@ -29,18 +29,18 @@ impl Engine {
         request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Error> {
         consume_budget().await;
-        self.tasks_check()?;
+        self.check_tasks_running()?;
         let identity = self.authorize(Access::User)?;
         let limits = &self.parts.limits;
         let min = lease::min_ttl_secs(limits.heartbeat, limits.election_ticks());
         // A TTL above the maximum is refused when the command is applied, after the check for
         // alarms, as in etcd.
         let ttl = request.ttl.max(min);
-        self.reserve(check::LEASE_COST_BYTES).await?;
+        self.reserve_space(check::LEASE_COST_BYTES).await?;
         let id = if request.id == 0 { random_lease_id()? } else { request.id };
         let span = self.span("lease_grant", || spans::lease_grant(id, request.ttl));
         let request = Request::LeaseGrant(LeaseGrantRequest { ttl, id });
-        response!(LeaseGrant, self.commit_in(span.as_deref(), identity, request).await?)
+        response!(LeaseGrant, self.commit_traced(span.as_deref(), identity, request).await?)
     }
 
     /// Revokes a lease and deletes its keys, in one revision.
@@ -54,7 +54,7 @@ impl Engine {
         let span = self.span("lease_revoke", || spans::lease(request.id));
         let identity = self.authorize(Access::User)?;
         let request = Request::LeaseRevoke(request);
-        response!(LeaseRevoke, self.commit_in(span.as_deref(), identity, request).await?)
+        response!(LeaseRevoke, self.commit_traced(span.as_deref(), identity, request).await?)
     }
 
     /// Renews a lease at the leader. A TTL of 0 in the response means that the lease does not
@@ -64,7 +64,7 @@ impl Engine {
     /// [`Error::Timeout`], [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         consume_budget().await;
-        self.tasks_check()?;
+        self.check_tasks_running()?;
         let _span = self.span("lease_renew", || spans::lease(id));
         let identity = self.authorize_lease(Access::WriteLease(id)).await?;
         let header = Some(self.header());
@@ -75,12 +75,13 @@ impl Engine {
             shared.metrics.debugging_lease_renewed_total.inc();
             return Ok(LeaseKeepAliveResponse { header, id, ttl });
         }
-        let there = |mut client: Client| async move {
+        let forward = |mut client: Client| async move {
             refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
         };
         // Boxed, so that the usual call stays small.
         let response =
-            Box::pin(self.at_leader(identity.as_ref(), || self.keep_alive_here(id), there)).await?;
+            Box::pin(self.run_on_leader(identity.as_ref(), || self.keep_alive_here(id), forward))
+                .await?;
         Ok(LeaseKeepAliveResponse { header, ..response })
     }
 
@@ -105,16 +106,16 @@ impl Engine {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         consume_budget().await;
-        self.tasks_check()?;
+        self.check_tasks_running()?;
         let identity = self.authorize_lease(Engine::time_to_live_access(request)).await?;
-        let there = |mut client: Client| async move {
+        let forward = |mut client: Client| async move {
             refusal::answered(client.lease_time_to_live(request).await)
         };
-        let here = || self.time_to_live_here(request);
-        let asked = self.at_leader(identity.as_ref(), here, there);
+        let local = || self.time_to_live_here(request);
+        let pending = self.run_on_leader(identity.as_ref(), local, forward);
         let response = match &self.call {
-            None => asked.await?,
-            Some(call) => call.unless_refused(asked).await?,
+            None => pending.await?,
+            Some(call) => call.unless_refused(pending).await?,
         };
         if identity.is_some() && !response.keys.is_empty() {
             // The leader may have known more keys, users and roles than this member.
@@ -125,7 +126,7 @@ impl Engine {
                     response.keys.iter().try_for_each(|key| may(Access::Read(key, b"")))
                 })
             });
-            allowed.await.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
+            allowed.await.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
         }
         Ok(LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
     }
@@ -151,8 +152,9 @@ impl Engine {
         };
         let read = self.parts.shared.read(|state| {
             if let Some(lease) = state.lessor().get(id) {
-                let left = self.parts.shared.leases.remaining(id).ok_or(Error::LeaderChanged)?;
-                response.ttl = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
+                let remaining =
+                    self.parts.shared.leases.remaining(id).ok_or(Error::LeaderChanged)?;
+                response.ttl = i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX);
                 response.granted_ttl = lease.ttl_secs();
                 if request.keys {
                     response.keys = lease.keys().cloned().collect();
@@ -180,8 +182,8 @@ impl Engine {
         }
         // Look up each lease separately and without the state's lock, so that keepalives and writes
         // can continue.
-        let left = |id| (self.parts.shared.leases.remaining(id), id);
-        let mut leases: Vec<(Option<Duration>, i64)> = ids.into_iter().map(left).collect();
+        let remaining = |id| (self.parts.shared.leases.remaining(id), id);
+        let mut leases: Vec<(Option<Duration>, i64)> = ids.into_iter().map(remaining).collect();
         leases.sort_unstable();
         let leases = leases.into_iter().map(|(_, id)| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.header()), leases })
@@ -205,7 +207,7 @@ impl Engine {
                 })
                 .map(|()| ids.len() - before == LEASES_PER_STEP)
         });
-        listed.await.inspect_err(|error| self.note_denied(error, identity))
+        listed.await.inspect_err(|error| self.log_denied(error, identity))
     }
 }
 

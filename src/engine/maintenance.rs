@@ -98,7 +98,7 @@ impl Engine {
             Ok((HashJob::new(hash, &self.parts.shared.pins), state.hash_of_rest()))
         });
         let (job, rest) = begun.await?;
-        let keys = self.work_out(job).await?;
+        let keys = self.compute_hash(job).await?;
         Ok(HashResponse { header: Some(self.header()), hash: rest.after(keys.hash) })
     }
 
@@ -110,9 +110,9 @@ impl Engine {
         consume_budget().await;
         self.authorize(Access::Root)?;
         let began = Instant::now();
-        let kept = self.parts.hashes.get(request.revision).await;
-        let KeyValueHash { hash, compact_revision, revision } = match kept {
-            Some(kept) => kept,
+        let cached = self.parts.hashes.get(request.revision).await;
+        let KeyValueHash { hash, compact_revision, revision } = match cached {
+            Some(cached) => cached,
             None => self.hash_keys(request.revision).await?,
         };
         let durations = &self.parts.shared.metrics.mvcc_hash_rev_duration_seconds;
@@ -138,15 +138,15 @@ impl Engine {
             }
             Ok(HashJob::new(store.hash_kv_begin(at), &self.parts.shared.pins))
         });
-        self.work_out(job.await?).await
+        self.compute_hash(job.await?).await
     }
 
     /// Computes a hash on a thread that may block.
-    async fn work_out(&self, job: HashJob) -> Result<KeyValueHash, Error> {
+    async fn compute_hash(&self, job: HashJob) -> Result<KeyValueHash, Error> {
         let engine = self.clone();
-        let worked = task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));
-        let hashed = worked.await.map_err(|_| Error::Stopped)?;
-        hashed.inspect_err(|error| self.note_unreadable(error))
+        let hashing = task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));
+        let hashed = hashing.await.map_err(|_| Error::Stopped)?;
+        hashed.inspect_err(|error| self.stop_if_unreadable(error))
     }
 
     /// Rewrites the checkpoint to return the space of deleted and compacted data to the filesystem.
@@ -160,8 +160,8 @@ impl Engine {
         consume_budget().await;
         self.authorize(Access::Root)?;
         let (done, written) = oneshot::channel();
-        let asked = self.parts.checkpoint.send(CheckpointTask::Rewrite(done));
-        asked.map_err(|_| Error::Stopped)?;
+        let sent = self.parts.checkpoint.send(CheckpointTask::Rewrite(done));
+        sent.map_err(|_| Error::Stopped)?;
         written.await.unwrap_or(Err(Error::Stopped))?;
         Ok(DefragmentResponse::default())
     }

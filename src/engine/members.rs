@@ -98,10 +98,10 @@ impl Engine {
     /// [`Error::NotEnoughStartedMembers`] and [`Error::UnhealthyCluster`]; no response from the
     /// cluster.
     pub async fn member_add(&self, request: MemberAddRequest) -> Result<MemberAddResponse, Error> {
-        self.add_within(request, self.parts.limits.max_learners).await
+        self.add_member_with_limit(request, self.parts.limits.max_learners).await
     }
 
-    pub(super) async fn add_within(
+    pub(super) async fn add_member_with_limit(
         &self,
         request: MemberAddRequest,
         max_learners: u64,
@@ -111,7 +111,7 @@ impl Engine {
         let identity = self.authorize(Access::Root)?;
         peer_urls.sort_unstable();
         let is_learner = request.is_learner;
-        self.strictly(|view| view.may_add(is_learner))?;
+        self.check_strict_reconfig(|view| view.may_add(is_learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let id = member_id(&peer_urls, &now.as_secs().to_string());
         let record = MemberRecord { id, peer_urls, is_learner, ..MemberRecord::default() };
@@ -137,7 +137,7 @@ impl Engine {
         consume_budget().await;
         let identity = self.authorize(Access::Root)?;
         let id = request.id;
-        self.strictly(|view| view.may_remove(id))?;
+        self.check_strict_reconfig(|view| view.may_remove(id))?;
         let remove = |engine: Engine, identity| async move {
             engine.change_members(identity, Change::Remove(id), None).await
         };
@@ -188,7 +188,7 @@ impl Engine {
         let id = request.id;
         let promote = |engine: Engine, identity: Option<Identity>| async move {
             let unanswered = &AtomicUsize::new(0);
-            let there = |mut client: Client| async move {
+            let forward = |mut client: Client| async move {
                 unanswered.fetch_add(1, Ordering::Relaxed);
                 let answer = refusal::answered(client.member_promote(request).await);
                 if !matches!(answer, Err(None)) {
@@ -198,8 +198,8 @@ impl Engine {
             };
             let was_learner =
                 engine.member_records().iter().any(|one| one.id == id && one.is_learner);
-            let here = || engine.promote_here(identity.clone(), id);
-            match engine.at_leader(identity.as_ref(), here, there).await {
+            let local = || engine.promote_here(identity.clone(), id);
+            match engine.run_on_leader(identity.as_ref(), local, forward).await {
                 // An earlier leader has promoted it, and did not answer any more.
                 Err(Error::MemberNotLearner)
                     if was_learner && unanswered.load(Ordering::Relaxed) > 0 =>
@@ -251,7 +251,7 @@ impl Engine {
         if is_learner && !self.is_in_sync(id) {
             return Err(Error::LearnerNotReady);
         }
-        self.strictly(|view| view.may_promote())?;
+        self.check_strict_reconfig(|view| view.may_promote())?;
         self.change_members(identity, Change::Promote(id), None).await
     }
 
@@ -265,14 +265,17 @@ impl Engine {
     }
 
     /// Checks that a change is safe, if `--strict-reconfig-check` is set.
-    fn strictly(&self, may: impl FnOnce(&View) -> Result<(), Error>) -> Result<(), Error> {
+    fn check_strict_reconfig(
+        &self,
+        check: impl FnOnce(&View) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         if !self.parts.limits.strict_reconfig_check {
             return Ok(());
         }
         let members = &self.outline().members;
         let connected = |id| self.parts.peers.active_since(id).map(|since| since.elapsed());
         let view = View { members, this: self.member_id(), connected: &connected };
-        may(&view).inspect_err(|error| {
+        check(&view).inspect_err(|error| {
             tracing::warn!(
                 %error,
                 "refused a membership change (--strict-reconfig-check); check that all voting \

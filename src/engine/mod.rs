@@ -239,7 +239,7 @@ impl Engine {
     /// # Errors
     /// [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub fn watch(&self) -> Result<WatchStream, Error> {
-        self.tasks_check()?;
+        self.check_tasks_running()?;
         let engine = self.clone();
         let check: Check = Box::new(move |create| {
             // The smallest key has one byte.
@@ -349,7 +349,7 @@ impl Engine {
     /// Whether the member has stopped or is about to, for any reason.
     pub(crate) fn has_stopped(&self) -> bool {
         *self.parts.stopping.borrow()
-            || self.tasks_check().is_err()
+            || self.check_tasks_running().is_err()
             || self.is_removed(self.member_id())
     }
 
@@ -370,7 +370,7 @@ impl Engine {
 
     /// Fills in the header fields that the state machine does not know. The revision stays
     /// unchanged.
-    fn complete(&self, header: &mut Option<ResponseHeader>) {
+    fn fill_header(&self, header: &mut Option<ResponseHeader>) {
         let header = header.get_or_insert_default();
         header.cluster_id = self.parts.shared.identity.cluster_id;
         header.member_id = self.parts.shared.identity.member_id;

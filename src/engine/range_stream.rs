@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{self, Permit};
 use tokio::time::{Instant, timeout};
 
-use super::caller::check_current;
+use super::caller::check_auth_revision;
 use super::read::KEYS_PER_STEP;
 use super::{Engine, spans};
 use crate::error::Error;
@@ -92,7 +92,7 @@ impl Engine {
             Ok((chunks, pin))
         });
         let (chunks, pin) =
-            begun.await.inspect_err(|error| self.note_denied(error, identity.as_ref()))?;
+            begun.await.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
         let engine = self.clone();
         let reader =
             Reader { engine, identity, chunks, pin, messages, may_encode, as_message, _span: span };
@@ -107,7 +107,7 @@ impl<M> Reader<M> {
         let answer = |range| ListAnswer { range, may_encode };
         loop {
             let ready = self.engine.parts.shared.read(|state| {
-                check_current(state.auth(), self.identity.as_ref())?;
+                check_auth_revision(state.auth(), self.identity.as_ref())?;
                 let is_readable = self.pin.is_readable(state.store());
                 let step = is_readable.then(|| self.chunks.step(state.store(), KEYS_PER_STEP));
                 step.ok_or(Error::Compacted)
@@ -122,11 +122,13 @@ impl<M> Reader<M> {
                 }
                 Ok(Ready::Message) => {
                     let message = self.engine.read_records(answer(self.chunks.take())).await;
-                    let Some(room) = room(&self.engine, &self.messages, &mut self.pin).await else {
+                    let Some(permit) =
+                        wait_for_permit(&self.engine, &self.messages, &mut self.pin).await
+                    else {
                         return;
                     };
                     let has_failed = message.is_err();
-                    room.send(message.map(self.as_message));
+                    permit.send(message.map(self.as_message));
                     if has_failed {
                         return;
                     }
@@ -142,7 +144,7 @@ impl<M> Reader<M> {
         drop(self.pin);
         let last = self.engine.read_records(answer(self.chunks.finish())).await;
         let last = last.map(|mut last| {
-            self.engine.complete(&mut last.response.header);
+            self.engine.fill_header(&mut last.response.header);
             (self.as_message)(last)
         });
         let _ = self.messages.send(last).await;
@@ -150,20 +152,20 @@ impl<M> Reader<M> {
 }
 
 /// Waits until there is space for a message; `None` if the client has disconnected.
-async fn room<'a, M>(
+async fn wait_for_permit<'a, M>(
     engine: &Engine,
     messages: &'a mpsc::Sender<M>,
     pin: &mut ClientPin,
 ) -> Option<Permit<'a, M>> {
-    let mut room = pin!(messages.reserve());
+    let mut permit = pin!(messages.reserve());
     let stalled_at = Instant::now() + STREAM_STALL_MAX;
     loop {
-        if let Ok(room) = timeout(STREAM_HELD_INTERVAL, room.as_mut()).await {
-            return room.ok();
+        if let Ok(permit) = timeout(STREAM_HELD_INTERVAL, permit.as_mut()).await {
+            return permit.ok();
         }
         if Instant::now() >= stalled_at {
             pin.release();
-            return room.await.ok();
+            return permit.await.ok();
         }
         pin.release_if_too_much(&engine.parts.shared.state);
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Engine;
-use super::caller::check_current;
+use super::caller::check_auth_revision;
 use crate::error::Error;
 use crate::mvcc::Store;
 use crate::os::task;
@@ -18,7 +18,7 @@ use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
 use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
-use crate::state::txn::{NeededValues, Step};
+use crate::state::txn::{NeededValues, ScanProgress};
 use crate::values::{self, Kv, ReadCache};
 
 /// Keys read per hold of the state's lock; takes well under a millisecond.
@@ -57,13 +57,13 @@ impl Engine {
     /// # Errors
     /// [`Error::Stopped`] after a shutdown or a fatal error.
     pub fn serializable_check(&self) -> Result<(), Error> {
-        let is_over = *self.parts.shared.published.stopped.borrow()
+        let has_stopped = *self.parts.shared.published.stopped.borrow()
             || self.parts.shared.fatal.get().is_some();
-        if is_over { Err(Error::Stopped) } else { Ok(()) }
+        if has_stopped { Err(Error::Stopped) } else { Ok(()) }
     }
 
     /// Like [`Engine::serializable_check`], for watches and leases, which also need the server's tasks.
-    pub(super) fn tasks_check(&self) -> Result<(), Error> {
+    pub(super) fn check_tasks_running(&self) -> Result<(), Error> {
         // A stop and a fatal error end the hub too, but they are published before.
         let has_ended = self.parts.hub.has_ended();
         self.serializable_check()?;
@@ -107,11 +107,11 @@ impl Engine {
                 }
             }
         });
-        let mut must_wait = records > RECORDS_IN_TASK_MAX || !values::is_short_read(on_disk, bytes);
-        if on_disk > 0 && !must_wait {
-            state.guard(|| answer.visit(&mut |kv| must_wait |= !load_now(cache, kv)))?;
+        let mut may_block = records > RECORDS_IN_TASK_MAX || !values::is_short_read(on_disk, bytes);
+        if on_disk > 0 && !may_block {
+            state.guard(|| answer.visit(&mut |kv| may_block |= !load_now(cache, kv)))?;
         }
-        let read = if must_wait {
+        let read = if may_block {
             let (cache, state) = (Arc::clone(cache), Arc::clone(state));
             let reading = task::spawn_blocking(move || {
                 if looked_up > KEYS_PER_STEP {
@@ -124,7 +124,7 @@ impl Engine {
         } else {
             state.guard(|| answer.response(&mut allowance))?
         };
-        read.inspect_err(|error| self.note_unreadable(error))
+        read.inspect_err(|error| self.stop_if_unreadable(error))
     }
 
     /// Frees the memory of cached values that are no longer read. Never ends.
@@ -145,7 +145,8 @@ impl Engine {
             return;
         }
         // A client that will be refused causes no reads.
-        let identity = self.client.as_ref().map(|client| self.proved(client).unwrap_or_default());
+        let identity =
+            self.client.as_ref().map(|client| self.verify_credentials(client).unwrap_or_default());
         let found = self.parts.shared.read(|state| {
             state.authorize(identity.as_ref(), Access::Txn(request))?;
             Ok(needed.on_disk(state.store()))
@@ -160,7 +161,7 @@ impl Engine {
     }
 
     /// Stops the member if this error means that a version cannot be read from its disk.
-    pub(super) fn note_unreadable(&self, error: &Error) {
+    pub(super) fn stop_if_unreadable(&self, error: &Error) {
         if let Error::Unreadable(error) = error {
             self.parts.shared.fatal.raise("read", error);
         }
@@ -168,27 +169,27 @@ impl Engine {
 
     /// Creates a scan with `begin` and runs all its steps. Writes continue between the steps. The
     /// revision `at` that the scan reads is pinned. The client needs `access` to what is read.
-    pub(super) async fn scanned<S>(
+    pub(super) async fn run_scan<S>(
         &self,
         access: Access<'_>,
         begin: impl FnOnce(&Store) -> Result<S, Error>,
         at: fn(&S) -> i64,
-        step: fn(&mut S, &Store, usize) -> Step,
+        step: fn(&mut S, &Store, usize) -> ScanProgress,
     ) -> Result<S, Error> {
         let (identity, shared) = (self.identity()?, &self.parts.shared);
         let mut is_denied = false;
         let begun = shared.read(|state| {
             state.authorize(identity.as_ref(), access).inspect_err(|_| is_denied = true)?;
-            check_current(state.auth(), identity.as_ref())?;
+            check_auth_revision(state.auth(), identity.as_ref())?;
             let store = state.store();
-            let mut scan = begin(store).inspect_err(|error| self.note_unreadable(error))?;
-            let has_more = step(&mut scan, store, KEYS_PER_STEP) == Step::More;
+            let mut scan = begin(store).inspect_err(|error| self.stop_if_unreadable(error))?;
+            let has_more = step(&mut scan, store, KEYS_PER_STEP) == ScanProgress::More;
             let pin = has_more.then(|| shared.pins.pin(at(&scan)));
             Ok((scan, pin))
         });
         let (mut scan, pin) = begun.await.inspect_err(|error| {
             if is_denied {
-                self.note_denied(error, identity.as_ref());
+                self.log_denied(error, identity.as_ref());
             }
         })?;
         let Some(pin) = pin else { return Ok(scan) };
@@ -196,13 +197,13 @@ impl Engine {
             // Let other tasks on this thread run first.
             tokio::task::yield_now().await;
             let next = shared.read(|state| {
-                check_current(state.auth(), identity.as_ref())?;
+                check_auth_revision(state.auth(), identity.as_ref())?;
                 if pin.is_lost() {
                     return Err(Error::Compacted);
                 }
                 Ok(step(&mut scan, state.store(), KEYS_PER_STEP))
             });
-            if next.await? == Step::Done {
+            if next.await? == ScanProgress::Done {
                 return Ok(scan);
             }
         }

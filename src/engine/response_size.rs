@@ -48,7 +48,7 @@ impl Engine {
         let mut largest = 0;
         for operations in branches {
             let mut ranges = Vec::new();
-            each_returned(operations, &mut |range| ranges.push(range.clone()));
+            for_each_returned_range(operations, &mut |range| ranges.push(range.clone()));
             let mut bytes = 0;
             for range in ranges {
                 bytes += Box::pin(self.range_bytes(range)).await;
@@ -64,7 +64,7 @@ impl Engine {
         let begin =
             |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());
         // The write itself reports errors, such as a compacted revision.
-        let scanned = self.scanned(Access::User, begin, RangeScan::at, RangeScan::step).await;
+        let scanned = self.run_scan(Access::User, begin, RangeScan::at, RangeScan::step).await;
         scanned.map_or(0, |scan| scan.finish().cost())
     }
 
@@ -93,7 +93,7 @@ fn range(key: &Bytes, range_end: &Bytes) -> RangeRequest {
 
 fn is_small(operations: &[RequestOp]) -> bool {
     let (mut count, mut has_interval) = (0, false);
-    each_returned(operations, &mut |range| {
+    for_each_returned_range(operations, &mut |range| {
         count += 1;
         has_interval |= !range.range_end.is_empty();
     });
@@ -101,7 +101,7 @@ fn is_small(operations: &[RequestOp]) -> bool {
 }
 
 /// Visits the ranges whose records these operations return, in both branches of nested transactions.
-fn each_returned(operations: &[RequestOp], visit: &mut impl FnMut(&RangeRequest)) {
+fn for_each_returned_range(operations: &[RequestOp], visit: &mut impl FnMut(&RangeRequest)) {
     for request in operations.iter().filter_map(|operation| operation.request.as_ref()) {
         match request {
             request_op::Request::RequestRange(read) if !read.count_only => visit(read),
@@ -112,8 +112,8 @@ fn each_returned(operations: &[RequestOp], visit: &mut impl FnMut(&RangeRequest)
                 visit(&range(&delete.key, &delete.range_end));
             }
             request_op::Request::RequestTxn(txn) => {
-                each_returned(&txn.success, visit);
-                each_returned(&txn.failure, visit);
+                for_each_returned_range(&txn.success, visit);
+                for_each_returned_range(&txn.failure, visit);
             }
             _ => {}
         }

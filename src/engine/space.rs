@@ -9,14 +9,14 @@ use crate::pb::etcdserverpb::AlarmType;
 
 /// Interval at which a write that waits for space, or for the checkpoint to catch up, checks again.
 /// Free space is measured only from time to time.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A write that the disk has no space for is refused after this time.
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
     /// Checks that a write of this cost fits on the disk and into the quota. If it exceeds the
     /// quota, raises this member's NOSPACE alarm and refuses the write, as etcd does.
-    pub(super) async fn reserve(&self, cost: u64) -> Result<(), Error> {
+    pub(super) async fn reserve_space(&self, cost: u64) -> Result<(), Error> {
         if self.parts.shared.shortage.is_throttled() {
             // Boxed, so that the usual call stays small.
             Box::pin(self.wait_for_checkpoint(cost)).await?;
@@ -27,7 +27,7 @@ impl Engine {
             if size > quota / 2 && !self.parts.has_reached_half_of_quota.load(Ordering::Relaxed) {
                 Box::pin(self.warn_if_never_compacted(quota)).await;
             }
-            return self.take_room(cost).await;
+            return self.reserve_disk_space(cost).await;
         }
         let this = self.member_id();
         if !self.is_alarm_active(AlarmType::Nospace, this) {
@@ -64,33 +64,34 @@ impl Engine {
         let (shortage, now) = (&self.parts.shared.shortage, Instant::now());
         let turn = self.parts.throttle.take_turn(cost, now);
         while shortage.is_throttled() && Instant::now() < turn {
-            tokio::time::sleep(PAUSE.min(turn.saturating_duration_since(Instant::now()))).await;
+            tokio::time::sleep(POLL_INTERVAL.min(turn.saturating_duration_since(Instant::now())))
+                .await;
         }
-        let patience = now + self.request_timeout();
+        let deadline = now + self.request_timeout();
         while shortage.is_behind() {
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 return Err(Error::TooManyRequests);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     /// Reserves the disk space for a write of this cost.
-    async fn take_room(&self, cost: u64) -> Result<(), Error> {
+    async fn reserve_disk_space(&self, cost: u64) -> Result<(), Error> {
         let shortage = &self.parts.shared.shortage;
-        let patience = Instant::now() + DISK_SPACE_TIMEOUT;
+        let deadline = Instant::now() + DISK_SPACE_TIMEOUT;
         while !shortage.is_present() {
             if shortage.admit(cost) {
                 return Ok(());
             }
-            if Instant::now() >= patience {
+            if Instant::now() >= deadline {
                 if let Some(reason) = shortage.refusal_of_large(cost) {
                     return Err(Error::DiskFull(reason));
                 }
                 shortage.run_short();
             } else {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Err(Error::DiskFull(shortage.reason()))

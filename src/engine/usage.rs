@@ -80,9 +80,9 @@ impl Traffic {
 }
 
 /// Ends the counting, also if the call is cancelled.
-struct Counting<'a>(&'a Traffic, Arc<Mutex<Clients>>);
+struct CountingGuard<'a>(&'a Traffic, Arc<Mutex<Clients>>);
 
-impl Drop for Counting<'_> {
+impl Drop for CountingGuard<'_> {
     fn drop(&mut self) {
         self.0.change(|counts| counts.retain(|clients| !Arc::ptr_eq(clients, &self.1)));
     }
@@ -99,7 +99,7 @@ impl Engine {
         self.authorize(Access::Root)?;
         let traffic = self.traffic();
         let _slot = traffic.slots.try_acquire().map_err(|_| Error::TooManyRequests)?;
-        let counting = Counting(traffic, Arc::default());
+        let counting = CountingGuard(traffic, Arc::default());
         traffic.change(|counts| counts.push(Arc::clone(&counting.1)));
         let (began, before, mut stopping) = (Instant::now(), self.revision(), self.stopping());
         let interval = Duration::from_millis(request.interval_ms).min(INTERVAL_MAX);

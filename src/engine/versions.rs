@@ -33,18 +33,20 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, MembersResponse, VersionsSet};
 use crate::peer::identity::responder_of;
 use crate::snapshot::outline::Outline;
-use crate::state::downgrade::{Agreed, check, is_complete, next_cluster_version, to_repeat};
+use crate::state::downgrade::{
+    VersionState, check, is_complete, missed_update, next_cluster_version,
+};
 use crate::state::{Access, Response};
 use crate::version::{ETCD_VERSION, Minor, ProtocolVersion};
 
 /// Time between two checks whether the versions have to change.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a client's request is decided again because the versions have changed meanwhile.
-const DECISIONS_MAX: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
 
 /// The versions of this member; `None` if it cannot read the cluster version.
-fn own(state: &Outline) -> Option<Agreed> {
-    Some(Agreed {
+fn local_versions(state: &Outline) -> Option<VersionState> {
+    Some(VersionState {
         cluster: Minor::parse(&state.cluster_version)?,
         target: state.downgrade_target.as_deref().and_then(Minor::parse),
         set_at: state.versions_set_at,
@@ -53,8 +55,8 @@ fn own(state: &Outline) -> Option<Agreed> {
 }
 
 /// The versions of a member that answered; `None` if it runs an earlier kvorum.
-fn reported(answer: &MembersResponse) -> Option<Agreed> {
-    Some(Agreed {
+fn reported_versions(answer: &MembersResponse) -> Option<VersionState> {
+    Some(VersionState {
         cluster: Minor::parse(&answer.cluster_version)?,
         target: Minor::parse(&answer.downgrade_target),
         set_at: answer.versions_set_at,
@@ -63,12 +65,12 @@ fn reported(answer: &MembersResponse) -> Option<Agreed> {
 }
 
 /// Another member, and its answer if there was one.
-type Asked = (MemberRecord, Option<MembersResponse>);
+type PeerResponse = (MemberRecord, Option<MembersResponse>);
 
 /// Refuses a downgrade if a member that answers would ignore it.
-fn check_members(asked: &[Asked]) -> Result<(), Error> {
+fn check_members_can_downgrade(responses: &[PeerResponse]) -> Result<(), Error> {
     let is_earlier = |answer: &MembersResponse| answer.server_version.is_empty();
-    let earlier = asked.iter().find(|(_, answer)| answer.as_ref().is_some_and(is_earlier));
+    let earlier = responses.iter().find(|(_, answer)| answer.as_ref().is_some_and(is_earlier));
     let Some((member, _)) = earlier else { return Ok(()) };
     let MemberRecord { id, name, .. } = member;
     Err(Error::MemberCannotDowngrade(format!(
@@ -78,8 +80,8 @@ fn check_members(asked: &[Asked]) -> Result<(), Error> {
 }
 
 /// The versions of all members; `None` if one did not answer or runs an earlier kvorum.
-fn versions(asked: &[Asked]) -> Option<Vec<Minor>> {
-    let others = asked.iter().map(|(_, answer)| Minor::parse(&answer.as_ref()?.server_version));
+fn server_versions(responses: &[PeerResponse]) -> Option<Vec<Minor>> {
+    let others = responses.iter().map(|(_, answer)| Minor::parse(&answer.as_ref()?.server_version));
     others.chain([Minor::parse(ETCD_VERSION)]).collect()
 }
 
@@ -105,15 +107,15 @@ impl Engine {
                 Some(target.ok_or(Error::WrongDowngradeVersionFormat)?)
             }
         };
-        for _ in 0..DECISIONS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             self.linearizable_barrier().await?;
-            let before = own(&self.outline());
+            let before = local_versions(&self.outline());
             let before = before.ok_or(Error::InvalidDowngradeTargetVersion)?;
             if let Some(target) = target {
                 check(before.cluster, before.target.is_some(), target)?;
             }
             if action == DowngradeAction::Enable {
-                check_members(&self.ask_members().await)?;
+                check_members_can_downgrade(&self.fetch_peer_versions().await)?;
             }
             // A cancel is committed even if this member knows of no downgrade: another may.
             let is_done = action == DowngradeAction::Validate
@@ -121,7 +123,7 @@ impl Engine {
                     .set_versions(
                         identity.clone(),
                         Request::DowngradeInfoSet,
-                        Agreed { target, ..before },
+                        VersionState { target, ..before },
                     )
                     .await?;
             if is_done {
@@ -180,17 +182,18 @@ impl Engine {
     pub(crate) async fn follow_versions(self) {
         loop {
             sleep(INTERVAL).await;
-            let Some(own) = self.own_as_leader() else { continue };
-            let asked = self.ask_members().await;
-            let answers = asked.iter().filter_map(|(_, answer)| reported(answer.as_ref()?));
-            let known: Vec<Agreed> = answers.chain([own]).collect();
-            let next = if let Some(newest) = to_repeat(&known) {
-                Agreed { applied: own.applied, ..newest }
+            let Some(own) = self.versions_if_leader() else { continue };
+            let responses = self.fetch_peer_versions().await;
+            let answers =
+                responses.iter().filter_map(|(_, answer)| reported_versions(answer.as_ref()?));
+            let known: Vec<VersionState> = answers.chain([own]).collect();
+            let next = if let Some(newest) = missed_update(&known) {
+                VersionState { applied: own.applied, ..newest }
             } else {
-                let versions = versions(&asked).unwrap_or_default();
+                let versions = server_versions(&responses).unwrap_or_default();
                 let next = next_cluster_version(own.cluster, own.target, &versions);
                 let Some(cluster) = next else { continue };
-                Agreed { cluster, ..own }
+                VersionState { cluster, ..own }
             };
             if let Err(error) = self.set_versions(None, Request::ClusterVersionSet, next).await {
                 tracing::warn!(
@@ -207,13 +210,13 @@ impl Engine {
     pub(crate) async fn end_downgrades(self, every: Duration) {
         loop {
             sleep(every).await;
-            let Some(own) = self.own_as_leader() else { continue };
+            let Some(own) = self.versions_if_leader() else { continue };
             let Some(target) = own.target else { continue };
-            let versions = versions(&self.ask_members().await);
+            let versions = server_versions(&self.fetch_peer_versions().await);
             if !versions.is_some_and(|versions| is_complete(target, &versions)) {
                 continue;
             }
-            let ended = Agreed { target: None, ..own };
+            let ended = VersionState { target: None, ..own };
             match self.set_versions(None, Request::DowngradeInfoSet, ended).await {
                 Ok(true) => {
                     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
@@ -227,9 +230,9 @@ impl Engine {
     }
 
     /// `None` if this member is not the leader.
-    fn own_as_leader(&self) -> Option<Agreed> {
+    fn versions_if_leader(&self) -> Option<VersionState> {
         let is_leader = self.parts.shared.published.role.borrow().is_leader;
-        if is_leader { own(&self.outline()) } else { None }
+        if is_leader { local_versions(&self.outline()) } else { None }
     }
 
     /// Has the cluster version and the target of `next` committed, in a command of this `kind`.
@@ -238,7 +241,7 @@ impl Engine {
         &self,
         identity: Option<Identity>,
         kind: impl Fn(VersionsSet) -> Request,
-        next: Agreed,
+        next: VersionState,
     ) -> Result<bool, Error> {
         let target = next.target.map(Minor::to_release).unwrap_or_default();
         let request = kind(VersionsSet {
@@ -258,20 +261,21 @@ impl Engine {
     }
 
     /// Asks all other members for their versions.
-    async fn ask_members(&self) -> Vec<Asked> {
+    async fn fetch_peer_versions(&self) -> Vec<PeerResponse> {
         let mut calls = JoinSet::new();
         let members = self.member_records().into_iter();
         for member in members.filter(|member| member.id != self.member_id()) {
             let client = self.parts.peers.client(member.id);
-            let patience = self.request_timeout();
+            let request_timeout = self.request_timeout();
             calls.spawn(async move {
                 let answer = async {
                     let mut client = client?;
                     let call = client.members(MembersRequest::default());
-                    Some(timeout(patience, call).await.ok()?.ok()?.into_inner())
+                    Some(timeout(request_timeout, call).await.ok()?.ok()?.into_inner())
                 };
                 // Another member may have the address of one that is down.
-                let answer = answer.await.filter(|of| responder_of(of, member.id) == member.id);
+                let answer =
+                    answer.await.filter(|response| responder_of(response, member.id) == member.id);
                 (member, answer)
             });
         }
@@ -291,7 +295,9 @@ mod tests {
             server_version: ETCD_VERSION.to_owned(),
             ..MembersResponse::default()
         };
-        let refusal = |asked: &[Asked]| check_members(asked).err().map(|error| error.to_string());
+        let refusal = |responses: &[PeerResponse]| {
+            check_members_can_downgrade(responses).err().map(|error| error.to_string())
+        };
         let m1 = (member(26, "m1"), Some(current));
         assert_eq!(refusal(&[]), None);
         assert_eq!(refusal(std::slice::from_ref(&m1)), None);

@@ -55,14 +55,14 @@ impl ByValue {
                 ranked.push((value, row));
             }
             if ranked.len() / 2 >= self.limit {
-                self.cut(&mut ranked);
+                self.sort_and_truncate(&mut ranked);
             }
         }
-        self.cut(&mut ranked);
+        self.sort_and_truncate(&mut ranked);
         Ok(ranked.into_iter().map(|(_, row)| row).collect())
     }
 
-    fn cut(&self, ranked: &mut Vec<(Bytes, Kv)>) {
+    fn sort_and_truncate(&self, ranked: &mut Vec<(Bytes, Kv)>) {
         ranked.sort_by(
             |(left, _), (right, _)| if self.descending { right.cmp(left) } else { left.cmp(right) },
         );

@@ -10,14 +10,14 @@
 //! time, when it knows the versions of all members.
 //!
 //! Members of an earlier kvorum ignore all this. After their update they can differ from the others.
-//! [`to_repeat`] finds out, and the leader has the newest versions set again.
+//! [`missed_update`] finds out, and the leader has the newest versions set again.
 
 use crate::error::Error;
 use crate::version::Minor;
 
 /// The cluster version and the downgrade, as one member knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Agreed {
+pub(crate) struct VersionState {
     /// The cluster version.
     pub cluster: Minor,
     /// The target of the downgrade that is enabled.
@@ -30,10 +30,10 @@ pub(crate) struct Agreed {
 
 /// The versions that were set last, if a member missed that. `members` are all members whose versions
 /// are known.
-pub(crate) fn to_repeat(members: &[Agreed]) -> Option<Agreed> {
+pub(crate) fn missed_update(members: &[VersionState]) -> Option<VersionState> {
     let newest = *members.iter().max_by_key(|member| member.set_at)?;
     // A member that has not applied the entry yet only lags behind.
-    let has_missed = |member: &Agreed| {
+    let has_missed = |member: &VersionState| {
         member.applied >= newest.set_at
             && (member.cluster, member.target) != (newest.cluster, newest.target)
     };
@@ -134,22 +134,25 @@ mod tests {
     fn versions_are_repeated_if_a_member_missed_them() {
         let member = |cluster, target: Option<&str>, set_at, applied| {
             let target = target.map(version);
-            Agreed { cluster: version(cluster), target, set_at, applied }
+            VersionState { cluster: version(cluster), target, set_at, applied }
         };
         let before = member("3.7", None, 3, 20);
         let enabled = member("3.7", Some("3.6"), 10, 20);
-        assert_eq!(to_repeat(&[]), None);
-        assert_eq!(to_repeat(&[before, Agreed { applied: 9, ..before }]), None);
+        assert_eq!(missed_update(&[]), None);
+        assert_eq!(missed_update(&[before, VersionState { applied: 9, ..before }]), None);
         // The newest change counts, whoever asks.
-        assert_eq!(to_repeat(&[enabled, before, enabled]), Some(enabled));
-        assert_eq!(to_repeat(&[before, enabled]), Some(enabled));
+        assert_eq!(missed_update(&[enabled, before, enabled]), Some(enabled));
+        assert_eq!(missed_update(&[before, enabled]), Some(enabled));
         let cancelled = member("3.6", None, 15, 20);
-        assert_eq!(to_repeat(&[enabled, cancelled, before]), Some(cancelled));
+        assert_eq!(missed_update(&[enabled, cancelled, before]), Some(cancelled));
         // This member will still apply the change.
-        assert_eq!(to_repeat(&[enabled, Agreed { applied: 9, ..before }]), None);
-        assert_eq!(to_repeat(&[enabled, Agreed { applied: 10, ..before }]), Some(enabled));
+        assert_eq!(missed_update(&[enabled, VersionState { applied: 9, ..before }]), None);
+        assert_eq!(
+            missed_update(&[enabled, VersionState { applied: 10, ..before }]),
+            Some(enabled)
+        );
         // Equal versions need no repetition.
-        assert_eq!(to_repeat(&[enabled, Agreed { set_at: 0, ..enabled }]), None);
+        assert_eq!(missed_update(&[enabled, VersionState { set_at: 0, ..enabled }]), None);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(crate) fn required(request: &Request) -> ProtocolVersion {
 }
 
 /// Compiles only if it names all fields of the messages and all variants of the enums.
-macro_rules! considered {
+macro_rules! assert_exhaustive {
     ($($message:ident { $($field:ident)* })+ ; $($kind:ident ( $($variant:ident)+ ))+) => {
         $(const _: fn($message) = |$message { $($field: _),* }| ();)+
         $(const _: fn($kind) = |kind| match kind { $($kind::$variant(_))|+ => () };)+
@@ -53,7 +53,7 @@ macro_rules! considered {
 
 // All that a command can contain. Add a name here only together with a case in `required` for requests
 // that use it. `Command::identity` needs none: it has no effect until authentication is enabled.
-considered! {
+assert_exhaustive! {
     Command { request header identity }
     CommandHeader { member boot sequence }
     Identity { user auth_revision }

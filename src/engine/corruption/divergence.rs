@@ -53,10 +53,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const UNDECIDED_ROUNDS: u32 = 10;
 /// Interval at which a member that the CORRUPT alarm names compares all its data. The comparison
 /// reads all data.
-const NAMED_INTERVAL: Duration = Duration::from_secs(60);
+const VERIFY_ALARM_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a starting member waits for enough answers before it serves clients anyway. If it never
 /// served, nobody could disarm the alarm.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const VERIFY_AT_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a corrupt member waits for its own alarm before it stops.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,7 +73,7 @@ enum RoundResult {
 }
 
 /// The hashes that a member returned, by index.
-type Answer = BTreeMap<u64, u64>;
+type HashesByIndex = BTreeMap<u64, u64>;
 
 /// The highest index at which each other member is known to agree.
 type AgreedUpTo = BTreeMap<u64, u64>;
@@ -84,7 +84,7 @@ fn judge(
     own: &[At],
     others: &[u64],
     agreed: &AgreedUpTo,
-    answers: &BTreeMap<u64, Answer>,
+    answers: &BTreeMap<u64, HashesByIndex>,
 ) -> RoundResult {
     let members = others.len().saturating_add(1);
     let mut verdict = RoundResult::Agreed;
@@ -100,18 +100,18 @@ fn judge(
         let all = hashes.len() == members;
         match vote(members, &hashes) {
             Vote::Equal => {}
-            Vote::Named(members) => return RoundResult::Diverged { index: *index, members },
-            Vote::Nobody if all || verdict == RoundResult::Agreed => {
+            Vote::Outvoted(members) => return RoundResult::Diverged { index: *index, members },
+            Vote::NoMajority if all || verdict == RoundResult::Agreed => {
                 verdict = RoundResult::Undecided { index: *index, all };
             }
-            Vote::Nobody => {}
+            Vote::NoMajority => {}
         }
     }
     verdict
 }
 
 /// Records the highest index at which each member agreed.
-fn note_agreed(agreed: &mut AgreedUpTo, own: &[At], answers: &BTreeMap<u64, Answer>) {
+fn note_agreed(agreed: &mut AgreedUpTo, own: &[At], answers: &BTreeMap<u64, HashesByIndex>) {
     for (other, answer) in answers {
         let equal = own.iter().filter(|at| answer.get(&at.index) == Some(&at.hash));
         if let Some(newest) = equal.map(|at| at.index).max() {
@@ -132,7 +132,7 @@ struct Rounds {
     /// Number of consecutive undecided rounds.
     undecided: u32,
     /// The members that were already reported in the log.
-    told: BTreeSet<u64>,
+    logged: BTreeSet<u64>,
 }
 
 impl Engine {
@@ -140,17 +140,18 @@ impl Engine {
     pub(crate) async fn compare_states(self) {
         let mut rounds = Rounds::default();
         // `answer_alarm_first` handles an alarm from before the start.
-        let mut next_answer = self.is_named_corrupt().then(|| Instant::now() + NAMED_INTERVAL);
+        let mut next_verification =
+            self.is_named_corrupt().then(|| Instant::now() + VERIFY_ALARM_INTERVAL);
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.parts.shared.fatal.get().is_none() {
             ticks.tick().await;
             self.compare(&mut rounds).await;
             if !self.is_named_corrupt() {
-                next_answer = None;
-            } else if next_answer.is_none_or(|at| at <= Instant::now()) {
-                self.answer_alarm().await;
-                next_answer = Some(Instant::now() + NAMED_INTERVAL);
+                next_verification = None;
+            } else if next_verification.is_none_or(|at| at <= Instant::now()) {
+                self.verify_alarm().await;
+                next_verification = Some(Instant::now() + VERIFY_ALARM_INTERVAL);
             }
         }
     }
@@ -175,17 +176,17 @@ impl Engine {
             // The rolling hash also covers leases and members, which HashKV does not.
             self.compare(&mut Rounds::default()).await;
             let is_stopped = || self.parts.shared.fatal.get().is_some();
-            while !is_stopped() && !self.answer_alarm().await && self.is_named_corrupt() {
+            while !is_stopped() && !self.verify_alarm().await && self.is_named_corrupt() {
                 sleep(INTERVAL).await;
             }
         };
         // If the time runs out, serve anyway: writes are refused while the alarm is active.
-        let _ = timeout(self.peers().timeouts().nested(ANSWER_TIMEOUT), answer).await;
+        let _ = timeout(self.peers().timeouts().nested(VERIFY_AT_START_TIMEOUT), answer).await;
     }
 
     /// Compares all data with the others, because the CORRUPT alarm names this member. Stops the
     /// member if a majority has different data. Returns whether enough members answered.
-    async fn answer_alarm(&self) -> bool {
+    async fn verify_alarm(&self) -> bool {
         let is_outvoted = self.is_outvoted().await;
         match is_outvoted {
             Some(true) => self.stop_as_corrupt("its data differs from the data of a majority"),
@@ -242,7 +243,7 @@ impl Engine {
         if own.is_empty() {
             return;
         }
-        let answers = self.ask_for_hashes(&own, &others, &rounds.agreed).await;
+        let answers = self.fetch_rolling_hashes(&own, &others, &rounds.agreed).await;
         if hashes.replaced() != rounds.replaced {
             return;
         }
@@ -251,12 +252,12 @@ impl Engine {
         self.act_on(verdict, rounds).await;
     }
 
-    async fn ask_for_hashes(
+    async fn fetch_rolling_hashes(
         &self,
         own: &[At],
         others: &[u64],
         agreed: &AgreedUpTo,
-    ) -> BTreeMap<u64, Answer> {
+    ) -> BTreeMap<u64, HashesByIndex> {
         let mut calls = JoinSet::new();
         for other in others.iter().copied() {
             let upto = agreed.get(&other).copied().unwrap_or_default();
@@ -284,12 +285,12 @@ impl Engine {
         match verdict {
             RoundResult::Agreed => {
                 rounds.undecided = 0;
-                rounds.told.clear();
+                rounds.logged.clear();
             }
             RoundResult::Diverged { index, members } => {
                 rounds.undecided = 0;
                 for member in &members {
-                    if rounds.told.insert(*member) {
+                    if rounds.logged.insert(*member) {
                         let member = format!("{member:x}");
                         tracing::error!(
                             member,
@@ -322,7 +323,7 @@ impl Engine {
                 if !all && rounds.undecided < UNDECIDED_ROUNDS {
                     return;
                 }
-                if rounds.told.insert(0) {
+                if rounds.logged.insert(0) {
                     tracing::error!(
                         index,
                         "the states of the members differ, and none has a majority: find the right \
@@ -421,7 +422,7 @@ mod tests {
         assert_eq!(judged_after(&[(2, 15)], &[2, 3], &[(3, wrong)]), undecided);
 
         let mut agreed = AgreedUpTo::from([(2, 20)]);
-        let answer = |pairs: &[(u64, u64)]| pairs.iter().copied().collect::<Answer>();
+        let answer = |pairs: &[(u64, u64)]| pairs.iter().copied().collect::<HashesByIndex>();
         let answers = [(2, answer(&[(10, 1)])), (3, answer(&[(10, 1), (30, 7)])), (4, answer(&[]))];
         note_agreed(&mut agreed, &OWN, &answers.into_iter().collect());
         assert_eq!(agreed, AgreedUpTo::from([(2, 20), (3, 10)]));

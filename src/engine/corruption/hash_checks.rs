@@ -52,7 +52,7 @@ struct PeerHash {
 
 /// Checks a follower's revisions against those of the leader. `after` is the leader's own hash,
 /// computed after the follower answered.
-fn wrong_with(after: &HashKvResponse, follower: &HashKvResponse) -> Option<&'static str> {
+fn revision_violation(after: &HashKvResponse, follower: &HashKvResponse) -> Option<&'static str> {
     let revision = |hash: &HashKvResponse| hash.header.as_ref().map_or(0, |header| header.revision);
     if revision(follower) > revision(after) {
         Some("revision from follower must be less than or equal to leader's")
@@ -182,7 +182,7 @@ impl Engine {
                 continue;
             };
             checked += 1;
-            if let Some(reason) = wrong_with(&after, &answer) {
+            if let Some(reason) = revision_violation(&after, &answer) {
                 tracing::error!(peer, "{reason}");
                 wrong.insert(id);
             }
@@ -192,8 +192,8 @@ impl Engine {
         }
         match vote(members, &hashes) {
             Vote::Equal => {}
-            Vote::Named(members) => wrong.extend(members),
-            Vote::Nobody => {
+            Vote::Outvoted(members) => wrong.extend(members),
+            Vote::NoMajority => {
                 wrong.insert(0);
             }
         }
@@ -248,7 +248,7 @@ impl Engine {
                 }
                 // All members may have hashed an older compaction.
                 Vote::Equal => {}
-                Vote::Named(wrong) => {
+                Vote::Outvoted(wrong) => {
                     for member in wrong {
                         let member_id = format!("{member:x}");
                         tracing::error!(member_id, revision, "Detected compaction hash mismatch");
@@ -256,7 +256,7 @@ impl Engine {
                     }
                     return;
                 }
-                Vote::Nobody => {
+                Vote::NoMajority => {
                     tracing::error!(
                         revision,
                         "Detected compaction hash mismatch but cannot identify the corrupted \
@@ -296,11 +296,11 @@ impl Engine {
         let mut calls = JoinSet::new();
         for id in self.other_members() {
             let client = self.parts.peers.client(id);
-            let patience = self.request_timeout();
+            let request_timeout = self.request_timeout();
             calls.spawn(async move {
                 let Some(mut client) = client else { return PeerHash { id, answer: Err(None) } };
                 let call = client.hash_kv(HashKvRequest { revision });
-                let answer = timeout(patience, call).await;
+                let answer = timeout(request_timeout, call).await;
                 let answer = answer.map_or(Err(Some(Error::Timeout)), refusal::answered);
                 PeerHash { id, answer }
             });
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn a_follower_is_wrong_that_is_ahead_of_its_leader() {
         let after = hash(12, 6, 8);
-        let reason = |follower| wrong_with(&after, &follower).unwrap_or_default();
+        let reason = |follower| revision_violation(&after, &follower).unwrap_or_default();
         assert_eq!(reason(hash(10, 4, 7)), "");
         assert_eq!(reason(hash(12, 6, 9)), "");
         assert!(reason(hash(13, 4, 7)).starts_with("revision from follower"));

@@ -11,9 +11,9 @@ pub(super) enum Vote {
     /// All hashes that were received are equal.
     Equal,
     /// The hash of these members differs from the hash of a majority.
-    Named(Vec<u64>),
+    Outvoted(Vec<u64>),
     /// The hashes differ, and no hash has a majority.
-    Nobody,
+    NoMajority,
 }
 
 /// Compares the hashes of a cluster with `members` members.
@@ -23,8 +23,8 @@ pub(super) fn vote<H: Eq + Copy>(members: usize, hashes: &[(u64, H)]) -> Vote {
         return Vote::Equal;
     }
     match majority(members, hashes) {
-        Some(right) => Vote::Named(differ(right).map(|(id, _)| *id).collect()),
-        None => Vote::Nobody,
+        Some(right) => Vote::Outvoted(differ(right).map(|(id, _)| *id).collect()),
+        None => Vote::NoMajority,
     }
 }
 
@@ -41,10 +41,10 @@ mod tests {
     #[test]
     fn compactions_are_judged_by_a_majority_of_all_members() {
         assert_eq!(vote(3, &[(1, 7), (2, 7)]), Vote::Equal);
-        assert_eq!(vote(3, &[(1, 7), (2, 7), (3, 8)]), Vote::Named(vec![3]));
-        assert_eq!(vote(3, &[(1, 8), (2, 7), (3, 7)]), Vote::Named(vec![1]));
-        assert_eq!(vote(3, &[(1, 7), (3, 8)]), Vote::Nobody);
-        assert_eq!(vote(2, &[(1, 7), (2, 8)]), Vote::Nobody);
-        assert_eq!(vote(4, &[(1, 7), (2, 7), (3, 8), (4, 8)]), Vote::Nobody);
+        assert_eq!(vote(3, &[(1, 7), (2, 7), (3, 8)]), Vote::Outvoted(vec![3]));
+        assert_eq!(vote(3, &[(1, 8), (2, 7), (3, 7)]), Vote::Outvoted(vec![1]));
+        assert_eq!(vote(3, &[(1, 7), (3, 8)]), Vote::NoMajority);
+        assert_eq!(vote(2, &[(1, 7), (2, 8)]), Vote::NoMajority);
+        assert_eq!(vote(4, &[(1, 7), (2, 7), (3, 8), (4, 8)]), Vote::NoMajority);
     }
 }

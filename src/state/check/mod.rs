@@ -129,10 +129,10 @@ pub(crate) fn is_txn_quick(request: &TxnRequest) -> bool {
         Some(Request::RequestDeleteRange(delete)) => delete.range_end.is_empty(),
         Some(Request::RequestTxn(_)) | None => false,
     };
-    let needs_little =
+    let is_quick_compare =
         |one: &Compare| one.range_end.is_empty() && one.target != CompareTarget::Value as i32;
     request.compare.len() + both_branches(request).count() <= OPERATIONS_MAX
-        && request.compare.iter().all(needs_little)
+        && request.compare.iter().all(is_quick_compare)
         && both_branches(request).all(is_quick)
 }
 

@@ -18,7 +18,7 @@ use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
 use super::answer::RangeAnswer;
-use super::txn::{RangeScan, Reads, Step};
+use super::txn::{RangeScan, Reads, ScanProgress};
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
 /// Number of keys in the first message; etcd's value.
@@ -72,7 +72,7 @@ impl Chunks {
         let step = self.scan.step_to(store, missing, max_keys);
         if self.scan.ready() > self.keys {
             Ready::Message
-        } else if step == Step::Done {
+        } else if step == ScanProgress::Done {
             Ready::Last
         } else {
             Ready::Nothing

@@ -123,7 +123,7 @@ impl StateMachine {
 
     /// The checkpoint head: the applied index and the small parts of the state.
     pub fn head(&self) -> CheckpointHead {
-        self.check_whole();
+        self.abandon_if_interrupted();
         CheckpointHead {
             applied_index: self.applied.index,
             applied_term: self.applied.term,

@@ -13,7 +13,7 @@ impl StateMachine {
     pub(super) fn grant(&mut self, request: LeaseGrantRequest, effects: &mut Effects) -> Outcome {
         let LeaseGrantRequest { id, ttl } = request;
         self.lessor.grant(id, ttl)?;
-        self.note_lease(id);
+        self.record_lease(id);
         effects.leases.push(LeaseChange::Granted(id));
         Ok(Response::LeaseGrant(LeaseGrantResponse {
             header: header(self.store.revision()),
@@ -31,8 +31,8 @@ impl StateMachine {
             write.delete_range(&KeyRange::single(key));
         }
         let (_, changes) = write.commit();
-        self.note(changes, effects);
-        self.note_lease(id);
+        self.record_changes(changes, effects);
+        self.record_lease(id);
         effects.leases.push(LeaseChange::Revoked(id));
         Ok(())
     }
@@ -40,12 +40,12 @@ impl StateMachine {
     pub(super) fn set_remaining(&mut self, checkpoints: Vec<LeaseCheckpoint>) {
         for lease in checkpoints {
             if self.lessor.set_remaining(lease.id, lease.remaining_ttl).is_some() {
-                self.note_lease(lease.id);
+                self.record_lease(lease.id);
             }
         }
     }
 
-    fn note_lease(&mut self, id: i64) {
+    fn record_lease(&mut self, id: i64) {
         let lease = self.lessor.get(id).map(Lease::to_record);
         self.rolling.lease(id, lease.as_ref());
         self.dirty.leases.insert(id, lease);

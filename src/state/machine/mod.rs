@@ -106,7 +106,7 @@ impl StateMachine {
 
     /// Makes a change that a violated invariant can interrupt.
     fn change<T>(&mut self, change: impl FnOnce(&mut StateMachine) -> T) -> T {
-        self.check_whole();
+        self.abandon_if_interrupted();
         self.is_changing = true;
         let result = change(self);
         self.is_changing = false;
@@ -118,7 +118,7 @@ impl StateMachine {
         !self.is_changing
     }
 
-    fn check_whole(&self) {
+    fn abandon_if_interrupted(&self) {
         if self.is_changing {
             abandon();
         }
@@ -126,7 +126,7 @@ impl StateMachine {
 
     /// The keys.
     pub fn store(&self) -> &Store {
-        self.check_whole();
+        self.abandon_if_interrupted();
         &self.store
     }
 
@@ -138,7 +138,7 @@ impl StateMachine {
 
     /// The leases.
     pub fn lessor(&self) -> &Lessor {
-        self.check_whole();
+        self.abandon_if_interrupted();
         &self.lessor
     }
 
@@ -262,14 +262,14 @@ impl StateMachine {
                 let lease_exists = |id| self.lessor.exists(id);
                 let response = txn::apply_put(&mut write, &request, &lease_exists)?;
                 let (_, changes) = write.commit();
-                self.note(changes, effects);
+                self.record_changes(changes, effects);
                 Ok(Response::Put(response))
             }
             Request::DeleteRange(request) => {
                 let mut write = self.store.write();
                 let response = txn::apply_delete_range(&mut write, &request);
                 let (_, changes) = write.commit();
-                self.note(changes, effects);
+                self.record_changes(changes, effects);
                 Ok(Response::DeleteRange(response))
             }
             Request::Txn(request) => {
@@ -277,7 +277,7 @@ impl StateMachine {
                 let lease_exists = |id| self.lessor.exists(id);
                 let response = txn::apply_txn(&mut write, &request, &lease_exists)?;
                 let (_, changes) = write.commit();
-                self.note(changes, effects);
+                self.record_changes(changes, effects);
                 Ok(Response::Txn(response))
             }
             Request::Compaction(CompactionRequest { revision, .. }) => {
@@ -320,7 +320,7 @@ impl StateMachine {
                 }
                 let id = super::members::changed(&change);
                 self.members.change(change)?;
-                self.note_member(id, effects);
+                self.record_member(id, effects);
                 Ok(Response::Members(self.members.list()))
             }
             Request::Auth(AuthChange { change }) => {
@@ -336,7 +336,7 @@ impl StateMachine {
             }
             Request::MemberPublish(request) => {
                 self.members.publish(request.id, request.name, request.client_urls);
-                self.note_member(request.id, effects);
+                self.record_member(request.id, effects);
                 Ok(Response::Done)
             }
             Request::ClusterVersionSet(request) | Request::DowngradeInfoSet(request) => {
@@ -377,7 +377,7 @@ impl StateMachine {
         Ok(Response::Compact(response))
     }
 
-    fn note_member(&mut self, id: u64, effects: &mut Effects) {
+    fn record_member(&mut self, id: u64, effects: &mut Effects) {
         self.rolling.member(id, self.members.get(id));
         self.dirty.rest = true;
         effects.members_changed = true;
@@ -407,7 +407,7 @@ impl StateMachine {
     }
 
     /// Records changed keys for their leases, for the checkpoint and for watchers.
-    fn note(&mut self, changes: Vec<Change>, effects: &mut Effects) {
+    fn record_changes(&mut self, changes: Vec<Change>, effects: &mut Effects) {
         for change in &changes {
             if change.deleted {
                 self.lessor.detach(&change.key);

@@ -39,7 +39,8 @@ pub(crate) fn obstacle<'a>(
     max_learners: u64,
 ) -> Option<&'a MemberRecord> {
     let is_full = learners(members) >= max_learners;
-    let find = |is_it: &dyn Fn(&MemberRecord) -> bool| members.iter().find(|member| is_it(member));
+    let find =
+        |predicate: &dyn Fn(&MemberRecord) -> bool| members.iter().find(|member| predicate(member));
     // A member with the node's name at another URL may still run. That must be known before anything is removed.
     find(&|member| has_name(member, node) && !has_url(member, node))
         .or_else(|| find(&|member| has_url(member, node)))

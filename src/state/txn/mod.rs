@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use self::compare::holds;
 pub(crate) use self::needed::NeededValues;
-pub(crate) use self::range::{RangeScan, Step};
+pub(crate) use self::range::{RangeScan, ScanProgress};
 use self::store::decode;
 use self::store::value_of;
 pub(crate) use self::store::{Reads, Writes};
@@ -79,7 +79,7 @@ pub(crate) fn apply_txn(
     request: &TxnRequest,
     lease_exists: &dyn Fn(i64) -> bool,
 ) -> Result<TxnAnswer, Error> {
-    let mut path = choose(write.store(), request)?;
+    let mut path = choose_path(write.store(), request)?;
     check_path(write.store(), &mut path, lease_exists)?;
     let mut response = execute(write, &path);
     response.header = header(write.store().revision());
@@ -103,7 +103,7 @@ impl TxnScan {
     /// A range in the branch that runs has a compacted or future revision, or a value to compare
     /// cannot be read.
     pub(crate) fn new(store: &impl Reads, request: &TxnRequest) -> Result<TxnScan, Error> {
-        let mut path = choose(store, request)?;
+        let mut path = choose_path(store, request)?;
         check_path(store, &mut path, &|_| true)?;
         let ranges = path.operations.iter().filter_map(|op| match &op.request {
             Some(Request::RequestRange(range)) => Some(begin_checked(store, range)),
@@ -123,13 +123,13 @@ impl TxnScan {
 
     /// Reads about `max_keys` more keys, divided equally among the unfinished ranges; see
     /// [`RangeScan::step`].
-    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Step {
-        let under_way = self.scans.iter().filter(|scan| !scan.done).count();
-        let share = max_keys / under_way.max(1);
-        let mut step = Step::Done;
+    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> ScanProgress {
+        let unfinished = self.scans.iter().filter(|scan| !scan.done).count();
+        let share = max_keys / unfinished.max(1);
+        let mut step = ScanProgress::Done;
         for scan in &mut self.scans {
-            if scan.step(store, share) == Step::More {
-                step = Step::More;
+            if scan.step(store, share) == ScanProgress::More {
+                step = ScanProgress::More;
             }
         }
         step
@@ -156,7 +156,7 @@ struct Path<'a> {
     kept: Vec<Bytes>,
 }
 
-fn choose<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, Error> {
+fn choose_path<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, Error> {
     let mut succeeded = true;
     for compare in &request.compare {
         if !holds(store, compare)? {
@@ -166,7 +166,7 @@ fn choose<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, E
     }
     let operations = if succeeded { &request.success } else { &request.failure };
     let nested = operations.iter().filter_map(|op| match &op.request {
-        Some(Request::RequestTxn(txn)) => Some(choose(store, txn)),
+        Some(Request::RequestTxn(txn)) => Some(choose_path(store, txn)),
         _ => None,
     });
     let nested = nested.collect::<Result<_, _>>()?;

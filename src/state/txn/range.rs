@@ -19,7 +19,7 @@ const COUNT_BUDGET: usize = 10_000;
 
 /// The result of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum ScanProgress {
     /// Take another step.
     More,
     /// Everything was read: call `finish`.
@@ -83,14 +83,19 @@ impl RangeScan {
 
     /// Reads at most `max_keys` more keys (at least one), live or deleted, to limit the time of a
     /// step. The first step also counts the keys, which may examine up to 10,000 changes.
-    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Step {
+    pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> ScanProgress {
         self.step_to(store, usize::MAX, max_keys)
     }
 
     /// Like [`RangeScan::step`], but returns after at most `max_rows` rows (at least one).
-    pub(crate) fn step_to(&mut self, store: &impl Reads, max_rows: usize, max_keys: usize) -> Step {
+    pub(crate) fn step_to(
+        &mut self,
+        store: &impl Reads,
+        max_rows: usize,
+        max_keys: usize,
+    ) -> ScanProgress {
         if self.done {
-            return Step::Done;
+            return ScanProgress::Done;
         }
         if !self.started {
             self.started = true;
@@ -104,7 +109,7 @@ impl RangeScan {
         let max = match (self.rows.wanted(), known) {
             (0, true) => {
                 self.done = true;
-                return Step::Done;
+                return ScanProgress::Done;
             }
             // All rows were found. The rest of the range is only counted.
             (0, false) => usize::MAX,
@@ -123,18 +128,18 @@ impl RangeScan {
         match resume {
             Some(key) if !known || self.rows.wanted() > 0 => {
                 self.rest.start = key;
-                Step::More
+                ScanProgress::More
             }
             _ => {
                 self.done = true;
-                Step::Done
+                ScanProgress::Done
             }
         }
     }
 
     /// Reads the whole range in one call.
     pub(in crate::state) fn run(mut self, store: &impl Reads) -> RangeAnswer {
-        while self.step(store, usize::MAX) == Step::More {}
+        while self.step(store, usize::MAX) == ScanProgress::More {}
         self.finish()
     }
 

@@ -667,7 +667,7 @@ fn a_read_only_transaction_answers_as_if_applied() {
         assert_eq!(scan.at(), 3);
         // Writes between two steps are not visible.
         let mut written = store.clone();
-        while scan.step(&written, keys_per_step) == Step::More {
+        while scan.step(&written, keys_per_step) == ScanProgress::More {
             apply_put(&mut written, &put_request("a", "new"), &no_lease).unwrap();
             apply_put(&mut written, &put_request("z", "new"), &no_lease).unwrap();
         }
@@ -691,8 +691,8 @@ fn a_limited_range_stops_where_it_has_enough() {
     store.commit();
     let request = RangeRequest { limit: 10, ..all() };
     let mut scan = RangeScan::new(request.clone(), store.revision, store.compacted).unwrap();
-    assert_eq!(scan.step(&store, 8), Step::More);
-    assert_eq!(scan.step(&store, 8), Step::Done);
+    assert_eq!(scan.step(&store, 8), ScanProgress::More);
+    assert_eq!(scan.step(&store, 8), ScanProgress::Done);
     let response = sent(scan.finish());
     assert_eq!((response.kvs.len(), response.count, response.more), (10, 1000, true));
 
@@ -700,7 +700,7 @@ fn a_limited_range_stops_where_it_has_enough() {
     store.counts = false;
     let mut scan = RangeScan::new(request, store.revision, store.compacted).unwrap();
     let mut steps = 1;
-    while scan.step(&store, 100) == Step::More {
+    while scan.step(&store, 100) == ScanProgress::More {
         steps += 1;
     }
     assert_eq!(steps, 10);
@@ -711,12 +711,12 @@ fn a_limited_range_stops_where_it_has_enough() {
 fn a_range_in_steps_reads_one_revision() {
     let mut store = sample();
     let mut scan = RangeScan::new(all(), store.revision, store.compacted).unwrap();
-    assert_eq!((scan.at(), scan.step(&store, 1)), (7, Step::More));
+    assert_eq!((scan.at(), scan.step(&store, 1)), (7, ScanProgress::More));
     apply_delete_range(&mut store, &delete_request("\0", "\0"));
     store.put(bytes("e"), bytes("!"), 0);
     store.commit();
     assert_eq!(pairs(&taken(scan.take_kvs(usize::MAX))), ["a=4"]);
-    while scan.step(&store, 1) == Step::More {}
+    while scan.step(&store, 1) == ScanProgress::More {}
     let response = sent(scan.finish());
     assert_eq!(pairs(&response.kvs), ["b=2", "d=0"]);
     assert_eq!((response.count, response.header), (3, header(7)));
@@ -892,7 +892,7 @@ proptest! {
         let expected = plain_range(&store, &request);
         prop_assert_eq!(range(&store, &request).unwrap(), expected.clone());
         let mut scan = RangeScan::new(request, store.revision, store.compacted).unwrap();
-        while scan.step(&store, step) == Step::More {}
+        while scan.step(&store, step) == ScanProgress::More {}
         prop_assert_eq!(sent(scan.finish()), expected);
     }
 
@@ -950,7 +950,7 @@ proptest! {
         for revision in 1..=plain.revision {
             let request = RangeRequest { revision, ..all() };
             let mut scan = RangeScan::new(request.clone(), store.revision(), -1).unwrap();
-            while scan.step(&store, 2) == Step::More {}
+            while scan.step(&store, 2) == ScanProgress::More {}
             prop_assert_eq!(sent(scan.finish()), range(&plain, &request).unwrap());
         }
     }

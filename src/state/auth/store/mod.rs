@@ -72,7 +72,7 @@ impl AuthStore {
             token_key,
         };
         let names: Vec<String> = store.users.keys().cloned().collect();
-        names.iter().for_each(|name| store.refresh(name));
+        names.iter().for_each(|name| store.refresh_permissions(name));
         store
     }
 
@@ -192,8 +192,8 @@ impl AuthStore {
             }
             Change::UserChangePassword(request) => {
                 let mut user = self.user(&request.name)?.clone();
-                let has_none = user.options.is_some_and(|options| options.no_password);
-                user.password = password(has_none, &request.hashed_password)?;
+                let no_password = user.options.is_some_and(|options| options.no_password);
+                user.password = password(no_password, &request.hashed_password)?;
                 changed.push(self.put_user(user));
             }
             Change::UserGrantRole(request) => {
@@ -293,7 +293,7 @@ impl AuthStore {
         let row = put(rows::user(&user));
         let name = String::from_utf8_lossy(&user.name).into_owned();
         self.users.insert(name.clone(), user);
-        self.refresh(&name);
+        self.refresh_permissions(&name);
         row
     }
 
@@ -302,7 +302,7 @@ impl AuthStore {
         let name = String::from_utf8_lossy(&role.name).into_owned();
         self.roles.insert(name.clone(), role);
         for user in self.users_with(&name) {
-            self.refresh(&String::from_utf8_lossy(&user.name));
+            self.refresh_permissions(&String::from_utf8_lossy(&user.name));
         }
     }
 
@@ -311,7 +311,7 @@ impl AuthStore {
     }
 
     /// Computes the permissions of a user again.
-    fn refresh(&mut self, name: &str) {
+    fn refresh_permissions(&mut self, name: &str) {
         let user = self.users.get(name).must("a user is stored under its name");
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
         let permissions = Permissions::new(roles.flat_map(|role| &role.key_permission));
@@ -329,8 +329,8 @@ fn put(row: AuthRow) -> ChangedRow {
 }
 
 /// The stored form of a password: its bcrypt hash, which requests contain in base64.
-fn password(has_none: bool, hashed: &str) -> Result<Bytes, Error> {
-    if has_none {
+fn password(no_password: bool, hashed: &str) -> Result<Bytes, Error> {
+    if no_password {
         return Ok(Bytes::new());
     }
     STANDARD.decode(hashed).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
