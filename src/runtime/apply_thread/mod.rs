@@ -109,12 +109,12 @@ pub(crate) struct ApplyThread {
 
 /// Work in progress of this thread.
 #[derive(Default)]
-struct Progress {
+struct ApplyProgress {
     entries: VecDeque<Entry>,
     /// When the next part of a step of physical compaction is due; `None` when there is nothing to remove.
     compact_at: Option<Instant>,
     /// The physical compaction in progress.
-    removal: Option<Removal>,
+    compaction: Option<PhysicalCompaction>,
     /// The changes that compaction has examined in this step.
     examined: usize,
     /// The number of keys that this turn has changed.
@@ -126,7 +126,7 @@ struct Progress {
 }
 
 /// Progress of a physical compaction.
-struct Removal {
+struct PhysicalCompaction {
     began: Instant,
     records: usize,
 }
@@ -136,7 +136,7 @@ struct Decoded {
     entry: LogId,
     command: Option<Command>,
     /// Whether it also changes raft's configuration if it is accepted.
-    is_change: bool,
+    is_conf_change: bool,
     /// The size of its data.
     bytes: usize,
 }
@@ -152,7 +152,7 @@ struct Applied {
 }
 
 /// The thread while it runs.
-pub(crate) struct Running(ApplyThread, Progress);
+pub(crate) struct Running(ApplyThread, ApplyProgress);
 
 impl Running {
     /// Handles the waiting work without waiting for more. The simulator calls this instead of
@@ -170,7 +170,7 @@ impl Running {
     }
 
     /// Stops the member after an error.
-    fn or_stop(&self, turn: Result<Flow, ApplyError>) -> Flow {
+    fn stop_on_error(&self, turn: Result<Flow, ApplyError>) -> Flow {
         turn.unwrap_or_else(|error| {
             self.0.shared.fatal.raise("apply", error);
             Flow::Stop
@@ -181,7 +181,7 @@ impl Running {
 impl Worker<ApplyTask> for Running {
     fn turn(&mut self) -> Flow {
         let turn = self.0.take_turn(&mut self.1);
-        self.or_stop(turn)
+        self.stop_on_error(turn)
     }
 
     fn quick_turn(&mut self, tasks: Vec<ApplyTask>) -> Result<Flow, Vec<ApplyTask>> {
@@ -198,7 +198,7 @@ impl Worker<ApplyTask> for Running {
         // A checkpoint that becomes due wakes the thread.
         let turn = thread.apply_under_lock(state, Duration::MAX, &mut decoded, progress);
         let turn = turn.map(|()| Flow::Continue);
-        Ok(self.or_stop(turn))
+        Ok(self.stop_on_error(turn))
     }
 
     fn due_at(&self) -> Option<std::time::Instant> {
@@ -230,16 +230,16 @@ impl ApplyThread {
     pub(crate) fn begin(self) -> Running {
         // The recovered state may hold versions that a compaction had not removed yet.
         let compact_at = Some(Instant::now() + self.pace.pause);
-        Running(self, Progress { compact_at, ..Progress::default() })
+        Running(self, ApplyProgress { compact_at, ..ApplyProgress::default() })
     }
 
-    fn take_turn(&mut self, progress: &mut Progress) -> Result<Flow, ApplyError> {
+    fn take_turn(&mut self, progress: &mut ApplyProgress) -> Result<Flow, ApplyError> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue
             && progress.entries.len() < ENTRIES_PER_LOCK
             && let Some(task) = self.tasks.next()
         {
-            flow = self.accept(task, progress);
+            flow = self.handle_task(task, progress);
         }
         let batch = progress.entries.drain(..progress.entries.len().min(ENTRIES_PER_LOCK));
         let decoded = batch.map(|entry| decode(&entry)).collect::<Result<_, _>>()?;
@@ -261,7 +261,7 @@ impl ApplyThread {
         Ok(flow)
     }
 
-    fn accept(&mut self, task: ApplyTask, progress: &mut Progress) -> Flow {
+    fn handle_task(&mut self, task: ApplyTask, progress: &mut ApplyProgress) -> Flow {
         match task {
             ApplyTask::Entries(entries) => progress.entries.extend(entries),
             ApplyTask::Written(written) => self.resident.add(written),
@@ -280,7 +280,7 @@ impl ApplyThread {
     fn apply_all(
         &mut self,
         mut decoded: VecDeque<Decoded>,
-        progress: &mut Progress,
+        progress: &mut ApplyProgress,
     ) -> Result<(), ApplyError> {
         self.checkpointer.count(decoded.iter().map(|decoded| decoded.bytes).sum());
         let lock = Arc::clone(&self.shared.state);
@@ -320,7 +320,7 @@ impl ApplyThread {
         mut state: WriteGuard<'_>,
         held_max: Duration,
         decoded: &mut VecDeque<Decoded>,
-        progress: &mut Progress,
+        progress: &mut ApplyProgress,
     ) -> Result<(), ApplyError> {
         let mut effects = Effects::default();
         let mut applied = Vec::with_capacity(decoded.len());
@@ -328,17 +328,18 @@ impl ApplyThread {
         let mut last = LogId::default();
         // Raft waits for the first entry of a term, for changes of its configuration, and for each step of the
         // replay at a start.
-        let mut is_awaited = false;
+        let mut raft_is_waiting = false;
         let began = Instant::now();
 
         let revision_before = state.store().revision();
         let mut held = Duration::ZERO;
-        while let Some(Decoded { entry, command, is_change, bytes }) = decoded.pop_front() {
+        while let Some(Decoded { entry, command, is_conf_change, bytes }) = decoded.pop_front() {
             let next = state.applied().index + 1;
             invariant!(entry.index == next, "entry {next} is applied next, not {}", entry.index);
             last = entry;
             progress.unreported_bytes += bytes;
-            is_awaited |= is_change || command.is_none() || entry.index <= self.recovered_index;
+            raft_is_waiting |=
+                is_conf_change || command.is_none() || entry.index <= self.recovered_index;
             let Some(command) = command else {
                 state.apply_empty(entry);
                 rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
@@ -359,7 +360,7 @@ impl ApplyThread {
             }
             rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
             let changed = effects.changes.len() - changes_before;
-            if is_change {
+            if is_conf_change {
                 let (index, is_accepted) = (entry.index, outcome.is_ok());
                 let _ = self.raft.send(RaftInput::Changed { index, is_accepted });
             }
@@ -375,7 +376,7 @@ impl ApplyThread {
             }
         }
         let revision = state.store().revision();
-        self.checkpointer.note(&state);
+        self.checkpointer.track_changes(&state);
         self.shared.leases.take_note(&effects.leases, state.lessor());
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
@@ -394,7 +395,7 @@ impl ApplyThread {
         self.shared.rolling_hashes.extend(&rolling_hashes);
         self.shared.published.set_applied(last.index, last.term);
         progress.changed += effects.changes.len();
-        self.count(&applied, &effects, last);
+        self.record_metrics(&applied, &effects, last);
         if !effects.changes.is_empty() {
             self.feed.publish(revision_before, revision, Arc::from(effects.changes));
         }
@@ -408,18 +409,18 @@ impl ApplyThread {
                 "apply request took too long"
             );
         }
-        self.answer(applied, began, progress);
+        self.respond_to_proposers(applied, began, progress);
         self.shared.waiters.overtake(last.term);
         let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
         progress.unreported = Some((last.index, due));
-        if is_awaited || progress.unreported_bytes >= UNREPORTED_BYTES_MAX {
+        if raft_is_waiting || progress.unreported_bytes >= UNREPORTED_BYTES_MAX {
             self.report_applied(progress);
         }
         Ok(())
     }
 
     /// Tells the raft thread what is applied.
-    fn report_applied(&self, progress: &mut Progress) {
+    fn report_applied(&self, progress: &mut ApplyProgress) {
         progress.unreported_bytes = 0;
         if let Some((index, _)) = progress.unreported.take() {
             // If the raft thread has ended, it does not need this message.
@@ -428,11 +429,16 @@ impl ApplyThread {
     }
 
     /// Sends the results of the commands, whose turn began at `began`, to the proposers.
-    fn answer(&self, applied: Vec<Applied>, began: Instant, progress: &mut Progress) {
+    fn respond_to_proposers(
+        &self,
+        applied: Vec<Applied>,
+        began: Instant,
+        progress: &mut ApplyProgress,
+    ) {
         for Applied { header, outcome, .. } in applied {
             if matches!(outcome, Ok(Response::Compact(_))) {
                 progress.compact_at = Some(Instant::now());
-                progress.removal.get_or_insert_with(Removal::begin);
+                progress.compaction.get_or_insert_with(PhysicalCompaction::begin);
             }
             if let Some(waiter) = header.and_then(|header| self.shared.waiters.take(&header)) {
                 if let Some(trace) = &waiter.trace {
@@ -444,7 +450,7 @@ impl ApplyThread {
     }
 
     /// Counts like etcd: keys for puts, operations for deletes.
-    fn count(&self, applied: &[Applied], effects: &Effects, last: LogId) {
+    fn record_metrics(&self, applied: &[Applied], effects: &Effects, last: LogId) {
         let metrics = &self.shared.metrics;
         metrics.server_proposals_applied_total.set(last.index as i64);
 
@@ -482,24 +488,30 @@ impl ApplyThread {
 
     /// Examines up to `budget` changes for physical compaction, if it is due. Entries are applied between
     /// the parts of a step, so a write does not wait for a whole step.
-    fn compact(&mut self, progress: &mut Progress, budget: usize) {
+    fn compact(&mut self, progress: &mut ApplyProgress, budget: usize) {
         if progress.compact_at.is_none_or(|due| due > Instant::now()) {
             return;
         }
         // Check under the read lock, so that a step that removes nothing does not block readers.
-        if self.shared.state.blocking_read().store().is_compaction_pinned(self.floor()) {
+        if self
+            .shared
+            .state
+            .blocking_read()
+            .store()
+            .is_compaction_pinned(self.lowest_pinned_revision())
+        {
             progress.compact_at = Some(Instant::now() + self.pace.pause.max(PINNED_PAUSE));
             return;
         }
         let began = Instant::now();
         let mut state = self.shared.state.write();
-        let floor = self.floor();
-        let waiting = state.dirty().removed;
+        let lowest_pinned_revision = self.lowest_pinned_revision();
+        let removed_before = state.dirty().removed;
         let budget = budget.min(self.pace.keys_per_step - progress.examined);
-        let done = state.compact_step(floor, budget);
-        let removed = state.dirty().removed - waiting;
+        let done = state.compact_step(lowest_pinned_revision, budget);
+        let removed = state.dirty().removed - removed_before;
         let compact_revision = state.store().compact_revision();
-        self.checkpointer.note(&state);
+        self.checkpointer.track_changes(&state);
         self.shared.published.set_size(state.store().size_in_use_bytes());
         drop(state);
         let metrics = &self.shared.metrics;
@@ -508,7 +520,7 @@ impl ApplyThread {
             .observe(milliseconds(began.elapsed()));
         metrics.debugging_mvcc_db_compaction_keys_total.inc_by(removed as u64);
         if removed > 0 {
-            progress.removal.get_or_insert_with(Removal::begin).records += removed;
+            progress.compaction.get_or_insert_with(PhysicalCompaction::begin).records += removed;
         }
         let pause = self.pace.pause_after(progress.examined, budget);
         progress.compact_at = (!done).then(|| Instant::now() + pause);
@@ -517,7 +529,7 @@ impl ApplyThread {
             progress.examined = 0;
         }
         if done {
-            if let Some(Removal { began, records }) = progress.removal.take() {
+            if let Some(PhysicalCompaction { began, records }) = progress.compaction.take() {
                 let took = began.elapsed();
                 metrics
                     .debugging_mvcc_db_compaction_total_duration_milliseconds
@@ -530,14 +542,14 @@ impl ApplyThread {
     }
 
     /// The lowest pinned revision. Compaction must keep what a reader of that revision needs.
-    fn floor(&self) -> i64 {
+    fn lowest_pinned_revision(&self) -> i64 {
         self.shared.pins.lowest().unwrap_or(i64::MAX)
     }
 }
 
-impl Removal {
-    fn begin() -> Removal {
-        Removal { began: Instant::now(), records: 0 }
+impl PhysicalCompaction {
+    fn begin() -> PhysicalCompaction {
+        PhysicalCompaction { began: Instant::now(), records: 0 }
     }
 }
 
@@ -557,23 +569,24 @@ pub(crate) enum ApplyError {
 }
 
 fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
-    let mark = LogId { index: entry.index, term: entry.term };
-    let is_change = raft::is_change(entry);
+    let log_id = LogId { index: entry.index, term: entry.term };
+    let is_conf_change = raft::is_change(entry);
     let command = raft::command(entry).map(protocol::decode);
     let command =
-        command.transpose().map_err(|error| ApplyError::Corrupt { index: mark.index, error })?;
-    Ok(Decoded { entry: mark, command, is_change, bytes: entry.data.len() })
+        command.transpose().map_err(|error| ApplyError::Corrupt { index: log_id.index, error })?;
+    Ok(Decoded { entry: log_id, command, is_conf_change, bytes: entry.data.len() })
 }
 
 /// Decodes entries if they are few, and applying them takes microseconds and reads nothing from disk.
 fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
-    let is_quick = |decoded: &Decoded| match decoded.command.as_ref().map(|of| &of.request) {
-        Some(Some(Request::Put(put))) => !put.ignore_value,
-        Some(Some(Request::DeleteRange(delete))) => delete.range_end.is_empty(),
-        Some(Some(Request::Txn(txn))) => check::is_txn_quick(txn),
-        Some(Some(Request::LeaseGrant(_))) => true,
-        _ => false,
-    };
+    let is_quick =
+        |decoded: &Decoded| match decoded.command.as_ref().map(|command| &command.request) {
+            Some(Some(Request::Put(put))) => !put.ignore_value,
+            Some(Some(Request::DeleteRange(delete))) => delete.range_end.is_empty(),
+            Some(Some(Request::Txn(txn))) => check::is_txn_quick(txn),
+            Some(Some(Request::LeaseGrant(_))) => true,
+            _ => false,
+        };
     let is_small = entries.len() <= QUICK_ITEMS_MAX
         && entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= QUICK_BYTES_MAX;
     let decoded = entries.iter().map(|entry| decode(entry).ok().filter(is_quick));
@@ -585,7 +598,7 @@ fn may_check_many_keys(state: &StateMachine, decoded: &VecDeque<Decoded>) -> boo
     let is_large = |put: &PutRequest| {
         state.lessor().get(put.lease).is_some_and(|lease| lease.keys().len() > QUICK_LEASE_KEYS_MAX)
     };
-    let mut requests = decoded.iter().filter_map(|one| one.command.as_ref()?.request.as_ref());
+    let mut requests = decoded.iter().filter_map(|entry| entry.command.as_ref()?.request.as_ref());
     state.auth().is_enabled()
         && requests.any(|request| match request {
             Request::Put(put) => is_large(put),

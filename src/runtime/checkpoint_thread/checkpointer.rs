@@ -37,9 +37,9 @@ pub(crate) fn large_log_id(
     applied: impl DoubleEndedIterator<Item = (LogId, usize)>,
 ) -> Option<LogId> {
     let mut kept_bytes = 0;
-    for (mark, bytes) in applied.rev() {
+    for (log_id, bytes) in applied.rev() {
         if kept_bytes >= SNAPSHOT_BYTES {
-            return Some(mark);
+            return Some(log_id);
         }
         kept_bytes += bytes;
     }
@@ -89,7 +89,7 @@ impl Checkpointer {
     }
 
     /// Records the changes made by applied entries.
-    pub(crate) fn note(&mut self, state: &StateMachine) {
+    pub(crate) fn track_changes(&mut self, state: &StateMachine) {
         let dirty = state.dirty();
         self.applied_index = state.applied().index;
         self.dirty_bytes = dirty.records_bytes;
@@ -153,12 +153,12 @@ impl Checkpointer {
     }
 
     /// The state was replaced by one whose checkpoint is durable, which counts as a snapshot.
-    pub(crate) fn replaced(&mut self, state: &StateMachine) {
+    pub(crate) fn on_snapshot_installed(&mut self, state: &StateMachine) {
         self.snapshot_index = state.applied().index;
         self.entry_bytes = 0;
         self.delta_bytes = 0;
         self.dirty_since = None;
-        self.note(state);
+        self.track_changes(state);
     }
 
     fn reason_now(&self) -> Option<CheckpointReason> {
@@ -183,7 +183,7 @@ mod tests {
     fn a_start_with_a_large_log_keeps_entries_for_followers() {
         let index = |count| {
             let entries = (1..=count).map(|index| (LogId { index, term: 1 }, SNAPSHOT_BYTES / 4));
-            large_log_id(entries).map(|mark| mark.index)
+            large_log_id(entries).map(|log_id| log_id.index)
         };
         assert_eq!([0, 4, 5, 9].map(index), [None, None, Some(1), Some(5)]);
     }

@@ -320,7 +320,7 @@ fn damage_that_a_write_finds_in_sled_is_repaired_from_memory() {
     rig.write().unwrap();
     rig.bench.thread.storage = None;
     rig.bench.thread.reopen = true;
-    assert!(rig.bench.thread.has_storage().unwrap());
+    assert!(rig.bench.thread.try_reopen_storage().unwrap());
     let before = rig.checkpoints();
     let file = fs::File::options().write(true).open(before[0].join("db")).unwrap();
     file.write_all_at(&vec![0xff; 3 << 20], 0).unwrap();

@@ -18,7 +18,7 @@ use std::{io, thread};
 
 use tokio::sync::oneshot;
 
-use super::retired::Freeing;
+use super::retired::ReclaimPacer;
 use super::{CheckpointError, CheckpointThread};
 use crate::log::{HardState, Identity, LogId};
 use crate::runtime::messages::{ApplyTask, Install, LogTask, Replacement};
@@ -37,7 +37,7 @@ const SPACE_POLL: Duration = Duration::from_millis(2);
 /// this thread. If one of them is gone, its end of the channel is dropped: the server is stopping
 /// or has failed elsewhere, and the next start completes the installation.
 pub(crate) struct Installing {
-    mark: LogId,
+    snapshot_id: LogId,
     /// The data for the log thread, until it is sent.
     log: Option<(HardState, u64)>,
     pub(crate) wait: Receiver<()>,
@@ -54,8 +54,9 @@ impl CheckpointThread {
         &mut self,
         install: Install,
     ) -> Result<Option<Installing>, CheckpointError> {
-        let Install { mut received_snapshot, mark, hard_state, number, done } = install;
-        let Some((next, state)) = self.fill_next(&mut received_snapshot, mark)? else {
+        let Install { mut received_snapshot, mark: snapshot_id, hard_state, number, done } =
+            install;
+        let Some((next, state)) = self.fill_next(&mut received_snapshot, snapshot_id)? else {
             return Ok(None);
         };
         while let Err(error) = self.generations.switch() {
@@ -76,9 +77,9 @@ impl CheckpointThread {
         self.replace_storage(next);
         self.reopen = false;
         self.snapshots.clear();
-        self.large_log_index = mark.index;
+        self.large_log_index = snapshot_id.index;
         self.overhead_bytes = 0;
-        self.durable_index = mark.index;
+        self.durable_index = snapshot_id.index;
         self.durable_revision = state.store().revision();
 
         let (replaced, wait) = sync_channel(1);
@@ -89,17 +90,17 @@ impl CheckpointThread {
         drop(received_snapshot);
         self.generations.discard();
         let log = Some((hard_state, number));
-        Ok(Some(Installing { mark, log, wait, done }))
+        Ok(Some(Installing { snapshot_id, log, wait, done }))
     }
 
     /// Waits until an installation is done; returns `false` when the server stops in the meantime.
     pub(super) fn finish_install(&self, installing: Installing) -> bool {
-        let mut under_way = Some(installing);
-        while let Some(installing) = under_way {
+        let mut pending = Some(installing);
+        while let Some(installing) = pending {
             if installing.wait.recv().is_err() {
                 return false;
             }
-            under_way = self.go_on_installing(installing);
+            pending = self.go_on_installing(installing);
         }
         true
     }
@@ -114,16 +115,21 @@ impl CheckpointThread {
     /// Continues after a thread has finished its step: restarts the log, or reports that the
     /// installation is complete.
     pub(crate) fn go_on_installing(&self, installing: Installing) -> Option<Installing> {
-        let Installing { mark, log, done, .. } = installing;
+        let Installing { snapshot_id, log, done, .. } = installing;
         let Some((hard_state, number)) = log else {
-            tracing::info!(index = mark.index, term = mark.term, "installed snapshot");
+            tracing::info!(
+                index = snapshot_id.index,
+                term = snapshot_id.term,
+                "installed snapshot"
+            );
             // The sender may have gone.
             let _ = done.send(());
             return None;
         };
         let (begun, wait) = sync_channel(1);
-        let _ = self.log.send(LogTask::Install { start: mark, hard_state, number, done: begun });
-        Some(Installing { mark, log: None, wait, done })
+        let _ =
+            self.log.send(LogTask::Install { start: snapshot_id, hard_state, number, done: begun });
+        Some(Installing { snapshot_id, log: None, wait, done })
     }
 
     /// Creates the next checkpoint from the snapshot; returns it with its state, or `None` when the
@@ -131,10 +137,12 @@ impl CheckpointThread {
     fn fill_next(
         &mut self,
         received_snapshot: &mut ReceivedSnapshot,
-        mark: LogId,
+        snapshot_id: LogId,
     ) -> Result<Option<Filled>, CheckpointError> {
         let filled = loop {
-            while !self.has_room(received_snapshot) && self.free_retired(&mut Freeing::wanted()) {}
+            while !self.has_room(received_snapshot)
+                && self.free_retired(&mut ReclaimPacer::urgent())
+            {}
             if self.has_room(received_snapshot) {
                 match self.fill_once(received_snapshot) {
                     Err(error) if error.is_full() => {}
@@ -151,11 +159,13 @@ impl CheckpointThread {
             Err(error) => return Err(error.into()),
         };
         let state = StateMachine::restore(restored);
-        if state.applied() != mark || mark.index <= self.durable_index {
+        if state.applied() != snapshot_id || snapshot_id.index <= self.durable_index {
             drop(next);
             self.generations.discard();
             let (found, durable_index) = (state.applied(), self.durable_index);
-            return Err(FillError::OtherIndex { found, expected: mark, durable_index }.into());
+            return Err(
+                FillError::OtherIndex { found, expected: snapshot_id, durable_index }.into()
+            );
         }
         Ok(Some((next, state)))
     }
@@ -165,22 +175,23 @@ impl CheckpointThread {
         &mut self,
         received_snapshot: &mut ReceivedSnapshot,
     ) -> Result<(Box<dyn Storage>, Restored), FillError> {
-        let layout = self.limit_now().layout_for(received_snapshot.counted_bytes());
+        let layout = self.current_sled_limit().layout_for(received_snapshot.counted_bytes());
         let mut next = self.generations.begin(layout)?;
         let Identity { cluster_id, member_id } = self.shared.identity;
         // The space that was required is an estimate.
         let reserve_bytes =
             space::reserve_bytes_at(self.directory.as_deref(), received_snapshot.stored_bytes());
         let spare_bytes = space::log_spare_bytes(reserve_bytes);
-        let (checked, is_full) = (Cell::new(Instant::now()), Cell::new(false));
-        let must_end = || {
-            if checked.get().elapsed() >= SPACE_POLL {
-                checked.set(Instant::now());
-                is_full.set(!self.has_free(spare_bytes));
+        let (checked_at, is_full) = (Cell::new(Instant::now()), Cell::new(false));
+        let should_abort = || {
+            if checked_at.get().elapsed() >= SPACE_POLL {
+                checked_at.set(Instant::now());
+                is_full.set(!self.has_free_space(spare_bytes));
             }
             is_full.get() || *self.shared.published.stopped.borrow()
         };
-        match transfer::fill(received_snapshot, next.as_mut(), cluster_id, member_id, &must_end) {
+        match transfer::fill(received_snapshot, next.as_mut(), cluster_id, member_id, &should_abort)
+        {
             Ok(restored) => Ok((next, restored)),
             Err(error) => {
                 drop(next);

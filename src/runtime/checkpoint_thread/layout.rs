@@ -19,7 +19,7 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 impl CheckpointThread {
     /// The limit with the disk space that is free now.
-    pub(super) fn limit_now(&self) -> SledLimit {
+    pub(super) fn current_sled_limit(&self) -> SledLimit {
         self.sled_limit.on_disk(self.directory.as_deref())
     }
 
@@ -28,7 +28,7 @@ impl CheckpointThread {
         let usage = self.storage.as_ref().map(|storage| storage.usage());
         usage.filter(|usage| usage.layout == Layout::Sled).is_some_and(|usage| {
             let more_bytes = records::new_counted_bytes(delta, self.durable_revision);
-            usage.has_overflowed || self.limit_now().is_exceeded(usage, more_bytes)
+            usage.has_overflowed || self.current_sled_limit().is_exceeded(usage, more_bytes)
         })
     }
 
@@ -36,7 +36,7 @@ impl CheckpointThread {
     pub(super) fn next_layout(&self, kept_bytes: u64) -> Layout {
         // Without a storage, the disk was full or damaged.
         let Some(storage) = &self.storage else { return Layout::File };
-        let limit = self.limit_now();
+        let limit = self.current_sled_limit();
         let mut usage = storage.usage();
         let has_returned_lately =
             self.returned_to_sled_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL);
@@ -63,7 +63,7 @@ impl CheckpointThread {
     /// includes the delta. Returns whether it has done that.
     ///
     /// The limit keeps this short. A rewrite in the background would write each later delta to both checkpoints.
-    pub(super) fn move_at_limit(&mut self, delta: &Delta) -> Result<bool, StorageError> {
+    pub(super) fn move_to_file_at_limit(&mut self, delta: &Delta) -> Result<bool, StorageError> {
         if self.rewrite.is_some() || !self.overflows_with(delta) {
             return Ok(false);
         }
@@ -75,11 +75,11 @@ impl CheckpointThread {
         // This makes the rewrite choose the version file. If it has no space, the delta goes to the version file of
         // the present checkpoint.
         storage.overflow();
-        Ok(self.rewrite_where_there_is_space()?.is_ok())
+        Ok(self.try_rewrite_now()?.is_ok())
     }
 
     /// Begins the rewrite that follows an overflow. Without space for it, the next delta tries again.
-    pub(super) fn move_overflowed(&mut self) -> Result<(), StorageError> {
+    pub(super) fn begin_rewrite_after_overflow(&mut self) -> Result<(), StorageError> {
         let has_overflowed = self.storage.as_ref().is_some_and(|it| it.usage().has_overflowed);
         if has_overflowed && self.rewrite.is_none() {
             let _ = self.begin_rewrite()?;
@@ -98,7 +98,7 @@ impl CheckpointThread {
         if delta.dirty.is_empty() || self.overflows_with(&delta) {
             return Ok(());
         }
-        self.mark_if_ahead(&mut delta);
+        self.set_installed_if_ahead_of_log(&mut delta);
         let Some(storage) = self.storage.as_deref_mut() else { return Ok(()) };
         match records::write(storage, &delta, self.durable_revision) {
             Err(error) if error.is_damage() => self.replace_damaged(&error),

@@ -43,7 +43,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::checkpointer::{Checkpointer, large_log_id};
 pub(crate) use self::install::Installing;
-use self::retired::Freeing;
+use self::retired::ReclaimPacer;
 pub(crate) use self::rewrite::Rewrite;
 use super::mailbox::Mailbox;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
@@ -133,24 +133,24 @@ impl CheckpointThread {
     }
 
     fn run_until_stopped(&mut self) -> Result<(), CheckpointError> {
-        let mut under_way = UnderWay::default();
+        let mut pending = UnderWay::default();
         self.convert()?;
         loop {
-            if let Some(installing) = under_way.installing.take()
+            if let Some(installing) = pending.installing.take()
                 && !self.finish_install(installing)
             {
                 return Ok(());
             }
-            let verifies = self.verify_some()?;
-            let task = match under_way.passed.pop_front() {
+            let has_more_to_verify = self.verify_some()?;
+            let task = match pending.deferred.pop_front() {
                 Some(task) => Ok(task),
                 None if self.rewrite.is_some() => self.tasks.recv_timeout(Duration::ZERO),
-                None if under_way.delta.is_some() => self.tasks.recv_timeout(self.full_retry),
-                None if verifies => self.tasks.recv_timeout(VERIFY_PAUSE),
+                None if pending.delta.is_some() => self.tasks.recv_timeout(self.full_retry),
+                None if has_more_to_verify => self.tasks.recv_timeout(VERIFY_PAUSE),
                 None if !self.retired.is_empty() => self.tasks.recv_timeout(RETIRED_POLL),
                 None => self.tasks.recv_timeout(DAMAGE_POLL),
             };
-            if self.turn(task, &mut under_way)? == Flow::Stop {
+            if self.turn(task, &mut pending)? == Flow::Stop {
                 return Ok(());
             }
         }
@@ -160,27 +160,27 @@ impl CheckpointThread {
     pub(crate) fn turn(
         &mut self,
         task: Result<CheckpointTask, RecvTimeoutError>,
-        under_way: &mut UnderWay,
+        pending: &mut UnderWay,
     ) -> Result<Flow, CheckpointError> {
         match task {
             Ok(CheckpointTask::Write(mut delta, reason)) => {
-                self.mark_if_ahead(&mut delta);
-                under_way.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
+                self.set_installed_if_ahead_of_log(&mut delta);
+                pending.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
             }
             Ok(CheckpointTask::Rewrite(done)) => {
-                under_way.freeing.is_wanted = true;
-                self.rewrite_for(done, &mut under_way.passed)?;
+                pending.pacer.is_urgent = true;
+                self.defragment_coalesced(done, &mut pending.deferred)?;
             }
             Ok(CheckpointTask::Install(install)) => {
-                under_way
-                    .passed
+                pending
+                    .deferred
                     .extend(self.cancel_rewrite().into_iter().map(CheckpointTask::Rewrite));
                 match self.begin_install(*install)? {
-                    Some(installing) => under_way.installing = Some(installing),
+                    Some(installing) => pending.installing = Some(installing),
                     None => return Ok(Flow::Stop),
                 }
             }
-            Ok(CheckpointTask::WriteLast) if under_way.delta.is_none() => {
+            Ok(CheckpointTask::WriteLast) if pending.delta.is_none() => {
                 self.cancel_rewrite();
                 self.write_last_changes()?;
                 return Ok(Flow::Stop);
@@ -193,11 +193,11 @@ impl CheckpointThread {
             }
             Err(RecvTimeoutError::Timeout) => {}
         }
-        self.free_retired(&mut under_way.freeing);
-        if let Some(delta) = &under_way.delta
+        self.free_retired(&mut pending.pacer);
+        if let Some(delta) = &pending.delta
             && self.write(delta)?
         {
-            under_way.delta = None;
+            pending.delta = None;
         }
         self.continue_rewrite()?;
         Ok(Flow::Continue)
@@ -205,23 +205,23 @@ impl CheckpointThread {
 
     /// The log may lack the last applied entries after a crash. A start then continues from the
     /// checkpoint as from an installed snapshot, instead of reporting a damaged log.
-    fn mark_if_ahead(&self, delta: &mut Delta) {
+    fn set_installed_if_ahead_of_log(&self, delta: &mut Delta) {
         delta.head.installed = self.shared.published.is_ahead_of_log(delta.head.applied_index);
     }
 
     /// Rewrites the checkpoint once for all waiting callers, even if other tasks are queued between
-    /// their requests. The other tasks are left in `passed`, in order.
-    fn rewrite_for(
+    /// their requests. The other tasks are left in `deferred`, in order.
+    fn defragment_coalesced(
         &mut self,
         first: oneshot::Sender<Result<(), Error>>,
-        passed: &mut VecDeque<CheckpointTask>,
+        deferred: &mut VecDeque<CheckpointTask>,
     ) -> Result<(), StorageError> {
         let mut waiting = vec![first];
-        passed.extend(self.tasks.try_iter());
-        for task in std::mem::take(passed) {
+        deferred.extend(self.tasks.try_iter());
+        for task in std::mem::take(deferred) {
             match task {
                 CheckpointTask::Rewrite(done) => waiting.push(done),
-                other => passed.push_back(other),
+                other => deferred.push_back(other),
             }
         }
         waiting.retain(|done| !done.is_closed());
@@ -239,10 +239,11 @@ impl CheckpointThread {
         // snapshot was installed and the log no longer reaches back to the delta.
         let is_superseded = delta.head.applied_index < self.durable_index;
         let delta_bytes = records::new_bytes(delta, self.durable_revision);
-        if !is_superseded && !self.write_where_there_is_space(delta, delta_bytes)? {
+        if !is_superseded && !self.try_write_delta(delta, delta_bytes)? {
             // The delta may wait for a rewrite instead of space.
-            let is_replaced = self.storage.is_none() && !self.reopen && self.rewrite.is_some();
-            if !is_replaced && !self.shared.shortage.set_checkpoint_waits(true) {
+            let waits_for_rewrite =
+                self.storage.is_none() && !self.reopen && self.rewrite.is_some();
+            if !waits_for_rewrite && !self.shared.shortage.set_checkpoint_waits(true) {
                 tracing::error!(
                     needed_bytes = self.needed_bytes(delta_bytes),
                     "no disk space for the checkpoint, refusing writes that need space; \
@@ -257,36 +258,32 @@ impl CheckpointThread {
         self.shared.shortage.set_delta_bytes(0);
         self.busy.store(false, Ordering::Release);
         if !is_superseded {
-            self.tell(delta, *reason, since.elapsed())?;
+            self.report_durable(delta, *reason, since.elapsed())?;
         }
         // A delta that a rewrite has superseded is durable too. Only a delta from before an installed
         // snapshot is below `large_log_index`, and the log does not have its entries any more.
-        let mark = LogId { index: delta.head.applied_index, term: delta.head.applied_term };
-        if *reason != CheckpointReason::Dirty && mark.index >= self.large_log_index {
-            self.truncate(mark, *reason);
+        let log_id = LogId { index: delta.head.applied_index, term: delta.head.applied_term };
+        if *reason != CheckpointReason::Dirty && log_id.index >= self.large_log_index {
+            self.truncate_log(log_id, *reason);
         }
         Ok(true)
     }
 
     /// Appends a delta to the checkpoint, or rewrites the checkpoint including it. `delta_bytes` is
     /// the size of the delta's records that the checkpoint lacks.
-    fn write_where_there_is_space(
-        &mut self,
-        delta: &Delta,
-        delta_bytes: u64,
-    ) -> Result<bool, StorageError> {
+    fn try_write_delta(&mut self, delta: &Delta, delta_bytes: u64) -> Result<bool, StorageError> {
         // A complete rewrite includes the delta, so the delta is not written separately.
-        let is_due = self.is_worth_rewriting(delta_bytes, self.overflows_with(delta))?;
-        if is_due && self.start_rewrite()? {
+        let is_rewrite_due = self.is_worth_rewriting(delta_bytes, self.overflows_with(delta))?;
+        if is_rewrite_due && self.rewrite_now_or_begin()? {
             return Ok(true);
         }
-        if self.move_at_limit(delta)? {
+        if self.move_to_file_at_limit(delta)? {
             return Ok(true);
         }
-        let fits = |bytes| self.has_free(self.needed_bytes(bytes));
+        let fits = |bytes| self.has_free_space(self.needed_bytes(bytes));
         let fits =
             fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
-        if fits && self.has_storage()? {
+        if fits && self.try_reopen_storage()? {
             let overflows = self.overflows_with(delta);
             let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
             if overflows {
@@ -308,8 +305,8 @@ impl CheckpointThread {
                     if let Some(rewrite) = &mut self.rewrite {
                         rewrite.grown_bytes += delta_bytes;
                     }
-                    self.free_compacted(delta.dirty.removed)?;
-                    self.move_overflowed()?;
+                    self.reclaim_if_disk_is_low(delta.dirty.removed)?;
+                    self.begin_rewrite_after_overflow()?;
                     Ok(true)
                 }
                 Err(error) if error.is_full() => {
@@ -326,7 +323,7 @@ impl CheckpointThread {
                     }
                     // An earlier rewrite has ended before this delta. Without one, the next call does not get here.
                     let delta_bytes = records::new_bytes(delta, self.durable_revision);
-                    self.write_where_there_is_space(delta, delta_bytes)
+                    self.try_write_delta(delta, delta_bytes)
                 }
                 Err(error) => Err(error),
             };
@@ -334,7 +331,7 @@ impl CheckpointThread {
         // The state includes this delta. Compaction may have left so little data that
         // a complete new checkpoint fits although the delta does not fit beside the old data.
         // A rewrite in progress may end before this delta, which then waits for the next turn.
-        Ok(!is_due && self.rewrite.is_none() && self.rewrite_where_there_is_space()?.is_ok())
+        Ok(!is_rewrite_due && self.rewrite.is_none() && self.try_rewrite_now()?.is_ok())
     }
 
     /// The store filled the disk and cannot be used any more. It is reopened when there is space,
@@ -352,7 +349,7 @@ impl CheckpointThread {
 
     /// Whether there is a usable store, reopening the one that filled the disk if necessary. It
     /// holds all earlier deltas durably.
-    fn has_storage(&mut self) -> Result<bool, StorageError> {
+    fn try_reopen_storage(&mut self) -> Result<bool, StorageError> {
         if self.storage.is_none() && self.reopen {
             match self.generations.reopen() {
                 Ok(mut storage) => {
@@ -373,7 +370,7 @@ impl CheckpointThread {
     }
 
     /// Reports that the delta is durable.
-    fn tell(
+    fn report_durable(
         &mut self,
         delta: &Delta,
         reason: CheckpointReason,
@@ -403,8 +400,8 @@ impl CheckpointThread {
     /// Called when a snapshot is durable. Truncates the log to the newest snapshot that is at least
     /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
     /// log.
-    fn truncate(&mut self, snapshot: LogId, reason: CheckpointReason) {
-        let previous = match reason {
+    fn truncate_log(&mut self, snapshot: LogId, reason: CheckpointReason) {
+        let previous_large_log_index = match reason {
             CheckpointReason::LargeLog => {
                 std::mem::replace(&mut self.large_log_index, snapshot.index)
             }
@@ -415,10 +412,13 @@ impl CheckpointThread {
         // snapshot.
         let catch_up_entries =
             if self.shared.shortage.is_tight() { 0 } else { self.catch_up_entries };
-        let keep = snapshot.index.saturating_sub(catch_up_entries).max(previous);
+        let truncate_index_max =
+            snapshot.index.saturating_sub(catch_up_entries).max(previous_large_log_index);
         let mut to = None;
-        while let Some(mark) = self.snapshots.front().filter(|mark| mark.index <= keep) {
-            to = Some(*mark);
+        while let Some(log_id) =
+            self.snapshots.front().filter(|log_id| log_id.index <= truncate_index_max)
+        {
+            to = Some(*log_id);
             self.snapshots.pop_front();
         }
         if let Some(to) = to {
@@ -438,7 +438,7 @@ impl CheckpointThread {
         space::reserve_bytes_at(self.directory.as_deref(), data_bytes)
     }
 
-    fn has_free(&self, bytes: u64) -> bool {
+    fn has_free_space(&self, bytes: u64) -> bool {
         let free = self.directory.as_deref().and_then(space::free_bytes);
         free.is_none_or(|free| free >= bytes)
     }
@@ -457,9 +457,9 @@ pub(crate) enum CheckpointError {
 #[derive(Default)]
 pub(crate) struct UnderWay {
     delta: Option<WaitingDelta>,
-    freeing: Freeing,
+    pacer: ReclaimPacer,
     /// Tasks to handle before those still in the mailbox.
-    passed: VecDeque<CheckpointTask>,
+    deferred: VecDeque<CheckpointTask>,
     /// An installation in progress. No other task is handled before it is done.
     pub(crate) installing: Option<Installing>,
 }
@@ -472,7 +472,7 @@ impl UnderWay {
 
     /// The next task, if there is one.
     pub(crate) fn next(&mut self, tasks: &Receiver<CheckpointTask>) -> Option<CheckpointTask> {
-        self.passed.pop_front().or_else(|| tasks.try_recv().ok())
+        self.deferred.pop_front().or_else(|| tasks.try_recv().ok())
     }
 }
 

@@ -31,7 +31,7 @@ impl CheckpointThread {
                      run `etcdctl defrag`"
                 );
             }
-        } else if self.limit_now().layout_after(usage) != usage.layout {
+        } else if self.current_sled_limit().layout_after(usage) != usage.layout {
             // Without space for the move, both layouts work.
             let _ = self.begin_rewrite()?;
         }
@@ -51,7 +51,7 @@ impl CheckpointThread {
     /// Rewrites the checkpoint, or begins that, and writes nothing more to the present one.
     fn replace_unusable(&mut self) -> Result<(), StorageError> {
         // Without space, the deltas wait, and each of them tries again.
-        self.start_rewrite()?;
+        self.rewrite_now_or_begin()?;
         if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
             self.closed_file = storage.kv_file();
             // sled would overwrite the data after the damage, which a rescue may still need.
@@ -72,7 +72,7 @@ impl CheckpointThread {
             "a part of the checkpoint cannot be read. The member rewrites the checkpoint if that part \
              has only compacted versions, and stops otherwise. Check the disk"
         );
-        if !self.start_rewrite()? && self.rewrite.is_none() {
+        if !self.rewrite_now_or_begin()? && self.rewrite.is_none() {
             // There is no space for a rewrite, so the versions are only read.
             let (_, mut records) = records::snapshot(&self.shared.state, &self.shared.pins);
             let is_running = |_: &_| !*self.shared.published.stopped.borrow();

@@ -13,7 +13,7 @@
 //! removed from the state.
 //!
 //! Each step of freeing delays the writes that meet it. So while clients write and nobody needs the space, a
-//! long pause follows each step ([`Freeing`]).
+//! long pause follows each step ([`ReclaimPacer`]).
 //!
 //! A file that still has a name is only closed. It may be a hard link of the operator, or the hidden name
 //! that NFS and FUSE give a removed file until it is closed.
@@ -41,24 +41,24 @@ const MOVED_POLL: Duration = Duration::from_millis(1);
 /// A turn frees space for this long. The next one continues, so that deltas need not wait.
 const FREEING_MAX: Duration = Duration::from_millis(100);
 /// A pause lasts this many times as long as the step before it, so that a hundredth of the writes meet a step.
-const PAUSE_TIMES: u32 = 100;
+const PAUSE_FACTOR: u32 = 100;
 /// Limit of a pause. Clients also count as writing for this time after their last write.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Decides when the next step of freeing is due.
 #[derive(Default)]
-pub(super) struct Freeing {
+pub(super) struct ReclaimPacer {
     /// Whether a client has asked for the space, with a defragmentation.
-    pub(super) is_wanted: bool,
+    pub(super) is_urgent: bool,
     /// The last commit index that was seen, and since when.
     committed: Option<(u64, Instant)>,
     paused_until: Option<Instant>,
 }
 
-impl Freeing {
+impl ReclaimPacer {
     /// Frees without pauses.
-    pub(super) fn wanted() -> Freeing {
-        Freeing { is_wanted: true, ..Freeing::default() }
+    pub(super) fn urgent() -> ReclaimPacer {
+        ReclaimPacer { is_urgent: true, ..ReclaimPacer::default() }
     }
 
     /// Whether the commit index has changed lately.
@@ -67,19 +67,19 @@ impl Freeing {
         now < self.committed.get_or_insert((committed, now)).1 + PAUSE_MAX
     }
 
-    /// Frees space of `file` until `until`. With `pauses`, does one step, or none during a pause. Returns
+    /// Frees space of `file` until `until`. With `is_throttled`, does one step, or none during a pause. Returns
     /// whether more is left.
-    fn free(&mut self, file: &File, pauses: bool, until: Instant) -> io::Result<bool> {
+    fn free(&mut self, file: &File, is_throttled: bool, until: Instant) -> io::Result<bool> {
         let began = Instant::now();
-        if pauses && self.paused_until.is_some_and(|until| began < until) {
+        if is_throttled && self.paused_until.is_some_and(|until| began < until) {
             return Ok(true);
         }
-        let mut is_left = large_file::shrink(file)?;
-        self.paused_until = Some(Instant::now() + (began.elapsed() * PAUSE_TIMES).min(PAUSE_MAX));
-        while is_left && !pauses && Instant::now() < until {
-            is_left = large_file::shrink(file)?;
+        let mut has_more = large_file::shrink(file)?;
+        self.paused_until = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).min(PAUSE_MAX));
+        while has_more && !is_throttled && Instant::now() < until {
+            has_more = large_file::shrink(file)?;
         }
-        Ok(is_left)
+        Ok(has_more)
     }
 }
 
@@ -91,7 +91,7 @@ impl CheckpointThread {
     }
 
     /// Tells the apply thread where the versions are in the new checkpoint.
-    pub(super) fn tell_places(&self) -> Result<(), StorageError> {
+    pub(super) fn send_new_locations(&self) -> Result<(), StorageError> {
         let Some(storage) = self.storage.as_deref() else { return Ok(()) };
         if self.retired.is_empty() && storage.kv_file().is_none() {
             // All versions were in memory, and stay there.
@@ -135,21 +135,22 @@ impl CheckpointThread {
 
     /// Frees the space of version files that nothing refers to any more. Returns whether the next call can
     /// free more.
-    pub(super) fn free_retired(&mut self, freeing: &mut Freeing) -> bool {
+    pub(super) fn free_retired(&mut self, pacer: &mut ReclaimPacer) -> bool {
         if self.retired.is_empty() {
-            freeing.is_wanted &= self.rewrite.is_some();
+            pacer.is_urgent &= self.rewrite.is_some();
             return false;
         }
         let now = Instant::now();
         // With pauses this takes minutes. Neither the next rewrite nor other programs must lack space then.
         let held_bytes: u64 = self.retired.iter().flat_map(|file| file.file().size_bytes()).sum();
-        let pauses = freeing.has_writes(self.shared.published.committed(), now)
-            && !freeing.is_wanted
+        let is_throttled = pacer.has_writes(self.shared.published.committed(), now)
+            && !pacer.is_urgent
             && self.rewrite.is_none()
             && self.retired.len() == 1
             && self.shared.shortage.has_time_to_spare()
-            && self.has_free(self.needed_bytes(self.shared.published.size_bytes() + held_bytes));
-        let count = self.retired.len();
+            && self
+                .has_free_space(self.needed_bytes(self.shared.published.size_bytes() + held_bytes));
+        let count_before = self.retired.len();
         self.retired.retain(|file| {
             if Arc::strong_count(file) > 1 {
                 return true;
@@ -161,10 +162,10 @@ impl CheckpointThread {
                 return false;
             };
             file.metadata().is_ok_and(|file| file.nlink() == 0)
-                && freeing.free(file, pauses, now + FREEING_MAX).unwrap_or(false)
+                && pacer.free(file, is_throttled, now + FREEING_MAX).unwrap_or(false)
         });
         // An open file may have kept its directory. The end of a rewrite removes that too.
-        if self.retired.len() < count && self.rewrite.is_none() {
+        if self.retired.len() < count_before && self.rewrite.is_none() {
             self.generations.discard();
         }
         self.retired.iter().any(|file| Arc::strong_count(file) == 1)
@@ -177,27 +178,27 @@ mod tests {
 
     #[test]
     fn clients_count_as_writing_for_a_while_after_a_commit() {
-        let (mut freeing, start) = (Freeing::default(), Instant::now());
+        let (mut pacer, start) = (ReclaimPacer::default(), Instant::now());
         for (committed, ms, has_writes) in
             [(5, 0, true), (5, 999, true), (5, 1000, false), (6, 5000, true), (6, 6000, false)]
         {
             let now = start + Duration::from_millis(ms);
-            assert_eq!(freeing.has_writes(committed, now), has_writes, "at {ms} ms");
+            assert_eq!(pacer.has_writes(committed, now), has_writes, "at {ms} ms");
         }
     }
 
     #[test]
     fn a_pause_holds_only_while_pauses_are_wanted() {
-        let (mut freeing, file) = (Freeing::default(), tempfile::tempfile().unwrap());
+        let (mut pacer, file) = (ReclaimPacer::default(), tempfile::tempfile().unwrap());
         let later = Instant::now() + Duration::from_secs(3600);
         let mib = || file.metadata().unwrap().len() >> 20;
         file.set_len(20 << 20).unwrap();
-        assert!(freeing.free(&file, true, later).unwrap());
+        assert!(pacer.free(&file, true, later).unwrap());
         assert_eq!(mib(), 16, "one step");
-        freeing.paused_until.replace(later).expect("a pause follows");
-        assert!(freeing.free(&file, true, later).unwrap());
+        pacer.paused_until.replace(later).expect("a pause follows");
+        assert!(pacer.free(&file, true, later).unwrap());
         assert_eq!(mib(), 16);
-        assert!(!freeing.free(&file, false, later).unwrap());
+        assert!(!pacer.free(&file, false, later).unwrap());
         assert_eq!(mib(), 0);
     }
 }

@@ -24,23 +24,23 @@ const KEPT_STEPS_MAX: usize = 256;
 /// A rewrite pauses after this many bytes of records.
 const PACE_BYTES: usize = 512 << 10;
 /// Maximum length of such a pause.
-const REST_MAX: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A step writes this fraction of [`space::REWRITE_FLOOR_BYTES`] (an eighth), and twice the deltas since
 /// the last step.
-const STEP_PART: u64 = 8;
+const STEP_DIVISOR: u64 = 8;
 
 /// The caller of a defragmentation.
 type Caller = oneshot::Sender<Result<(), Error>>;
 /// A fatal error, or else whether the rewrite was possible.
-type Rewritten = Result<Result<(), Error>, StorageError>;
+type RewriteResult = Result<Result<(), Error>, StorageError>;
 
 /// A rewrite in progress.
 pub(crate) struct Rewrite {
     next: Box<dyn Storage>,
     records: Records,
     /// The state without its records, as of the last of `records`.
-    rest: Delta,
+    metadata: Delta,
     written_bytes: u64,
     /// The size of the deltas since the last step.
     pub(super) grown_bytes: u64,
@@ -53,19 +53,19 @@ pub(crate) struct Rewrite {
 impl CheckpointThread {
     /// Rewrites the checkpoint if the disk is short of space and most of the checkpoint is
     /// compacted data, also if the checkpoint is too small for a rewrite otherwise.
-    pub(super) fn free_compacted(&mut self, removed: usize) -> Result<(), StorageError> {
+    pub(super) fn reclaim_if_disk_is_low(&mut self, removed: usize) -> Result<(), StorageError> {
         self.has_compacted |= removed > 0;
         if !self.has_compacted || self.rewrite.is_some() {
             return Ok(());
         }
-        self.has_compacted = !self.has_free(self.reserve_bytes().saturating_mul(2));
+        self.has_compacted = !self.has_free_space(self.reserve_bytes().saturating_mul(2));
         let Some(storage) = self.storage.as_ref().filter(|_| self.has_compacted) else {
             return Ok(());
         };
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
         if storage.size_uncompressed()? / 2 > self.needed_bytes(kept_bytes) {
             // Without space for the rewrite, the next delta tries again.
-            self.start_rewrite()?;
+            self.rewrite_now_or_begin()?;
         }
         Ok(())
     }
@@ -73,7 +73,7 @@ impl CheckpointThread {
     /// Writes the whole state to a new checkpoint, switches to it, and deletes the old one. Refused
     /// if it would leave the log without space. Then, and after an error, the old checkpoint stays
     /// in use.
-    pub(super) fn rewrite_where_there_is_space(&mut self) -> Rewritten {
+    pub(super) fn try_rewrite_now(&mut self) -> RewriteResult {
         if let Err(refused) = self.begin_rewrite()? {
             return Ok(Err(refused));
         }
@@ -86,34 +86,34 @@ impl CheckpointThread {
 
     /// Rewrites little data at once. For more, begins a rewrite that the next turns continue. Does
     /// nothing without space. Returns whether the checkpoint was rewritten.
-    pub(super) fn start_rewrite(&mut self) -> Result<bool, StorageError> {
+    pub(super) fn rewrite_now_or_begin(&mut self) -> Result<bool, StorageError> {
         if records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX)
             > space::rewrite_floor_bytes(None)
         {
             return self.begin_rewrite().map(|_| false);
         }
-        Ok(self.rewrite_where_there_is_space()?.is_ok())
+        Ok(self.try_rewrite_now()?.is_ok())
     }
 
     /// Rewrites the checkpoint, and answers the callers then.
     pub(super) fn defragment(&mut self, mut callers: Vec<Caller>) -> Result<(), StorageError> {
         // A late rewrite would not free the space of the last compaction.
-        if self.rewrite.as_ref().is_some_and(|rewrite| self.is_late(rewrite)) {
+        if self.rewrite.as_ref().is_some_and(|rewrite| self.predates_compaction(rewrite)) {
             callers.extend(self.cancel_rewrite());
         }
         let begun = self.begin_rewrite()?;
         let Some(rewrite) = &mut self.rewrite else {
-            self.answer(callers, Duration::ZERO, &begun);
+            self.respond(callers, Duration::ZERO, &begun);
             return Ok(());
         };
         rewrite.callers.retain(|caller| !caller.is_closed());
         rewrite.callers.extend(callers);
         self.shared.metrics.disk_defrag_inflight.set(1);
-        self.start_rewrite().map(drop)
+        self.rewrite_now_or_begin().map(drop)
     }
 
     /// Whether a rewrite began before the last compaction.
-    fn is_late(&self, rewrite: &Rewrite) -> bool {
+    fn predates_compaction(&self, rewrite: &Rewrite) -> bool {
         rewrite.records.compact_revision()
             < self.shared.state.blocking_read().store().compact_revision()
     }
@@ -127,7 +127,7 @@ impl CheckpointThread {
         callers
     }
 
-    fn answer(&self, callers: Vec<Caller>, took: Duration, result: &Result<(), Error>) {
+    fn respond(&self, callers: Vec<Caller>, took: Duration, result: &Result<(), Error>) {
         if !callers.is_empty() {
             self.shared.metrics.disk_defrag_inflight.set(0);
             self.shared.metrics.disk_backend_defrag_duration_seconds.observe(took.as_secs_f64());
@@ -139,14 +139,14 @@ impl CheckpointThread {
     }
 
     /// Begins a rewrite, unless one is in progress.
-    pub(super) fn begin_rewrite(&mut self) -> Rewritten {
+    pub(super) fn begin_rewrite(&mut self) -> RewriteResult {
         if self.rewrite.is_some() {
             return Ok(Ok(()));
         }
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
         let needed_bytes =
             space::new_checkpoint_bytes(self.rewritten_bytes(kept_bytes)?, self.reserve_bytes());
-        if !self.has_free(needed_bytes) {
+        if !self.has_free_space(needed_bytes) {
             let free_bytes = self.directory.as_deref().and_then(space::free_bytes);
             tracing::debug!(
                 needed_bytes,
@@ -158,13 +158,13 @@ impl CheckpointThread {
         let began = Instant::now();
         let next = match self.generations.begin(self.next_layout(kept_bytes)) {
             Ok(next) => next,
-            Err(error) => return self.give_up(error, needed_bytes),
+            Err(error) => return self.abort_rewrite(error, needed_bytes),
         };
-        let (rest, records) = records::snapshot(&self.shared.state, &self.shared.pins);
+        let (metadata, records) = records::snapshot(&self.shared.state, &self.shared.pins);
         self.rewrite = Some(Rewrite {
             next,
             records,
-            rest,
+            metadata,
             written_bytes: 0,
             grown_bytes: 0,
             needed_bytes,
@@ -188,32 +188,32 @@ impl CheckpointThread {
                 // Closes the old store, so that its space can be freed.
                 self.replace_storage(rewrite.next);
                 self.generations.discard();
-                self.tell_places()?;
+                self.send_new_locations()?;
                 (self.has_compacted, self.sorts) = (false, true);
                 Ok(())
             }
             // The version that cannot be read may be compacted by now.
-            Err(StorageError::Read(_)) if self.is_late(&rewrite) => {
+            Err(StorageError::Read(_)) if self.predates_compaction(&rewrite) => {
                 drop((rewrite.next, rewrite.records));
                 self.generations.discard();
                 let begun = self.begin_rewrite()?;
-                if let Some(again) = &mut self.rewrite {
-                    again.callers = rewrite.callers;
+                if let Some(retry) = &mut self.rewrite {
+                    retry.callers = rewrite.callers;
                     return Ok(None);
                 }
                 begun
             }
             Err(error) => {
                 drop(rewrite.next);
-                self.give_up(error, rewrite.needed_bytes)?
+                self.abort_rewrite(error, rewrite.needed_bytes)?
             }
         };
-        self.answer(rewrite.callers, rewrite.began.elapsed(), &result);
+        self.respond(rewrite.callers, rewrite.began.elapsed(), &result);
         Ok(Some(result))
     }
 
     /// Removes the new checkpoint if it filled the disk. Other errors are fatal.
-    fn give_up(&mut self, error: StorageError, needed_bytes: u64) -> Rewritten {
+    fn abort_rewrite(&mut self, error: StorageError, needed_bytes: u64) -> RewriteResult {
         if !error.is_full() {
             // A repair would keep the incomplete checkpoint as a damaged one.
             if matches!(error, StorageError::Read(_)) {
@@ -273,51 +273,53 @@ impl CheckpointThread {
     /// Writes more records. After the last one, completes the new checkpoint, switches to it and returns
     /// `true`.
     fn write_step(&mut self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
-        let Rewrite { next, records, rest, written_bytes, grown_bytes, callers, .. } = rewrite;
+        let Rewrite { next, records, metadata, written_bytes, grown_bytes, callers, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
-            && !self.has_free(space::log_spare_bytes(self.reserve_bytes()) + 2 * *grown_bytes)
+            && !self.has_free_space(space::log_spare_bytes(self.reserve_bytes()) + 2 * *grown_bytes)
         {
             let dir = self.directory.clone().unwrap_or_default();
             return Err(StorageError::io(&dir, "rewrite it", io::ErrorKind::StorageFull.into()));
         }
-        if self.limit_now().is_exceeded(next.usage(), *grown_bytes) {
+        if self.current_sled_limit().is_exceeded(next.usage(), *grown_bytes) {
             next.overflow();
         }
         let step_bytes =
-            space::rewrite_floor_bytes(None) / STEP_PART + 2 * std::mem::take(grown_bytes);
+            space::rewrite_floor_bytes(None) / STEP_DIVISOR + 2 * std::mem::take(grown_bytes);
         let end_bytes = *written_bytes + step_bytes;
         let has_time = self.shared.shortage.has_time_to_spare();
         records.yields = has_time;
         next.sync_often(has_time && callers.is_empty());
-        let (mut pace, mut is_complete) = (Pace::begin(records.yielded()), false);
+        let (mut throttle, mut is_complete) = (Throttle::begin(records.yielded()), false);
         // Do not pause while other work waits for this thread.
-        let is_awaited =
+        let skips_pause =
             || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
-        let (mut runs_left, mut has_runs) = ((step_bytes as usize / run_bytes).max(1), self.sorts);
-        while has_runs && runs_left > 0 {
+        let (mut runs_left, mut has_more_runs) =
+            ((step_bytes as usize / run_bytes).max(1), self.sorts);
+        while has_more_runs && runs_left > 0 {
             runs_left -= 1;
-            has_runs = records.append_run(next.as_mut(), run_bytes, &mut |kv_len, yielded| {
-                *written_bytes += record_bytes(kv_len);
-                pace.note(kv_len, yielded, is_awaited);
-            })?;
+            has_more_runs =
+                records.append_run(next.as_mut(), run_bytes, &mut |kv_len, yielded| {
+                    *written_bytes += record_bytes(kv_len);
+                    throttle.add_and_pause(kv_len, yielded, skips_pause);
+                })?;
         }
-        if has_runs {
+        if has_more_runs {
             // The next step writes what did not fill a run.
             *grown_bytes = end_bytes.saturating_sub(*written_bytes) / 2;
         }
         let mut step = std::iter::from_fn(|| {
-            while !has_runs && *written_bytes <= end_bytes && !is_complete {
+            while !has_more_runs && *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {
                     *written_bytes += record_bytes(record.2.len());
-                    pace.note(record.2.len(), records.yielded(), is_awaited);
+                    throttle.add_and_pause(record.2.len(), records.yielded(), skips_pause);
                     return Some(record);
                 }
                 // The log may be truncated up to the old checkpoint, so the new one must reach as far.
-                is_complete = rest.head.applied_index >= self.durable_index;
+                is_complete = metadata.head.applied_index >= self.durable_index;
                 if !is_complete {
-                    *rest = records.catch_up();
+                    *metadata = records.catch_up();
                 }
             }
             None
@@ -330,15 +332,15 @@ impl CheckpointThread {
         if !is_complete {
             return Ok(false);
         }
-        self.mark_if_ahead(rest);
-        records::fill(next.as_mut(), rest)?;
+        self.set_installed_if_ahead_of_log(metadata);
+        records::fill(next.as_mut(), metadata)?;
         let (size_bytes, stored_bytes) = (next.size_uncompressed()?, next.size_compressed()?);
         // Nothing may fail after this: the caller would go on with the old checkpoint.
         self.generations.switch()?;
         self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
         self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
-        self.durable_index = rest.head.applied_index;
-        self.durable_revision = rest.head.revision;
+        self.durable_index = metadata.head.applied_index;
+        self.durable_revision = metadata.head.revision;
         let layout = next.usage().layout;
         tracing::info!(applied_index = self.durable_index, ?layout, "rewrote the checkpoint");
         Ok(true)
@@ -354,27 +356,27 @@ fn no_space(needed_bytes: u64) -> Error {
 
 /// Makes a rewrite pause for as long as it works, so that client requests have the disk and a
 /// processor to themselves half of the time. It does not pause while a delta is late, because the backlog would grow.
-struct Pace {
+struct Throttle {
     bytes: usize,
     since: Instant,
     /// [`Records::yielded`] at `since`.
     yielded: Duration,
 }
 
-impl Pace {
-    fn begin(yielded: Duration) -> Pace {
-        Pace { bytes: 0, since: Instant::now(), yielded }
+impl Throttle {
+    fn begin(yielded: Duration) -> Throttle {
+        Throttle { bytes: 0, since: Instant::now(), yielded }
     }
 
-    fn note(&mut self, bytes: usize, yielded: Duration, is_awaited: impl Fn() -> bool) {
+    fn add_and_pause(&mut self, bytes: usize, yielded: Duration, skips_pause: impl Fn() -> bool) {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {
-            if !is_awaited() {
+            if !skips_pause() {
                 // Yields are not work, and they are a part of the pause already.
                 let paused = yielded.saturating_sub(self.yielded);
-                thread::sleep(self.since.elapsed().saturating_sub(2 * paused).min(REST_MAX));
+                thread::sleep(self.since.elapsed().saturating_sub(2 * paused).min(PAUSE_MAX));
             }
-            *self = Pace::begin(yielded);
+            *self = Throttle::begin(yielded);
         }
     }
 }

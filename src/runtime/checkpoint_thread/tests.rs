@@ -83,19 +83,19 @@ impl Bench {
         Box::new(self.thread.shared.state.write().take_delta())
     }
 
-    fn tell(&self, task: CheckpointTask) {
+    fn send_task(&self, task: CheckpointTask) {
         self.tasks.send(task).expect("the receiver exists");
     }
 
     fn ask_for_rewrite(&self) -> oneshot::Receiver<Result<(), Error>> {
         let (done, answer) = oneshot::channel();
-        self.tell(CheckpointTask::Rewrite(done));
+        self.send_task(CheckpointTask::Rewrite(done));
         answer
     }
 
     /// Lets the thread handle all messages so far.
     fn work(&mut self) {
-        self.tell(CheckpointTask::Stop);
+        self.send_task(CheckpointTask::Stop);
         self.thread.run_until_stopped().expect("the thread continues");
     }
 
@@ -112,7 +112,7 @@ fn put(key: &'static str, lease: i64) -> Request {
 fn the_log_is_truncated_to_a_snapshot_that_is_durable() {
     let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
     bench.apply(1, put("k", 0));
-    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
+    bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
     bench.work();
     assert_eq!((bench.thread.durable_index, bench.truncations()), (1, 1));
 }
@@ -124,7 +124,7 @@ fn a_checkpoint_with_entries_that_the_log_lacks_is_marked() {
     for (applied, logged) in [(1, 1), (2, 1), (3, 3)] {
         bench.thread.shared.published.set_logged(logged);
         bench.apply(applied, put("k", 0));
-        bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
+        bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
         bench.work();
         let storage = bench.thread.storage.as_deref().expect("it is open");
         let head = crate::snapshot::records::recover(storage).expect("it is intact").head;
@@ -140,7 +140,7 @@ fn a_large_log_keeps_only_the_entries_after_the_previous_snapshot_of_that_kind()
         [CheckpointReason::LargeLog, CheckpointReason::Snapshot, CheckpointReason::LargeLog];
     for (index, reason) in (1..).zip(reasons) {
         bench.apply(index, put("k", 0));
-        bench.tell(CheckpointTask::Write(bench.take_delta(), reason));
+        bench.send_task(CheckpointTask::Write(bench.take_delta(), reason));
     }
     bench.work();
     assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(LogId { index: 1, .. }))));
@@ -154,7 +154,7 @@ fn a_snapshot_that_a_rewrite_overtakes_still_truncates_the_log() {
     let older = bench.take_delta();
     bench.apply(2, put("k", 0));
     let _answer = bench.ask_for_rewrite();
-    bench.tell(CheckpointTask::Write(older, CheckpointReason::LargeLog));
+    bench.send_task(CheckpointTask::Write(older, CheckpointReason::LargeLog));
     bench.work();
     assert_eq!((bench.thread.durable_index, bench.thread.large_log_index), (2, 1));
     assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(LogId { index: 1, .. }))));
@@ -166,7 +166,7 @@ fn a_snapshot_that_a_rewrite_overtakes_still_truncates_the_log() {
 fn the_log_is_not_truncated_to_a_snapshot_that_was_given_up() {
     let mut bench = Bench::new(None, Box::new(FullDisk));
     bench.apply(1, put("k", 0));
-    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
+    bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
     bench.work();
     assert!(bench.thread.shared.shortage.is_present());
     assert_eq!((bench.thread.durable_index, bench.truncations()), (0, 0));
@@ -179,7 +179,7 @@ fn without_room_for_a_rewrite_the_checkpoint_stays_in_use() {
     let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(FullDisk));
     let mut answer = bench.ask_for_rewrite();
     bench.apply(1, put("k", 0));
-    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
     bench.work();
     assert!(matches!(answer.try_recv().expect("an answer"), Err(Error::DiskFull(_))));
     assert_eq!(bench.thread.durable_index, 1);
@@ -280,7 +280,7 @@ fn a_delta_older_than_a_rewrite_is_not_written() {
     let older = bench.take_delta();
     bench.apply(3, Request::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
     let _answer = bench.ask_for_rewrite();
-    bench.tell(CheckpointTask::Write(older, CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(older, CheckpointReason::Dirty));
     bench.work();
     let storage = bench.thread.storage.as_deref_mut().expect("a store");
     let restored = StateMachine::restore(records::recover(storage).expect("a checkpoint"));
@@ -364,7 +364,7 @@ fn what_is_deleted_after_a_rewrite_stays_deleted() {
     while !bench.thread.shared.state.write().compact_step(i64::MAX, 10) {}
     for index in 7..9 {
         bench.apply(index, put("other", 0));
-        bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
+        bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
         bench.work();
     }
     let storage = bench.thread.storage.as_deref_mut().expect("a store");
@@ -396,7 +396,7 @@ fn with_superseded_versions(generations: Box<dyn Generations>) -> (Bench, Box<De
         let put = PutRequest { key: "k".into(), value: value.clone(), ..Default::default() };
         bench.apply(index, Request::Put(put));
     }
-    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
     bench.work();
     let index = 4 + versions;
     let revision = bench.thread.shared.state.blocking_read().store().revision();
@@ -434,7 +434,7 @@ fn what_compaction_gave_up_is_given_back_before_it_is_removed() {
     let (mut bench, delta) = with_superseded_versions(Box::new(MemoryGenerations));
     assert!(on_disk_bytes(&bench) > space::REWRITE_FLOOR_BYTES, "all of it is needed");
     let index = delta.head.applied_index;
-    bench.tell(CheckpointTask::Write(delta, CheckpointReason::Snapshot));
+    bench.send_task(CheckpointTask::Write(delta, CheckpointReason::Snapshot));
     bench.work();
     assert!(on_disk_bytes(&bench) < space::REWRITE_FLOOR_BYTES / 8);
     assert!(
@@ -452,7 +452,7 @@ fn where_the_next_checkpoint_has_no_room_a_delta_is_written_all_the_same() {
     let (mut bench, delta) = with_superseded_versions(Box::new(FullDisk));
     let before_bytes = on_disk_bytes(&bench);
     let index = delta.head.applied_index;
-    bench.tell(CheckpointTask::Write(delta, CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(delta, CheckpointReason::Dirty));
     bench.work();
     assert!(on_disk_bytes(&bench) > before_bytes);
     assert_eq!(bench.thread.durable_index, index);
@@ -473,7 +473,7 @@ fn what_the_checkpoint_holds_already_does_not_make_it_due_again() {
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         bench.apply(index, Request::Put(put));
     }
-    bench.tell(CheckpointTask::Write(first, CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(first, CheckpointReason::Dirty));
     bench.work();
     let second = bench.take_delta();
     assert!(second.dirty.records_bytes >= 2 * value.len());
@@ -488,7 +488,7 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
     space::FLOOR_BYTES.set(1 << 10);
     let mut bench = Bench::new(Some(Box::new(MemoryStorage::new())), Box::new(MemoryGenerations));
     (1..=200).for_each(|index| bench.apply(index, put("k", 0)));
-    bench.tell(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
+    bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
     bench.work();
     let (mut under_way, (done, mut answer)) = (UnderWay::default(), oneshot::channel());
     bench.thread.turn(Ok(CheckpointTask::Rewrite(done)), &mut under_way).expect("a turn");

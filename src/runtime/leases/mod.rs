@@ -73,7 +73,7 @@ pub(crate) struct LeaseClock {
     changed: watch::Sender<()>,
     /// Held while remaining times are being committed, so that a keepalive that resets one is
     /// committed after them.
-    remainders: AsyncMutex<()>,
+    checkpoint_lock: AsyncMutex<()>,
     published: Arc<Published>,
 }
 
@@ -86,7 +86,7 @@ impl LeaseClock {
             advanced_micros: AtomicU64::new(0),
             deadlines: TermDeadlines::new(Arc::clone(&published)),
             changed: watch::Sender::new(()),
-            remainders: AsyncMutex::new(()),
+            checkpoint_lock: AsyncMutex::new(()),
             published,
         }
     }
@@ -129,7 +129,7 @@ impl LeaseClock {
         }
         let Some((_, mut deadlines)) = self.deadlines.current() else { return };
         let now = self.now();
-        let mut forgotten = false;
+        let mut has_revoked = false;
         for change in changes {
             match *change {
                 LeaseChange::Granted(id) => {
@@ -139,12 +139,12 @@ impl LeaseClock {
                 }
                 LeaseChange::Revoked(id) => {
                     deadlines.expiry.forget(id);
-                    forgotten = true;
+                    has_revoked = true;
                 }
             }
         }
         drop(deadlines);
-        if forgotten {
+        if has_revoked {
             self.changed.send_replace(());
         }
     }
@@ -161,7 +161,7 @@ impl LeaseClock {
         self.deadlines.begin(term, Expiry::new(CHECKPOINT_INTERVAL));
         let mut after = None;
         // Returns whether there is nothing more to do.
-        let mut step = |state: &StateMachine| {
+        let mut schedule_batch = |state: &StateMachine| {
             let Some(mut deadlines) = self.deadlines.of_term(term) else { return true };
             let now = self.now();
             let mut scheduled = 0;
@@ -173,7 +173,7 @@ impl LeaseClock {
             deadlines.is_complete = scheduled < SCHEDULED_PER_STEP;
             deadlines.is_complete
         };
-        while !state.read(&mut step).await {
+        while !state.read(&mut schedule_batch).await {
             tokio::task::yield_now().await;
         }
         self.changed.send_replace(());
@@ -217,7 +217,7 @@ impl LeaseClock {
 
     /// The part of [`LeaseClock::keep_alive`] before the confirmation of leadership.
     pub(crate) async fn renew(&self, id: i64, proposer: &Proposer) -> Result<Unconfirmed, Error> {
-        let mut waiting = None;
+        let mut subscription = None;
         let mut is_up_to_date = false;
         loop {
             match self.try_renew(id) {
@@ -232,13 +232,13 @@ impl LeaseClock {
                     is_up_to_date = true;
                 }
                 Some((term, Renewal::CommitFirst { token })) => {
-                    self.cancel_remainder(term, id, token, proposer).await?;
+                    self.reset_remaining_ttl(term, id, token, proposer).await?;
                 }
-                Some((_, Renewal::Expired)) | None => match &mut waiting {
+                Some((_, Renewal::Expired)) | None => match &mut subscription {
                     // Most keepalives do not wait. One that does subscribes first and then checks
                     // once more, so that it misses no change.
-                    None => waiting = Some(self.waiting(proposer)),
-                    Some(waiting) => self.wait(waiting).await?,
+                    None => subscription = Some(self.subscribe(proposer)),
+                    Some(subscription) => self.wait_for_change(subscription).await?,
                 },
             }
         }
@@ -257,16 +257,16 @@ impl LeaseClock {
 
     /// The log says, or is about to say, that the lease has little time left. A later leader must not use that
     /// value after a keepalive is acknowledged, so this commits the whole TTL.
-    async fn cancel_remainder(
+    async fn reset_remaining_ttl(
         &self,
         term: u64,
         id: i64,
         token: u64,
         proposer: &Proposer,
     ) -> Result<(), Error> {
-        drop(self.remainders.lock().await);
-        let whole = LeaseCheckpoint { id, remaining_ttl: 0 };
-        let request = LeaseCheckpointRequest { checkpoints: vec![whole] };
+        drop(self.checkpoint_lock.lock().await);
+        let full_ttl = LeaseCheckpoint { id, remaining_ttl: 0 };
+        let request = LeaseCheckpointRequest { checkpoints: vec![full_ttl] };
         proposer.propose(Request::LeaseCheckpoint(request)).await?;
         if let Some(mut deadlines) = self.deadlines.of_term(term) {
             deadlines.expiry.renewal_committed(id, token);
@@ -283,7 +283,7 @@ impl LeaseClock {
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
         // that resets the value is proposed later, and this proposal is not repeated.
         let limit = proposer.timeouts().exchange(FINAL_CHECKPOINT_TIMEOUT);
-        match tokio::time::timeout(limit, self.commit_all_remainders(proposer)).await {
+        match tokio::time::timeout(limit, self.commit_final_checkpoints(proposer)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
                 tracing::warn!(
@@ -314,7 +314,7 @@ impl LeaseClock {
 
     /// Commits the remaining time of leases for which that is due. Returns whether there were any.
     pub(super) async fn commit_due_remainders(&self, term: u64, proposer: &Proposer) -> bool {
-        let _on_their_way = self.remainders.lock().await;
+        let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let due = match self.deadlines.of_term(term) {
             Some(mut deadlines) => {
                 deadlines.expiry.due_checkpoints(self.now(), CHECKPOINTS_PER_ENTRY)
@@ -324,7 +324,7 @@ impl LeaseClock {
         if due.is_empty() {
             return false;
         }
-        if let Err(error) = self.commit_remainders(term, due, proposer).await {
+        if let Err(error) = self.commit_checkpoints(term, due, proposer).await {
             tracing::warn!(
                 %error,
                 "failed to save the remaining time of leases; will retry within minutes"
@@ -333,35 +333,35 @@ impl LeaseClock {
         true
     }
 
-    async fn commit_all_remainders(&self, proposer: &Proposer) -> Result<(), Error> {
-        let _on_their_way = self.remainders.lock().await;
+    async fn commit_final_checkpoints(&self, proposer: &Proposer) -> Result<(), Error> {
+        let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let Some(term) = self.published.leading_term() else { return Ok(()) };
         let mut after = None;
         loop {
-            let left = match self.deadlines.of_term(term) {
+            let remaining_ttls = match self.deadlines.of_term(term) {
                 Some(mut deadlines) => {
                     deadlines.expiry.final_checkpoints(self.now(), after, CHECKPOINTS_PER_ENTRY)
                 }
                 None => return Ok(()),
             };
-            let Some((last, _)) = left.last() else { return Ok(()) };
+            let Some((last, _)) = remaining_ttls.last() else { return Ok(()) };
             after = Some(*last);
-            self.commit_remainders(term, left, proposer).await?;
+            self.commit_checkpoints(term, remaining_ttls, proposer).await?;
         }
     }
 
     /// Commits the remaining seconds of leases, as known to the leader of `term`.
-    async fn commit_remainders(
+    async fn commit_checkpoints(
         &self,
         term: u64,
-        left: Vec<(i64, i64)>,
+        remaining_ttls: Vec<(i64, i64)>,
         proposer: &Proposer,
     ) -> Result<(), Error> {
         // Through another member, a client may have revoked a lease and granted a new one with the same ID.
         // The new lease must not get the remaining time of the old one.
         proposer.read_barrier().await?;
         let checkpoints: Vec<LeaseCheckpoint> = match self.deadlines.of_term(term) {
-            Some(deadlines) => left
+            Some(deadlines) => remaining_ttls
                 .into_iter()
                 .filter(|(id, _)| deadlines.expiry.has_remainder(*id))
                 .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
@@ -382,37 +382,37 @@ impl LeaseClock {
     /// [`Error::NoLeader`] when this member does not lead, or stops leading during the call;
     /// [`Error::Timeout`], [`Error::Stopped`].
     pub(crate) async fn taken_over(&self, proposer: &Proposer) -> Result<(), Error> {
-        let mut waiting = self.waiting(proposer);
+        let mut subscription = self.subscribe(proposer);
         while !self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.is_complete) {
-            self.wait(&mut waiting).await?;
+            self.wait_for_change(&mut subscription).await?;
         }
         Ok(())
     }
 
     /// Subscribes to changes, for at most the duration of a request.
-    fn waiting(&self, proposer: &Proposer) -> Waiting {
-        let until = tokio::time::Instant::now() + proposer.request_timeout();
-        Waiting { changed: self.changed.subscribe(), until }
+    fn subscribe(&self, proposer: &Proposer) -> Subscription {
+        let deadline = tokio::time::Instant::now() + proposer.request_timeout();
+        Subscription { changed: self.changed.subscribe(), deadline }
     }
 
     /// Waits for a change after the subscription, while this member leads.
-    async fn wait(&self, waiting: &mut Waiting) -> Result<(), Error> {
+    async fn wait_for_change(&self, subscription: &mut Subscription) -> Result<(), Error> {
         let mut role = self.published.role.subscribe();
         let mut stopped = self.published.stopped.subscribe();
         tokio::select! {
             biased;
-            seen = waiting.changed.changed() => seen.map_err(|_| Error::Stopped),
+            seen = subscription.changed.changed() => seen.map_err(|_| Error::Stopped),
             _ = role.wait_for(|role| !role.is_leader) => Err(Error::NoLeader),
             _ = stopped.wait_for(|stopped| *stopped) => Err(Error::Stopped),
-            () = tokio::time::sleep_until(waiting.until) => Err(Error::Timeout),
+            () = tokio::time::sleep_until(subscription.deadline) => Err(Error::Timeout),
         }
     }
 }
 
 /// A subscription to changes of the deadlines.
-struct Waiting {
+struct Subscription {
     changed: watch::Receiver<()>,
-    until: tokio::time::Instant,
+    deadline: tokio::time::Instant,
 }
 
 #[cfg(test)]

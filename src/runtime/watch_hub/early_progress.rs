@@ -12,24 +12,24 @@ use tokio::time::Instant;
 use crate::mvcc::watch::{Outbox, StreamId, Watchers};
 
 /// How long after a request this lasts.
-pub(super) const TIME: Duration = Duration::from_millis(150);
+pub(super) const WINDOW: Duration = Duration::from_millis(150);
 /// The most notifications of a watcher for one request, so that they cost a busy store little.
 pub(super) const NOTIFICATIONS_MAX: u32 = 100;
 
 /// The streams that have just asked for progress.
 #[derive(Default)]
-pub(super) struct EarlyProgress(BTreeMap<StreamId, Asked>);
+pub(super) struct EarlyProgress(BTreeMap<StreamId, LastRequest>);
 
-struct Asked {
-    at: Instant,
+struct LastRequest {
+    received_at: Instant,
     /// The stream knows this revision, or will get it as the answer to its request.
     revision: i64,
     sent: u32,
 }
 
 impl EarlyProgress {
-    pub(super) fn asked(&mut self, stream: StreamId, revision: i64) {
-        self.0.insert(stream, Asked { at: Instant::now(), revision, sent: 0 });
+    pub(super) fn on_request(&mut self, stream: StreamId, revision: i64) {
+        self.0.insert(stream, LastRequest { received_at: Instant::now(), revision, sent: 0 });
     }
 
     pub(super) fn forget(&mut self, stream: StreamId) {
@@ -38,13 +38,13 @@ impl EarlyProgress {
 
     /// Call this after the events up to the position of `watchers` were sent.
     pub(super) fn send(&mut self, watchers: &Watchers<impl Outbox>) {
-        self.0.retain(|stream, asked| {
-            if asked.at.elapsed() >= TIME || asked.sent == NOTIFICATIONS_MAX {
+        self.0.retain(|stream, request| {
+            if request.received_at.elapsed() >= WINDOW || request.sent == NOTIFICATIONS_MAX {
                 return false;
-            } else if watchers.position() <= asked.revision {
+            } else if watchers.position() <= request.revision {
                 return true;
             }
-            (asked.revision, asked.sent) = (watchers.position(), asked.sent + 1);
+            (request.revision, request.sent) = (watchers.position(), request.sent + 1);
             watchers.notify_caches(*stream)
         });
     }

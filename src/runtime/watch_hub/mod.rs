@@ -141,7 +141,7 @@ pub(crate) struct WatchStats {
 }
 
 /// A message from the apply thread to the hub.
-struct Published {
+struct FeedMessage {
     previous: i64,
     revision: i64,
     changes: Arc<[Change]>,
@@ -185,7 +185,7 @@ impl HubState {
 /// The apply thread's handle to the hub. Dropping it closes the hub.
 #[derive(Debug)]
 pub(crate) struct Feed {
-    queue: mpsc::Sender<Published>,
+    queue: mpsc::Sender<FeedMessage>,
     shared: Arc<HubState>,
 }
 
@@ -207,7 +207,7 @@ impl Feed {
                 return;
             }
         }
-        if self.queue.try_send(Published { previous, revision, changes }).is_err() {
+        if self.queue.try_send(FeedMessage { previous, revision, changes }).is_err() {
             self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
         }
         // Set after queueing the message: otherwise the hub would see a gap, and read the history.
@@ -307,7 +307,7 @@ impl Requests {
     /// Cancel-safe: if the future is dropped, the request was not sent.
     pub async fn send(&self, request: WatchRequest) -> Result<(), StreamEnded> {
         self.queue.send(request).await.map_err(|_| StreamEnded)?;
-        self.gate.ask_for_attention();
+        self.gate.notify_hub();
         Ok(())
     }
 }
@@ -332,13 +332,13 @@ impl Responses {
 
     /// The next response, if one is queued.
     pub fn try_recv(&mut self) -> Option<WatchResponse> {
-        self.queue.try_recv().ok().map(|queued| self.gate.passed(queued))
+        self.queue.try_recv().ok().map(|queued| self.gate.on_dequeued(queued))
     }
 
     /// Polls for the next response.
     pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchResponse>> {
         let queued = std::task::ready!(self.queue.poll_recv(context));
-        Poll::Ready(queued.map(|queued| self.gate.passed(queued)))
+        Poll::Ready(queued.map(|queued| self.gate.on_dequeued(queued)))
     }
 }
 
@@ -387,11 +387,11 @@ struct Gate {
 }
 
 impl Gate {
-    /// Whether less than one `part`th of the limits is in use.
-    fn is_below(&self, part: usize) -> bool {
+    /// Whether less than one `divisor`th of the limits is in use.
+    fn is_below(&self, divisor: usize) -> bool {
         let Limits { responses, bytes } = self.shared.limits;
-        self.responses.load(Ordering::SeqCst) < responses.div_ceil(part)
-            && self.bytes.load(Ordering::SeqCst) < bytes.div_ceil(part)
+        self.responses.load(Ordering::SeqCst) < responses.div_ceil(divisor)
+            && self.bytes.load(Ordering::SeqCst) < bytes.div_ceil(divisor)
             && self.unread.load(Ordering::SeqCst) < self.unread_max.load(Ordering::SeqCst)
     }
 
@@ -401,15 +401,15 @@ impl Gate {
     }
 
     /// Tells the hub to handle the stream: its requests, and its free queue space.
-    fn ask_for_attention(&self) {
+    fn notify_hub(&self) {
         if !self.attention.swap(true, Ordering::SeqCst) {
-            let _ = self.control.send(Control::Attend(self.stream));
+            let _ = self.control.send(Control::Serve(self.stream));
             self.shared.wake.notify_one();
         }
     }
 
     /// Updates the counts after the reader took a response.
-    fn passed(&self, queued: Queued) -> WatchResponse {
+    fn on_dequeued(&self, queued: Queued) -> WatchResponse {
         let events = queued.response.events.len();
         self.shared.stats.pending_events.fetch_sub(events, Ordering::Relaxed);
         self.responses.fetch_sub(1, Ordering::SeqCst);
@@ -421,7 +421,7 @@ impl Gate {
             && self.is_half_empty()
             && self.blocked.swap(false, Ordering::SeqCst)
         {
-            self.ask_for_attention();
+            self.notify_hub();
         }
         queued.response
     }
@@ -429,13 +429,13 @@ impl Gate {
 
 /// The hub's sender for a stream's responses.
 #[derive(Clone)]
-struct Lane {
+struct StreamOutbox {
     queue: mpsc::UnboundedSender<Queued>,
     gate: Arc<Gate>,
     header: HeaderSource,
 }
 
-impl Outbox for Lane {
+impl Outbox for StreamOutbox {
     fn has_room(&self) -> bool {
         if self.gate.is_below(1) {
             return true;
@@ -460,7 +460,7 @@ impl Outbox for Lane {
         }
         if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
             // The reader is gone, and the message that closes the stream is on its way to the hub.
-            gate.passed(unsent.0);
+            gate.on_dequeued(unsent.0);
         }
     }
 }
@@ -477,17 +477,17 @@ struct HubEnd {
 /// queue, so the number of streams limits the queue.
 enum Control {
     Open(HubEnd),
-    Attend(StreamId),
+    Serve(StreamId),
     Close(StreamId),
 }
 
 /// The hub's data for one stream.
 struct HubStream {
-    lane: Lane,
+    outbox: StreamOutbox,
     requests: mpsc::Receiver<WatchRequest>,
     check: Option<Check>,
-    /// Whether the stream has an entry in `ticks`.
-    ticking: bool,
+    /// Whether the stream has an entry in `progress_timers`.
+    has_progress_timer: bool,
 }
 
 /// The hub. [`WatchHub::run`] is its task.
@@ -497,27 +497,27 @@ pub(crate) struct WatchHub<H> {
     config: WatchConfig,
     random: Rng,
     shared: Arc<HubState>,
-    feed: mpsc::Receiver<Published>,
+    feed: mpsc::Receiver<FeedMessage>,
     control: mpsc::UnboundedReceiver<Control>,
-    watchers: Watchers<Lane>,
+    watchers: Watchers<StreamOutbox>,
     streams: HashMap<StreamId, HubStream>,
     /// The time of each stream's next progress notifications.
-    ticks: BTreeSet<(Instant, StreamId)>,
-    early: EarlyProgress,
+    progress_timers: BTreeSet<(Instant, StreamId)>,
+    early_progress: EarlyProgress,
     /// The next feed message, if it was left for a turn that may block.
-    postponed: Option<Published>,
+    postponed: Option<FeedMessage>,
     /// Whether the last turn has left work that may block.
-    must_block: bool,
+    needs_blocking_turn: bool,
 }
 
 /// A history that reads only from the page cache.
-struct WithoutDisk<'a, H> {
+struct PageCacheOnly<'a, H> {
     history: &'a H,
     /// Whether records were not read.
     has_missed: Cell<bool>,
 }
 
-impl<H: History> History for WithoutDisk<'_, H> {
+impl<H: History> History for PageCacheOnly<'_, H> {
     fn revision(&self) -> i64 {
         self.history.revision()
     }
@@ -569,10 +569,10 @@ impl<H: History + Send + 'static> WatchHub<H> {
             feed,
             control,
             streams: HashMap::new(),
-            ticks: BTreeSet::new(),
-            early: EarlyProgress::default(),
+            progress_timers: BTreeSet::new(),
+            early_progress: EarlyProgress::default(),
             postponed: None,
-            must_block: false,
+            needs_blocking_turn: false,
         };
         let handle = HubHandle { control: control_sender, shared: Arc::clone(&shared) };
         (hub, handle, Feed { queue: feed_sender, shared })
@@ -604,7 +604,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     {
         while !self.shared.closed.load(Ordering::SeqCst) {
             let mut more = self.turn(false);
-            if self.must_block {
+            if self.needs_blocking_turn {
                 let Some(done) = blocking_turns(self).await else { return };
                 (self, more) = done;
             }
@@ -613,7 +613,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 continue;
             }
             let woken = self.shared.wake.notified();
-            match self.ticks.first() {
+            match self.progress_timers.first() {
                 Some(&(at, _)) => {
                     // After a timeout or a wake-up, the next turn finds the work.
                     let _ = timeout_at(at, woken).await;
@@ -635,18 +635,18 @@ impl<H: History + Send + 'static> WatchHub<H> {
 
     /// Does a limited amount of the waiting work. Returns whether there may be more.
     fn turn(&mut self, may_block: bool) -> bool {
-        self.must_block = false;
-        let mut more = self.attend();
+        self.needs_blocking_turn = false;
+        let mut more = self.handle_control_messages();
         more |= self.drain_feed(may_block);
         if may_block {
             // A watcher that a read did not advance waits for the next wake-up, because the history is
             // not available yet.
             more |= self.watchers.catch_up(&self.history) && self.watchers.has_turns();
         } else {
-            self.must_block |= self.watchers.has_turns();
+            self.needs_blocking_turn |= self.watchers.has_turns();
         }
-        self.tick();
-        self.early.send(&self.watchers);
+        self.send_periodic_progress();
+        self.early_progress.send(&self.watchers);
         let stats = &self.shared.stats;
         stats.watchers.store(self.watchers.watcher_count(), Ordering::Relaxed);
         stats.streams.store(self.watchers.stream_count(), Ordering::Relaxed);
@@ -656,7 +656,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     }
 
     /// Opens and closes streams, and serves those that have requests or free space.
-    fn attend(&mut self) -> bool {
+    fn handle_control_messages(&mut self) -> bool {
         for _ in 0..TURN_STREAMS {
             match self.control.try_recv() {
                 Ok(Control::Open(HubEnd { gate, requests, responses, check })) => {
@@ -664,17 +664,18 @@ impl<H: History + Send + 'static> WatchHub<H> {
                         self.resume_feed();
                     }
                     let (stream, header) = (gate.stream, Arc::clone(&self.header));
-                    let lane = Lane { queue: responses, gate, header };
-                    self.watchers.open(stream, lane.clone());
-                    let stream_end = HubStream { lane, requests, check, ticking: false };
+                    let outbox = StreamOutbox { queue: responses, gate, header };
+                    self.watchers.open(stream, outbox.clone());
+                    let stream_end =
+                        HubStream { outbox, requests, check, has_progress_timer: false };
                     self.streams.insert(stream, stream_end);
                 }
-                Ok(Control::Attend(stream)) => self.serve(stream),
+                Ok(Control::Serve(stream)) => self.serve(stream),
                 Ok(Control::Close(stream)) => {
                     self.watchers.close(stream);
                     self.streams.remove(&stream);
-                    self.early.forget(stream);
-                    // Its entry in `ticks`, if any, is skipped later.
+                    self.early_progress.forget(stream);
+                    // Its entry in `progress_timers`, if any, is skipped later.
                     if self.streams.is_empty() {
                         self.shared.has_streams.store(false, Ordering::SeqCst);
                     }
@@ -695,10 +696,10 @@ impl<H: History + Send + 'static> WatchHub<H> {
     fn serve(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         // Clear this first, so that later requests notify the hub again.
-        stream.lane.gate.attention.store(false, Ordering::SeqCst);
+        stream.outbox.gate.attention.store(false, Ordering::SeqCst);
         self.watchers.room(id);
         for _ in 0..TURN_REQUESTS {
-            if !stream.lane.has_room() {
+            if !stream.outbox.has_room() {
                 return;
             }
             let Ok(request) = stream.requests.try_recv() else { return };
@@ -712,10 +713,10 @@ impl<H: History + Send + 'static> WatchHub<H> {
                         self.watchers.refuse(id, reason, self.history.revision());
                         continue;
                     }
-                    if create.progress_notify && !stream.ticking {
-                        stream.ticking = true;
+                    if create.progress_notify && !stream.has_progress_timer {
+                        stream.has_progress_timer = true;
                         let at = Instant::now() + interval(&self.config, &mut self.random);
-                        self.ticks.insert((at, id));
+                        self.progress_timers.insert((at, id));
                     }
                     let history = &self.history;
                     let (revision, compacted) = (history.revision(), history.compact_revision());
@@ -726,13 +727,13 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 }
                 Some(RequestUnion::ProgressRequest(_)) => {
                     self.watchers.progress(id, self.history.revision());
-                    self.early.asked(id, self.history.revision());
+                    self.early_progress.on_request(id, self.history.revision());
                 }
                 // A request type from a later protocol version.
                 None => {}
             }
         }
-        stream.lane.gate.ask_for_attention();
+        stream.outbox.gate.notify_hub();
     }
 
     /// Delivers the changes published by the apply thread, and reads missing ones from the history.
@@ -753,8 +754,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
             if message.previous > through || message.revision <= through {
                 continue;
             }
-            let Some(loaded) = self.loaded(&message.changes, may_block) else {
-                (self.postponed, self.must_block) = (Some(message), true);
+            let Some(loaded) = self.load_prev_kvs(&message.changes, may_block) else {
+                (self.postponed, self.needs_blocking_turn) = (Some(message), true);
                 break false;
             };
             through = message.revision;
@@ -771,13 +772,13 @@ impl<H: History + Send + 'static> WatchHub<H> {
         }
         // Without streams, nobody needs the changes of a gap, and `resume_feed` skips them.
         let has_gap = !self.streams.is_empty() && self.watchers.position() < latest;
-        self.must_block |= has_gap;
+        self.needs_blocking_turn |= has_gap;
         has_gap && may_block && self.watchers.advance(&self.history)
     }
 
     /// Reads replaced versions into memory, if a watcher may want them. Watchers that do not get them
     /// here read the history. Returns `None` if these changes need a turn that may block.
-    fn loaded(&self, changes: &Arc<[Change]>, may_block: bool) -> Option<Arc<[Change]>> {
+    fn load_prev_kvs(&self, changes: &Arc<[Change]>, may_block: bool) -> Option<Arc<[Change]>> {
         if changes.len() > TASK_CHANGES_MAX && !may_block {
             return None;
         }
@@ -787,7 +788,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
             return Some(Arc::clone(changes));
         }
         let mut changes = changes.to_vec();
-        let cached = WithoutDisk { history: &self.history, has_missed: Cell::new(false) };
+        let cached = PageCacheOnly { history: &self.history, has_missed: Cell::new(false) };
         self.watchers.load_for_live(&mut changes, &cached);
         if cached.has_missed.get() {
             may_block.then(|| self.watchers.load_for_live(&mut changes, &self.history))?;
@@ -796,16 +797,16 @@ impl<H: History + Send + 'static> WatchHub<H> {
     }
 
     /// Sends the due periodic progress notifications.
-    fn tick(&mut self) {
+    fn send_periodic_progress(&mut self) {
         let now = Instant::now();
-        while let Some(&(at, id)) = self.ticks.first()
+        while let Some(&(at, id)) = self.progress_timers.first()
             && at <= now
         {
-            self.ticks.pop_first();
+            self.progress_timers.pop_first();
             let Some(stream) = self.streams.get_mut(&id) else { continue };
-            stream.ticking = self.watchers.tick(id);
-            if stream.ticking {
-                self.ticks.insert((now + interval(&self.config, &mut self.random), id));
+            stream.has_progress_timer = self.watchers.tick(id);
+            if stream.has_progress_timer {
+                self.progress_timers.insert((now + interval(&self.config, &mut self.random), id));
             }
         }
     }

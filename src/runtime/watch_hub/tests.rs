@@ -247,10 +247,10 @@ fn a_full_queue_calls_the_hub_once_when_half_of_it_is_read() {
     let handle = HubHandle { control: control_sender, shared: Arc::default() };
     let (WatchStream { requests: _requests, mut responses }, hub_end) = handle.new_stream(None);
     let header: HeaderSource = Arc::new(|_| ResponseHeader::default());
-    let lane = Lane { queue: hub_end.responses, gate: hub_end.gate, header };
+    let outbox = StreamOutbox { queue: hub_end.responses, gate: hub_end.gate, header };
     for _ in 0..3 {
-        while lane.has_room() {
-            lane.push(WatchResponse::default());
+        while outbox.has_room() {
+            outbox.push(WatchResponse::default());
         }
         for left in (0..STREAM_RESPONSES).rev() {
             assert!(control.try_recv().is_err(), "the reader still has {left} responses");
@@ -259,10 +259,10 @@ fn a_full_queue_calls_the_hub_once_when_half_of_it_is_read() {
                 break;
             }
         }
-        assert!(matches!(control.try_recv(), Ok(Control::Attend(_))));
+        assert!(matches!(control.try_recv(), Ok(Control::Serve(_))));
         while responses.try_recv().is_some() {}
         assert!(control.try_recv().is_err(), "the hub is notified only once");
-        lane.gate.attention.store(false, Ordering::SeqCst);
+        outbox.gate.attention.store(false, Ordering::SeqCst);
     }
 }
 
@@ -357,7 +357,7 @@ async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_
     assert_eq!(put(&mut stream, "z").await, [(0, 2, 0)]);
     assert!(others.iter_mut().all(|other| other.responses.try_recv().is_none()));
     assert_eq!(put(&mut stream, "/registry/a").await, [(0, 3, 1), (0, 3, 0)]);
-    tokio::time::sleep(early_progress::TIME).await;
+    tokio::time::sleep(early_progress::WINDOW).await;
     assert_eq!(put(&mut stream, "z").await, []);
 
     ask(&mut stream).await;

@@ -14,14 +14,14 @@
 
 use std::sync::Arc;
 
-use super::{ApplyThread, Progress};
+use super::{ApplyProgress, ApplyThread};
 use crate::error::Error;
 use crate::runtime::messages::Replacement;
 use crate::snapshot::rolling_hashes::At;
 
 impl ApplyThread {
     /// Replaces the state, unless the current state is at the same or a later index.
-    pub(super) fn install(&mut self, replacement: Replacement, progress: &mut Progress) {
+    pub(super) fn install(&mut self, replacement: Replacement, progress: &mut ApplyProgress) {
         let Replacement { state: new, done } = replacement;
         let applied = new.applied();
         let mut state = self.shared.state.write();
@@ -34,7 +34,7 @@ impl ApplyThread {
         let revision = new.store().revision();
         let old = std::mem::replace(&mut *state, new);
         self.shared.pins.lose_below(state.store().compact_revision());
-        self.checkpointer.replaced(&state);
+        self.checkpointer.on_snapshot_installed(&state);
         self.resident.clear();
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
@@ -49,7 +49,7 @@ impl ApplyThread {
         progress.entries.retain(|entry| entry.index > applied.index);
         // The new state may hold compacted versions that still have to be removed, as after a
         // start.
-        progress.removal = None;
+        progress.compaction = None;
         progress.compact_at = Some(tokio::time::Instant::now() + self.pace.pause);
         self.feed.publish(revision, revision, Arc::default());
         self.shared.waiters.fail_all(&Error::Timeout);

@@ -47,7 +47,7 @@ pub(super) enum Loss {
 
 /// What a file must be at the next check.
 #[derive(Debug, Clone, Copy, Default)]
-struct Expected {
+struct ExpectedFile {
     /// The numbers of the device and the file.
     id: Option<(u64, u64)>,
     bytes_min: u64,
@@ -61,10 +61,10 @@ pub(super) struct Files {
     pub(super) segments: OpenSegments,
     /// The content of `CURRENT`; empty before the first check.
     current: String,
-    expected: BTreeMap<PathBuf, Expected>,
+    expected: BTreeMap<PathBuf, ExpectedFile>,
     /// The revision and the size of the version file at the start or on a full disk, until the member writes to that
     /// file. Its first write cuts off what a crash or a failed write has left.
-    at_start: Option<(i64, u64)>,
+    untrimmed_version_file: Option<(i64, u64)>,
     /// The length of sled's file, and its number of blocks.
     sled_size: (u64, u64),
 }
@@ -77,7 +77,7 @@ impl Files {
             segments,
             current: String::new(),
             expected: BTreeMap::new(),
-            at_start: None,
+            untrimmed_version_file: None,
             sled_size: (0, 0),
         }
     }
@@ -88,15 +88,15 @@ impl Files {
     }
 
     /// Returns all losses, directories first. A change that the member makes meanwhile can look like one.
-    /// `is_full`: the checkpoint may be closed and written again, because its disk is full.
-    pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_full: bool) -> Vec<Loss> {
+    /// `is_disk_full`: the checkpoint may be closed and written again, because its disk is full.
+    pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_disk_full: bool) -> Vec<Loss> {
         let mut before = std::mem::take(&mut self.expected);
         let mut losses = Vec::new();
         let is_first = self.current.is_empty();
         let current = self.check_current();
         let log_dir = self.log_dir();
-        let Files { member_dir, segments, expected, at_start, sled_size, .. } = self;
-        let mut check = |path: &Path, check: &mut dyn FnMut(&mut Expected) -> Outcome| {
+        let Files { member_dir, segments, expected, untrimmed_version_file, sled_size, .. } = self;
+        let mut check = |path: &Path, check: &mut dyn FnMut(&mut ExpectedFile) -> CheckResult| {
             let mut of_file = before.remove(path).unwrap_or_default();
             losses.extend(loss_of(path, check(&mut of_file)));
             expected.insert(path.to_owned(), of_file);
@@ -114,12 +114,12 @@ impl Files {
             let path = dir.join(name);
             check(&path, &mut |expected| {
                 let (file, metadata) = open(&path)?;
-                expected.id.take_if(|_| is_full || name == "conf");
+                expected.id.take_if(|_| is_disk_full || name == "conf");
                 // sled fills its free segments with zeros when it is opened again.
-                expected.probe.take_if(|_| is_full && name == "db");
+                expected.probe.take_if(|_| is_disk_full && name == "db");
                 expected.check_id(&metadata)?;
                 expected.check_content(&file, metadata.len().min(bytes_max), 0)?;
-                if name == "db" && !is_full {
+                if name == "db" && !is_disk_full {
                     check_sled_size(&dir, &metadata, sled_size)
                 } else {
                     Ok(())
@@ -137,11 +137,12 @@ impl Files {
             let (file, metadata) = open(&path)?;
             expected.check_id(&metadata)?;
             let bytes = metadata.len();
-            if is_first || is_full {
-                *at_start = Some((revision(), bytes));
+            if is_first || is_disk_full {
+                *untrimmed_version_file = Some((revision(), bytes));
             }
-            if is_full || at_start.is_some_and(|(at, _)| revision() > at) {
-                at_start.take_if(|(at, start_bytes)| revision() > *at && *start_bytes != bytes);
+            if is_disk_full || untrimmed_version_file.is_some_and(|(at, _)| revision() > at) {
+                untrimmed_version_file
+                    .take_if(|(at, start_bytes)| revision() > *at && *start_bytes != bytes);
                 (expected.bytes_min, expected.probe) =
                     (expected.bytes_min.min(1), expected.probe.map(|_| 0));
                 return expected.check_content(&file, bytes.min(1), 0);
@@ -153,13 +154,13 @@ impl Files {
     }
 
     /// Follows `CURRENT` to a later checkpoint.
-    fn check_current(&mut self) -> Outcome {
+    fn check_current(&mut self) -> CheckResult {
         let text = fs::read(DiskGenerations::current(&self.member_dir))?;
         let text = String::from_utf8_lossy(&text);
         let number = |text: &str| text.lines().next()?.strip_prefix("ckpt-")?.parse::<u64>().ok();
         if number(&text) > number(&self.current) {
             self.current = text.into_owned();
-            (self.at_start, self.sled_size) = (None, (0, 0));
+            (self.untrimmed_version_file, self.sled_size) = (None, (0, 0));
         } else if text != self.current {
             return Err(Failure::Lost(Loss::Replaced));
         }
@@ -167,7 +168,7 @@ impl Files {
     }
 }
 
-type Outcome = Result<(), Failure>;
+type CheckResult = Result<(), Failure>;
 
 /// Why the check of a file did not succeed.
 enum Failure {
@@ -186,7 +187,7 @@ impl From<io::Error> for Failure {
 
 /// Checks the content of sled's file if that has become smaller. A write after a truncation restores its length, but
 /// not its blocks.
-fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> Outcome {
+fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> CheckResult {
     if (file.len() < *bytes || file.blocks() < *blocks) && SledStorage::has_lost_data(dir) {
         return Err(Failure::Lost(Loss::Truncated));
     }
@@ -194,7 +195,7 @@ fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)
     Ok(())
 }
 
-fn loss_of(path: &Path, outcome: Outcome) -> Option<Loss> {
+fn loss_of(path: &Path, outcome: CheckResult) -> Option<Loss> {
     let Err(Failure::Lost(loss)) = outcome else { return None };
     Some(loss(path.to_owned()))
 }
@@ -205,14 +206,14 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
     Ok((file, metadata))
 }
 
-impl Expected {
-    fn check_id(&mut self, metadata: &Metadata) -> Outcome {
+impl ExpectedFile {
+    fn check_id(&mut self, metadata: &Metadata) -> CheckResult {
         let id = (metadata.dev(), metadata.ino());
         if *self.id.get_or_insert(id) == id { Ok(()) } else { Err(Failure::Lost(Loss::Replaced)) }
     }
 
     /// Checks a file that has at least `bytes`. The next check expects them, and reads at `probe`.
-    fn check_content(&mut self, file: &File, bytes: u64, probe: u64) -> Outcome {
+    fn check_content(&mut self, file: &File, bytes: u64, probe: u64) -> CheckResult {
         let has_data = |offset| -> io::Result<bool> {
             let mut read = [0; PROBE_BYTES as usize];
             file.read_at(&mut read, offset)?;
@@ -229,7 +230,7 @@ impl Expected {
     }
 
     /// The content is checked first, so a segment that counts as removed is still complete.
-    fn check_segment(&mut self, segment: &OpenSegment) -> Outcome {
+    fn check_segment(&mut self, segment: &OpenSegment) -> CheckResult {
         // FUSE may not tell the size of a file that was removed.
         if let Ok(open) = segment.file.metadata() {
             (self.bytes_min, self.probe) = (self.bytes_min.max(segment.bytes), Some(0));
