@@ -104,7 +104,10 @@ impl Engine {
     }
 
     fn log_if_denial(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
-        let Some(client) = self.client.as_ref().filter(|_| Audit::is_denial(error)) else { return };
+        let Some(client) = &self.client else { return };
+        if !Audit::is_denial(error) {
+            return;
+        }
         let (is_logged, omitted) = self.parts.audit.count();
         if !is_logged {
             return;
@@ -140,7 +143,8 @@ impl Engine {
         W: Future<Output = Result<T, Error>> + Send + 'static,
     {
         Error::check_runtime()?;
-        let (engine, work) = (self.clone(), work(self.clone(), identity.clone()));
+        let engine = self.clone();
+        let work = work(self.clone(), identity.clone());
         let task = task::spawn(async move {
             let changed = work.await;
             engine.log_change(change, &subject, identity.as_ref(), changed.as_ref().err());

@@ -120,11 +120,11 @@ impl Engine {
         if self.has_leader() {
             self.linearizable_barrier().await?;
         }
-        let auth_revision = match self.verify_password(&name, password).await {
+        let (_, auth_revision) = match self.verify_password(&name, password).await {
             Err(Error::AuthNotEnabled) => return self.begin_snapshot().await,
             // `--auth-token` allows no passwords.
             Ok(_) if matches!(self.parts.tokens, Tokens::None) => return Err(Error::AuthFailed),
-            verified => verified.inspect_err(|error| self.log_failed_login(error, &name))?.1,
+            verified => verified.inspect_err(|error| self.log_failed_login(error, &name))?,
         };
         let identity = Identity { user: name, auth_revision };
         let check = || {
@@ -169,8 +169,11 @@ impl Engine {
                 let state = self.outline();
                 // The password may have changed meanwhile.
                 let is_same = state.auth.user(name).is_ok_and(|user| user.password == stored);
-                let secret = state.auth.token_secret(name).filter(|_| is_same);
-                tokens.issue(name, state.applied.index, &secret.ok_or(Error::AuthFailed)?)
+                if !is_same {
+                    return Err(Error::AuthFailed);
+                }
+                let secret = state.auth.token_secret(name).ok_or(Error::AuthFailed)?;
+                tokens.issue(name, state.applied.index, &secret)
             }
             // As in etcd.
             Tokens::None => Err(Error::AuthFailed),

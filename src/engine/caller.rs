@@ -96,8 +96,10 @@ impl Engine {
 
     /// The name of a client's user, for the log. Empty if it has proved none.
     pub(crate) fn user_of(&self, client: &Credentials) -> String {
-        let is_enabled = self.parts.shared.published.is_auth_enabled();
-        is_enabled.then(|| self.verify_credentials(client)).flatten().unwrap_or_default().user
+        if !self.parts.shared.published.is_auth_enabled() {
+            return String::new();
+        }
+        self.verify_credentials(client).unwrap_or_default().user
     }
 
     /// Returns `None` if the client's token is invalid.
@@ -170,8 +172,10 @@ impl Engine {
         client: Option<&Identity>,
         access: Access<'_>,
     ) -> Result<(), Error> {
-        let is_enabled = self.parts.shared.published.is_auth_enabled();
-        let Some(client) = client.filter(|_| is_enabled) else { return Ok(()) };
+        if !self.parts.shared.published.is_auth_enabled() {
+            return Ok(());
+        }
+        let Some(client) = client else { return Ok(()) };
         let current =
             || Identity { auth_revision: self.outline().auth.revision(), ..client.clone() };
         if self.check_access(&current(), access).await.is_ok() {

@@ -26,17 +26,18 @@ impl Engine {
         // This member may have yet to learn that authentication is enabled.
         self.linearizable_barrier().await?;
         let has_auth = self.auth_status().enabled;
-        let token = match node.login.take().filter(|_| has_auth) {
-            Some(login) => {
+        let token = match node.login.take() {
+            Some(login) if has_auth => {
                 Some(self.for_client(caller.clone(), None).await.authenticate(login).await?.token)
             }
-            None => None,
+            _ => None,
         };
         let client = self.for_client(Credentials { token, ..caller }, None).await;
         client.authorize(Access::Root)?;
         node.peer_urls = peer_urls(&node.peer_urls)?;
 
-        let (members, max_learners) = (self.member_records(), self.parts.limits.max_learners);
+        let members = self.member_records();
+        let max_learners = self.parts.limits.max_learners;
         let is_gone = match join::obstacle(&members, &node, max_learners) {
             Some(member) => self.is_gone(&members, member.id).await,
             None => false,
@@ -67,7 +68,7 @@ impl Engine {
     async fn is_gone(&self, members: &[MemberRecord], id: u64) -> bool {
         let voters = members.iter().filter(|member| !member.is_learner && member.id != id);
         let answers = join_all(voters.map(|voter| self.peers().ask_may_run(voter.id, id))).await;
-        id != self.member_id()
-            && join::is_gone(members, &Vec::from_iter(answers.into_iter().flatten()))
+        let may_run: Vec<bool> = answers.into_iter().flatten().collect();
+        id != self.member_id() && join::is_gone(members, &may_run)
     }
 }

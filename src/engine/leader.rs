@@ -90,8 +90,12 @@ impl Engine {
                 let answer = Box::pin(forward(client.ok_or(Error::NotLeader)?)).await;
                 let is_slow = unresponsive.is_some()
                     || began.elapsed() > self.parts.limits.election_timeout / 2;
-                unresponsive = Some(leader)
-                    .filter(|_| waits_for_leader && is_slow && matches!(answer, Err(None)));
+                let has_no_response = matches!(answer, Err(None));
+                unresponsive = if waits_for_leader && is_slow && has_no_response {
+                    Some(leader)
+                } else {
+                    None
+                };
                 // A member that does not answer may no longer be the leader.
                 let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
                 answer.inspect_err(|error| self.log_denied(error, identity))

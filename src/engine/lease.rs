@@ -199,13 +199,11 @@ impl Engine {
         let listed = self.parts.shared.read(|state| {
             let next = state.lessor().iter_after(ids.last().copied());
             let before = ids.len();
-            next.take(LEASES_PER_STEP)
-                .try_for_each(|lease| {
-                    state.authorize(identity, Access::ReadLease(lease.id()))?;
-                    ids.push(lease.id());
-                    Ok(())
-                })
-                .map(|()| ids.len() - before == LEASES_PER_STEP)
+            for lease in next.take(LEASES_PER_STEP) {
+                state.authorize(identity, Access::ReadLease(lease.id()))?;
+                ids.push(lease.id());
+            }
+            Ok(ids.len() - before == LEASES_PER_STEP)
         });
         listed.await.inspect_err(|error| self.log_denied(error, identity))
     }

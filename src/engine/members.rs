@@ -260,8 +260,10 @@ impl Engine {
     fn is_in_sync(&self, id: u64) -> bool {
         let progress = self.parts.shared.published.progress.borrow();
         let matched = |id| Some(progress.iter().find(|member| member.id == id)?.matched);
-        let both = matched(id).zip(matched(self.member_id()));
-        both.is_some_and(|(learner, leader)| reconfig::is_in_sync(learner, leader))
+        match (matched(id), matched(self.member_id())) {
+            (Some(learner), Some(leader)) => reconfig::is_in_sync(learner, leader),
+            _ => false,
+        }
     }
 
     /// Checks that a change is safe, if `--strict-reconfig-check` is set.
@@ -321,7 +323,8 @@ impl Engine {
         };
         let voters: Vec<&MemberRecord> = records.iter().filter(|one| !one.is_learner).collect();
         let missing: Vec<&MemberRecord> = voters.iter().copied().filter(is_missing).collect();
-        let (count, connected) = (voters.len(), voters.len() - missing.len());
+        let count = voters.len();
+        let connected = count - missing.len();
         let quorum = reconfig::quorum(count);
         let name = |one: &&MemberRecord| match one.name.as_str() {
             "" => format!("{:x} ({})", one.id, one.peer_urls.join(",")),

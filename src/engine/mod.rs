@@ -247,7 +247,8 @@ impl Engine {
             let allowed = engine.authorize(Access::Read(key, &create.range_end));
             allowed.map(drop).map_err(|error| cancel_reason(&error))
         });
-        Ok(self.parts.hub.open_stream(self.client.is_some().then_some(check)))
+        let check = if self.client.is_some() { Some(check) } else { None };
+        Ok(self.parts.hub.open_stream(check))
     }
 
     /// The header for a response that is sent now.
@@ -360,7 +361,8 @@ impl Engine {
         condition: impl FnMut(&T) -> bool,
     ) -> Result<(), Error> {
         let _slow = paused_clock::slow_down();
-        let (mut value, mut stopping) = (published.subscribe(), self.stopping());
+        let mut value = published.subscribe();
+        let mut stopping = self.stopping();
         tokio::select! {
             met = value.wait_for(condition) => met.map(drop).map_err(|_| Error::Stopped),
             // An error means that the sender was dropped, which also means stop.

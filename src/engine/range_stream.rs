@@ -108,9 +108,10 @@ impl<M> Reader<M> {
         loop {
             let ready = self.engine.parts.shared.read(|state| {
                 check_auth_revision(state.auth(), self.identity.as_ref())?;
-                let is_readable = self.pin.is_readable(state.store());
-                let step = is_readable.then(|| self.chunks.step(state.store(), KEYS_PER_STEP));
-                step.ok_or(Error::Compacted)
+                if !self.pin.is_readable(state.store()) {
+                    return Err(Error::Compacted);
+                }
+                Ok(self.chunks.step(state.store(), KEYS_PER_STEP))
             });
             match ready.await {
                 Ok(Ready::Nothing) => {

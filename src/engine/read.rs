@@ -97,13 +97,17 @@ impl Engine {
         A::Response: Send + 'static,
     {
         let (cache, state) = (&self.parts.read_cache, &self.parts.shared.state);
-        let (mut records, mut looked_up, mut on_disk, mut bytes) = (0, 0, 0, 0);
+        let mut records = 0;
+        let mut looked_up = 0;
+        let mut on_disk = 0;
+        let mut bytes = 0;
         answer.visit(&mut |kv| {
             records += 1;
             if kv.in_memory().is_none() {
                 looked_up += 1;
                 if looked_up > KEYS_PER_STEP || !cache.load(kv) {
-                    (on_disk, bytes) = (on_disk + 1, bytes + kv.read_bytes());
+                    on_disk += 1;
+                    bytes += kv.read_bytes();
                 }
             }
         });
@@ -152,9 +156,9 @@ impl Engine {
             Ok(needed.on_disk(state.store()))
         });
         let Ok(mut kvs) = found.await else { return };
-        if !values::is_short_read(kvs.len(), kvs.iter().map(Kv::read_bytes).sum())
-            || !kvs.iter_mut().all(Kv::load_now)
-        {
+        let is_short = values::is_short_read(kvs.len(), kvs.iter().map(Kv::read_bytes).sum());
+        let is_in_page_cache = is_short && kvs.iter_mut().all(Kv::load_now);
+        if !is_in_page_cache {
             // An error means that the runtime stops.
             let _ = task::spawn_blocking(move || values::prefetch(&kvs)).await;
         }
@@ -176,7 +180,8 @@ impl Engine {
         at: fn(&S) -> i64,
         step: fn(&mut S, &Store, usize) -> ScanProgress,
     ) -> Result<S, Error> {
-        let (identity, shared) = (self.identity()?, &self.parts.shared);
+        let identity = self.identity()?;
+        let shared = &self.parts.shared;
         let mut is_denied = false;
         let begun = shared.read(|state| {
             state.authorize(identity.as_ref(), access).inspect_err(|_| is_denied = true)?;
@@ -184,7 +189,7 @@ impl Engine {
             let store = state.store();
             let mut scan = begin(store).inspect_err(|error| self.stop_if_unreadable(error))?;
             let has_more = step(&mut scan, store, KEYS_PER_STEP) == ScanProgress::More;
-            let pin = has_more.then(|| shared.pins.pin(at(&scan)));
+            let pin = if has_more { Some(shared.pins.pin(at(&scan))) } else { None };
             Ok((scan, pin))
         });
         let (mut scan, pin) = begun.await.inspect_err(|error| {
@@ -213,6 +218,8 @@ impl Engine {
 /// Reads a record if it is in the page cache. Returns whether it is in memory now.
 fn load_now(cache: &ReadCache, kv: &mut Kv) -> bool {
     let Kv::Disk(place) = &*kv else { return true };
-    let read = place.read_now().inspect(|read| cache.offer(place, read));
-    read.map(|read| *kv = Kv::Memory(read)).is_some()
+    let Some(record) = place.read_now() else { return false };
+    cache.offer(place, &record);
+    *kv = Kv::Memory(record);
+    true
 }

@@ -92,7 +92,8 @@ fn range(key: &Bytes, range_end: &Bytes) -> RangeRequest {
 }
 
 fn is_small(operations: &[RequestOp]) -> bool {
-    let (mut count, mut has_interval) = (0, false);
+    let mut count = 0;
+    let mut has_interval = false;
     for_each_returned_range(operations, &mut |range| {
         count += 1;
         has_interval |= !range.range_end.is_empty();

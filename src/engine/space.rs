@@ -61,7 +61,8 @@ impl Engine {
     /// Delays a write of this cost while the checkpoint is far behind. Fails only if the checkpoint stays
     /// beyond its hard limit.
     async fn wait_for_checkpoint(&self, cost: u64) -> Result<(), Error> {
-        let (shortage, now) = (&self.parts.shared.shortage, Instant::now());
+        let shortage = &self.parts.shared.shortage;
+        let now = Instant::now();
         let turn = self.parts.throttle.take_turn(cost, now);
         while shortage.is_throttled() && Instant::now() < turn {
             tokio::time::sleep(POLL_INTERVAL.min(turn.saturating_duration_since(Instant::now())))
@@ -100,6 +101,7 @@ impl Engine {
     /// The reason why this member refuses writes for lack of disk space, if it does. This is not an
     /// alarm: it ends by itself when space is free again, and other members may still have space.
     pub fn disk_shortage(&self) -> Option<String> {
-        self.parts.shared.shortage.is_present().then(|| self.parts.shared.shortage.reason())
+        let shortage = &self.parts.shared.shortage;
+        if shortage.is_present() { Some(shortage.reason()) } else { None }
     }
 }

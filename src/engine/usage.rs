@@ -62,7 +62,8 @@ impl Traffic {
             let mut address =
                 remote.map_or_else(|| "local".to_owned(), |remote| remote.to_string());
             if clients.len() >= CLIENTS_MAX && !clients.contains_key(&id) {
-                (id, address) = (Default::default(), "others".to_owned());
+                id = Default::default();
+                address = "others".to_owned();
             }
             let client = clients.entry(id).or_default();
             client.address = address;
@@ -101,13 +102,15 @@ impl Engine {
         let _slot = traffic.slots.try_acquire().map_err(|_| Error::TooManyRequests)?;
         let counting = CountingGuard(traffic, Arc::default());
         traffic.change(|counts| counts.push(Arc::clone(&counting.1)));
-        let (began, before, mut stopping) = (Instant::now(), self.revision(), self.stopping());
+        let began = Instant::now();
+        let revision_before = self.revision();
+        let mut stopping = self.stopping();
         let interval = Duration::from_millis(request.interval_ms).min(INTERVAL_MAX);
         if tokio::time::timeout(interval, stopping.wait_for(|stops| *stops)).await.is_ok() {
             return Err(Error::Stopped);
         }
-        let (interval_ms, written) =
-            (began.elapsed().as_millis() as u64, before + 1..=self.revision());
+        let interval_ms = began.elapsed().as_millis() as u64;
+        let written = revision_before + 1..=self.revision();
         let clients = std::mem::take(&mut *counting.1.lock());
         drop(counting);
         let limit = (request.limit as usize).min(ROWS_MAX);
@@ -117,12 +120,11 @@ impl Engine {
             .collect();
         clients.sort_by_key(|client| std::cmp::Reverse(load_of(client)));
         clients.truncate(limit);
-        let keys = match request.key.is_empty() {
-            true => None,
-            false => {
-                let range = KeyRange::from_wire(request.key, request.range_end);
-                Some(self.count_keys(range, written, limit).await?)
-            }
+        let keys = if request.key.is_empty() {
+            None
+        } else {
+            let range = KeyRange::from_wire(request.key, request.range_end);
+            Some(self.count_keys(range, written, limit).await?)
         };
         // The permission may have been revoked meanwhile.
         self.authorize(Access::Root)?;

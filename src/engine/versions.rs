@@ -118,16 +118,15 @@ impl Engine {
                 check_members_can_downgrade(&self.fetch_peer_versions().await)?;
             }
             // A cancel is committed even if this member knows of no downgrade: another may.
-            let is_done = action == DowngradeAction::Validate
-                || self
-                    .set_versions(
-                        identity.clone(),
-                        Request::DowngradeInfoSet,
-                        VersionState { target, ..before },
-                    )
-                    .await?;
+            let is_done = if action == DowngradeAction::Validate {
+                true
+            } else {
+                let next = VersionState { target, ..before };
+                self.set_versions(identity.clone(), Request::DowngradeInfoSet, next).await?
+            };
             if is_done {
-                let (header, version) = (Some(self.header()), before.cluster.to_string());
+                let header = Some(self.header());
+                let version = before.cluster.to_string();
                 return Ok(DowngradeResponse { header, version });
             }
         }

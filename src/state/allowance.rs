@@ -50,14 +50,15 @@ impl Allowance {
     /// Memory for a part of the response; `None` while the response is small.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
-        let take = || {
-            if self.is_admitted {
-                Ok(Reservation::admitted(bytes))
-            } else {
-                self.reserved.take(bytes)
-            }
+        let reservation = if !is_large {
+            None
+        } else if self.is_admitted {
+            Some(Reservation::admitted(bytes))
+        } else {
+            Some(self.reserved.take(bytes)?)
         };
-        is_large.then(take).transpose().inspect(|_| self.needed_bytes += bytes)
+        self.needed_bytes += bytes;
+        Ok(reservation)
     }
 
     /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
@@ -85,7 +86,8 @@ impl Allowance {
         }
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
         let mut buffer = reservation.unwrap_or_default().into_buffer(len);
-        let (mut parts, mut rest) = (Vec::with_capacity(kvs.len()), buffer.bytes.as_mut_slice());
+        let mut parts = Vec::with_capacity(kvs.len());
+        let mut rest = buffer.bytes.as_mut_slice();
         for kv in kvs {
             encode_key(field, WireType::LengthDelimited, &mut rest);
             encode_varint(kv.len() as u64, &mut rest);
@@ -111,7 +113,8 @@ impl Allowance {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);
         };
-        let (mut parts, mut len) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut len = 0;
         for kv in kvs.iter().filter(|kv| kv.in_memory().is_none()) {
             parts.push((len, kv));
             len += kv.len();

@@ -43,7 +43,8 @@ impl ByValue {
 
     /// Returns the first rows. Those with equal values stay in key order. Blocks if values are on disk.
     pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, Error> {
-        let (mut rows, mut ranked) = (rows.into_iter(), Vec::new());
+        let mut rows = rows.into_iter();
+        let mut ranked = Vec::new();
         for versions in self.versions.chunks(ROWS_PER_STEP) {
             let kvs = read_all(versions.to_vec())?.into_iter().zip(versions);
             for ((kv, version), row) in kvs.zip(&mut rows) {

@@ -65,7 +65,10 @@ pub(crate) fn next_cluster_version(
             let is_valid = cluster.previous() == Some(target) && oldest.previous() == Some(target);
             is_valid.then_some(target)
         }
-        None => (cluster.major == oldest.major && cluster < oldest).then_some(oldest),
+        None => {
+            let can_upgrade = cluster.major == oldest.major && cluster < oldest;
+            can_upgrade.then_some(oldest)
+        }
     }
 }
 

@@ -92,9 +92,11 @@ fn judge(
         let mut hashes = vec![(this, *hash)];
         for other in others {
             let answered = answers.get(other).and_then(|answer| answer.get(index)).copied();
-            let before = agreed.get(other).filter(|upto| *upto >= index).map(|_| *hash);
-            if let Some(theirs) = answered.or(before) {
+            let has_agreed = agreed.get(other).is_some_and(|upto| upto >= index);
+            if let Some(theirs) = answered {
                 hashes.push((*other, theirs));
+            } else if has_agreed {
+                hashes.push((*other, *hash));
             }
         }
         let all = hashes.len() == members;

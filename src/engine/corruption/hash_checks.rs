@@ -76,7 +76,9 @@ impl Engine {
         let own = self.hash_kv(HashKvRequest { revision: 0 }).await;
         let own = own.map_err(|error| Inconsistent::Own(this, error))?;
         let answers = self.hashes_of_peers(own.hash_revision).await;
-        let (peers, mut compared, mut is_different) = (answers.len(), 0, false);
+        let peers = answers.len();
+        let mut compared = 0;
+        let mut is_different = false;
         for PeerHash { id, answer } in answers {
             let peer = format!("{id:x}");
             match answer {
@@ -279,11 +281,13 @@ impl Engine {
         answers.push(PeerHash { id: self.member_id(), answer: Ok(own) });
         let (voters, _) = self.outline().members.voters_and_learners();
         let range = |hash: &HashKvResponse| (hash.hash_revision, hash.compact_revision);
-        let hash_of = |PeerHash { id, answer }: PeerHash| {
-            let theirs = answer.ok().filter(|theirs| range(theirs) == range(&own))?;
-            voters.contains(&id).then_some((id, theirs.hash))
-        };
-        let hashes: Vec<(u64, u32)> = answers.into_iter().filter_map(hash_of).collect();
+        let mut hashes = Vec::new();
+        for PeerHash { id, answer } in answers {
+            let Ok(theirs) = answer else { continue };
+            if range(&theirs) == range(&own) && voters.contains(&id) {
+                hashes.push((id, theirs.hash));
+            }
+        }
         match majority(voters.len(), &hashes) {
             Some(hash) => Some(hash != own.hash),
             // All voters have answered, and no hash has a majority.

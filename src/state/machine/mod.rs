@@ -243,13 +243,16 @@ impl StateMachine {
     /// the same result, except [`Error::Unreadable`]: then the entry does not count as applied, so that
     /// no checkpoint or snapshot claims to have it.
     pub fn apply(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
-        let (before, protocol) = ((self.applied, self.rolling.0), self.protocol());
+        let applied_before = self.applied;
+        let rolling_before = self.rolling;
+        let protocol_before = self.protocol();
         self.apply_empty(entry);
         let outcome = self.change(|state| state.execute(entry, command, effects));
         if matches!(outcome, Err(Error::Unreadable(_))) {
-            (self.applied, self.rolling.0) = before;
+            self.applied = applied_before;
+            self.rolling = rolling_before;
         }
-        effects.members_changed |= self.protocol() != protocol;
+        effects.members_changed |= self.protocol() != protocol_before;
         outcome
     }
 
@@ -324,7 +327,10 @@ impl StateMachine {
                 Ok(Response::Members(self.members.list()))
             }
             Request::Auth(AuthChange { change }) => {
-                let changed = change.map_or_else(|| Ok(Vec::new()), |one| self.auth.apply(one))?;
+                let changed = match change {
+                    Some(change) => self.auth.apply(change)?,
+                    None => Vec::new(),
+                };
                 for ((table, key), value) in changed {
                     self.rolling.auth_row(table as u64, &key, value.as_deref());
                     self.dirty.auth.insert((table, key), value);

@@ -62,7 +62,8 @@ pub(crate) fn next_step(
     else {
         return Step::Add(max_learners);
     };
-    let (has_url, urls) = (has_url(member, node), peer_urls.join(","));
+    let has_url = has_url(member, node);
+    let urls = peer_urls.join(",");
     let is_overdue = node.overdue == Some(Obstacle { id, is_gone });
     // At another URL, the member may only be restarting.
     if is_gone && (has_url || is_overdue) {

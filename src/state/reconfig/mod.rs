@@ -47,7 +47,8 @@ impl View<'_> {
     /// # Errors
     /// [`Error::NotEnoughStartedMembers`], [`Error::UnhealthyCluster`].
     pub(crate) fn may_add(&self, is_learner: bool) -> Result<(), Error> {
-        let (voters, started) = (self.members.voters().count(), self.started_voters(None));
+        let voters = self.members.voters().count();
+        let started = self.started_voters(None);
         // A single-member cluster may add a voter that is not started: the new member can start
         // only after it was added.
         let grows_from_one = voters == 1 && started == 1;
@@ -90,7 +91,8 @@ impl View<'_> {
     /// [`Error::NotEnoughStartedMembers`].
     pub(crate) fn may_promote(&self) -> Result<(), Error> {
         // The learner counts as started.
-        let (voters, started) = (self.members.voters().count() + 1, self.started_voters(None) + 1);
+        let voters = self.members.voters().count() + 1;
+        let started = self.started_voters(None) + 1;
         if started < quorum(voters) { Err(Error::NotEnoughStartedMembers) } else { Ok(()) }
     }
 

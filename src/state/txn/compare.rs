@@ -31,8 +31,10 @@ pub(super) fn holds(store: &impl Reads, compare: &Compare) -> Result<bool, Error
                 all = holds_for(compare, Some(version));
             }
         });
+        if all != Ok(true) {
+            return all;
+        }
         match resume {
-            _ if all != Ok(true) => return all,
             Some(key) => range.start = key,
             None => return if found { all } else { holds_for(compare, None) },
         }

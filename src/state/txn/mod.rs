@@ -37,6 +37,7 @@ use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
 };
+use crate::values::Kv;
 
 const HAS_PATH: &str = "each nested transaction has a path";
 
@@ -225,7 +226,8 @@ fn check_put(
 }
 
 fn execute(write: &mut impl Writes, path: &Path<'_>) -> TxnAnswer {
-    let (mut nested, mut kept) = (path.nested.iter(), path.kept.iter());
+    let mut nested = path.nested.iter();
+    let mut kept = path.kept.iter();
     let mut operations = Vec::with_capacity(path.operations.len());
     for op in path.operations {
         operations.push(match &op.request {
@@ -257,9 +259,11 @@ fn put(write: &mut impl Writes, request: &PutRequest, kept: &Bytes) -> PutAnswer
         let previous = write.store().get(&request.key);
         if request.ignore_value {
             // What the transaction itself has put is in memory.
-            value = previous.map_or_else(Bytes::new, |version| {
-                version.kv.in_memory().map_or_else(|| kept.clone(), |kv| decode(kv).value)
-            });
+            value = match previous.map(|version| &version.kv) {
+                Some(Kv::Memory(record)) => decode(record).value,
+                Some(Kv::Disk(_)) => kept.clone(),
+                None => Bytes::new(),
+            };
         }
         if request.ignore_lease {
             lease = previous.map_or(0, |version| version.lease);
@@ -268,7 +272,7 @@ fn put(write: &mut impl Writes, request: &PutRequest, kept: &Bytes) -> PutAnswer
     let previous = write.put(request.key.clone(), value, lease);
     PutAnswer {
         header: header(write.store().revision()),
-        prev_kv: previous.filter(|_| request.prev_kv),
+        prev_kv: if request.prev_kv { previous } else { None },
     }
 }
 

@@ -48,7 +48,8 @@ impl NeededValues {
 
     /// The needed versions that are on disk.
     pub(crate) fn on_disk(&self, store: &impl Reads) -> Vec<Kv> {
-        let (mut found, max) = (Vec::new(), PREFETCHED_KEYS_MAX);
+        let mut found = Vec::new();
+        let max = PREFETCHED_KEYS_MAX;
         for range in &self.0 {
             store.scan(range, store.revision(), max, max, &mut |_, version| {
                 if version.kv.in_memory().is_none() {

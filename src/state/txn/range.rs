@@ -99,10 +99,10 @@ impl RangeScan {
         }
         if !self.started {
             self.started = true;
-            if (self.rows.request.count_only || self.rows.limit < usize::MAX)
-                && let Some(count) = store.count(&self.rest, self.at, COUNT_BUDGET)
-            {
-                (self.count, self.is_count_known) = (count, true);
+            let may_stop_early = self.rows.request.count_only || self.rows.limit < usize::MAX;
+            if may_stop_early && let Some(count) = store.count(&self.rest, self.at, COUNT_BUDGET) {
+                self.count = count;
+                self.is_count_known = true;
             }
         }
         let known = self.is_count_known;

@@ -190,7 +190,8 @@ impl Rows {
     /// The rows, whether there are more, and how they are yet to be sorted and cut.
     pub(super) fn finish(mut self) -> (Vec<Kv>, bool, Option<Box<ByValue>>) {
         if !self.versions.is_empty() {
-            let (descending, limit) = (self.is_descending(), self.limit);
+            let descending = self.is_descending();
+            let limit = self.limit;
             let more = self.kvs.len() > limit;
             return (
                 self.kvs,

@@ -22,8 +22,10 @@ impl AuthStore {
     /// # Errors
     /// What is wrong with a row.
     pub fn from_rows(rows: &[AuthRow], token_key: Bytes) -> Result<AuthStore, String> {
-        let (mut enabled, mut revision) = (false, 0);
-        let (mut users, mut roles) = (Vec::new(), Vec::new());
+        let mut enabled = false;
+        let mut revision = 0;
+        let mut users = Vec::new();
+        let mut roles = Vec::new();
         let invalid = |row: &AuthRow, what: &str| {
             format!("the row {:?} is not {what}", String::from_utf8_lossy(&row.key))
         };

@@ -94,7 +94,10 @@ impl AuthStore {
     /// The secret that signs a user's simple tokens. It changes with the user's password. `None` if
     /// there is no such user, or no token was issued yet.
     pub fn token_secret(&self, user: &str) -> Option<Vec<u8>> {
-        let user = self.users.get(user).filter(|_| !self.token_key.is_empty())?;
+        let user = self.users.get(user)?;
+        if self.token_key.is_empty() {
+            return None;
+        }
         Some([self.token_key.as_ref(), &user.password].concat())
     }
 
@@ -179,7 +182,8 @@ impl AuthStore {
                 }
                 let options = request.options.unwrap_or(UserAddOptions { no_password: false });
                 let password = password(options.no_password, &request.hashed_password)?;
-                let (name, roles) = (Bytes::from(request.name), Vec::new());
+                let name = Bytes::from(request.name);
+                let roles = Vec::new();
                 changed.push(self.put_user(User { name, password, roles, options: Some(options) }));
             }
             Change::UserDelete(request) => {
@@ -225,8 +229,8 @@ impl AuthStore {
                 if self.roles.contains_key(&request.name) {
                     return Err(Error::RoleAlreadyExists);
                 }
-                let (name, key_permission) = (Bytes::from(request.name), Vec::new());
-                self.put_role(Role { name, key_permission }, &mut changed);
+                let role = Role { name: Bytes::from(request.name), key_permission: Vec::new() };
+                self.put_role(role, &mut changed);
             }
             Change::RoleDelete(request) => {
                 if self.enabled && request.role == ROOT {
