@@ -21,8 +21,8 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
     None => "Not provided (set KVORUM_GIT_SHA when building)",
 };
 
-/// A set of commands and their fields that a member can apply. Each level includes the lower ones.
-/// Members tell each other their levels, so a number never changes its meaning.
+/// A set of commands and their fields that a member can apply. Each protocol version includes the lower ones.
+/// Members exchange these numbers, so a number never changes its meaning.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProtocolVersion(pub u32);
@@ -32,7 +32,7 @@ impl ProtocolVersion {
     pub const FIRST: ProtocolVersion = ProtocolVersion(1);
     /// Users and roles, the cluster version and downgrades.
     pub const AUTH: ProtocolVersion = ProtocolVersion(2);
-    /// The level of this build.
+    /// The protocol version of this build.
     pub const OWN: ProtocolVersion = ProtocolVersion::AUTH;
 }
 

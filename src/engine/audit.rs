@@ -24,6 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Audit(Mutex<DenialWindow>);
 
+/// The number of denied requests in the current [`INTERVAL`].
 #[derive(Default)]
 struct DenialWindow {
     since: Option<Instant>,
@@ -31,8 +32,8 @@ struct DenialWindow {
 }
 
 impl Audit {
-    /// Counts a denied request. Returns whether to log it, and the number of those before it that
-    /// were not logged.
+    /// Counts a denied request. Returns whether to log it and, for the first one of an interval, how many denials
+    /// of the previous interval were not logged.
     fn count(&self) -> (bool, u32) {
         let mut denied = self.0.lock();
         let mut omitted = 0;
@@ -44,7 +45,8 @@ impl Audit {
         (denied.count <= DENIED_MAX, omitted)
     }
 
-    /// Counts a refused call that has a line of another kind. Returns whether to log it.
+    /// Counts a rejected call for which the caller writes its own log message. Returns whether the rate limit
+    /// allows that message.
     pub(crate) fn has_room(&self) -> bool {
         self.count().0
     }
@@ -92,17 +94,18 @@ impl Audit {
 }
 
 impl Engine {
-    /// Logs a request that was denied to a client, who has proved to be `identity`. Other errors are
-    /// not logged.
+    /// Logs a request that was denied to the client authenticated as `identity`. Ignores errors that are not
+    /// denials.
     pub(super) fn log_denied(&self, error: &Error, identity: Option<&Identity>) {
         self.log_if_denial(error, identity, None);
     }
 
-    /// The same for a client that tried to log in as this user.
+    /// Like [`Engine::log_denied`], for a failed attempt to log in as the user `login`.
     pub(super) fn log_denied_login(&self, error: &Error, login: Option<&str>) {
         self.log_if_denial(error, None, login);
     }
 
+    /// Logs `error`, within the rate limit, if it is a denial and this engine acts for a client.
     fn log_if_denial(&self, error: &Error, identity: Option<&Identity>, login: Option<&str>) {
         let Some(client) = &self.client else { return };
         if !Audit::is_denial(error) {
@@ -192,7 +195,7 @@ impl Engine {
     }
 }
 
-/// etcdctl sends `name:password` as the name if it also has `--password`.
+/// Strips a password from a login name: etcdctl sends `name:password` as the name if it also has `--password`.
 fn without_password(login: &str) -> &str {
     login.split_once(':').map_or(login, |(name, _)| name)
 }

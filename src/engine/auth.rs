@@ -1,8 +1,8 @@
 //! etcd's Auth service: logins, users, roles and permissions.
 //!
-//! A password never leaves this file: only its bcrypt hash is proposed. A login writes nothing,
-//! except that the first one has a key for signing tokens committed. Lists of users and roles are
-//! linearizable reads, as in etcd.
+//! A password never leaves this file: only its bcrypt hash is proposed. A login writes nothing, except that the
+//! first one proposes the key that signs simple tokens. Lists of users and roles are linearizable reads, as in
+//! etcd.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -83,7 +83,8 @@ impl Engine {
         AuthStatusResponse { header: Some(self.header()), enabled, auth_revision }
     }
 
-    /// The same as of now. Everyone may ask, but as in etcd, not with an invalid token.
+    /// Like [`Engine::auth_status`], but linearizable. Needs no permission, but as in etcd, an invalid token is
+    /// rejected.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`], or no response from the cluster.
@@ -109,7 +110,8 @@ impl Engine {
         Ok(AuthenticateResponse { header: Some(self.header()), token })
     }
 
-    /// A snapshot for a client that sends its password in the call, because a login needs a majority.
+    /// Starts a snapshot for a client that sends its password in the call. Unlike a login, this works without a
+    /// quorum.
     ///
     /// This member may not know of a changed password. So the client gets no token, and only the data that
     /// the member had while this password was valid.
@@ -134,14 +136,16 @@ impl Engine {
         };
         check().inspect_err(|error| self.log_denied(error, Some(&identity)))?;
         let snapshot = self.for_member().begin_snapshot().await?;
+        // Check again: users or roles may have changed before the snapshot was taken.
         check().map(|()| snapshot)
     }
 
+    /// Logs a denied login. Omits a name that is too long to belong to a user.
     fn log_failed_login(&self, error: &Error, name: &str) {
         self.log_denied_login(error, Some(name).filter(|name| name.len() <= NAME_BYTES_MAX));
     }
 
-    /// Returns the hash of the password, and the auth revision at which it was read.
+    /// Verifies a user's password. Returns the stored hash, and the auth revision at which it was read.
     async fn verify_password(&self, name: &str, password: String) -> Result<(Bytes, u64), Error> {
         let (stored, revision) = {
             let auth = &self.outline().auth;
@@ -160,6 +164,7 @@ impl Engine {
         Ok((stored, revision))
     }
 
+    /// Verifies a user's password and issues a token of the kind that `--auth-token` selects.
     async fn login(&self, name: &str, password: String) -> Result<String, Error> {
         let (stored, revision) = self.verify_password(name, password).await?;
         match &self.parts.tokens {
@@ -180,7 +185,7 @@ impl Engine {
         }
     }
 
-    /// Has a key for signing tokens committed if there is none.
+    /// Proposes a random key for signing simple tokens, unless the state has one. The first key applied wins.
     async fn ensure_token_key(&self) -> Result<(), Error> {
         if !self.outline().auth.token_key().is_empty() {
             return Ok(());
@@ -188,7 +193,7 @@ impl Engine {
         let mut key = [0; TOKEN_KEY_BYTES];
         getrandom::fill(&mut key).map_err(|_| Error::Stopped)?;
         let change = Some(Change::TokenKey(Bytes::copy_from_slice(&key)));
-        // The member itself needs the key, whoever logs in.
+        // The member proposes the key on its own behalf, because the user who logs in need not be root.
         self.commit(None, Request::Auth(AuthChange { change })).await.map(drop)
     }
 
@@ -231,7 +236,7 @@ impl Engine {
         Ok(AuthUserChangePasswordResponse { header })
     }
 
-    /// A password's hash, in the encoding that requests have it in.
+    /// Returns the bcrypt hash of a password in base64, as requests carry it.
     async fn hash_password(&self, password: String) -> Result<String, Error> {
         Ok(STANDARD.encode(self.parts.passwords.hash(password).await?))
     }
@@ -282,6 +287,7 @@ impl Engine {
         Ok(AuthRoleListResponse { header: Some(self.header()), roles })
     }
 
+    /// Runs `read` as a linearizable read of the users and roles, if the client has `access`.
     async fn read_auth<T>(
         &self,
         access: Access<'_>,
@@ -292,8 +298,8 @@ impl Engine {
         read(&self.outline().auth)
     }
 
-    /// Has a change committed on behalf of `identity`, and logs it. Returns the header of the
-    /// response.
+    /// Proposes a change on behalf of `identity`, waits until it is applied, and writes it to the audit log.
+    /// Returns the header of the response.
     async fn change_auth(
         &self,
         kind: &'static str,

@@ -1,8 +1,8 @@
-//! On whose behalf an engine runs requests.
+//! Identifies the caller on whose behalf an engine runs requests, and checks its permissions.
 //!
 //! The program that embeds kvorum, and the member itself, may do everything. The API gives each
 //! request an engine that acts for its client ([`Engine::for_client`]). While authentication is on,
-//! such an engine does what the client's user may do, and nothing if the client has proved nothing.
+//! such an engine has the permissions of the client's user, and none if the client is unauthenticated.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::runtime::drain::RefusableCall;
 use crate::state::{Access, AuthStore, StateMachine};
 use crate::trace::Trace;
 
-/// What a client sent to prove who it is. It has no `Debug`, so that no token gets into a log.
+/// A client's credentials. The type has no `Debug`, so that no token gets into a log.
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     /// The token of an `Authenticate` call.
@@ -32,7 +32,7 @@ pub(crate) struct Credentials {
 }
 
 impl Engine {
-    /// An engine that acts for a client that has proved nothing.
+    /// An engine that acts for an unauthenticated client.
     pub(crate) fn for_anyone(&self) -> Engine {
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: Some(Arc::default()), trace: None, call: None }
@@ -43,7 +43,8 @@ impl Engine {
         Engine { call: Some(call), ..self.clone() }
     }
 
-    /// Lets a stopped engine stand for a server in another process.
+    /// Turns a stopped engine into a placeholder for a server in another process. Requests that check the caller's
+    /// identity then fail with [`Error::Unimplemented`].
     pub(crate) fn as_absent(&self) -> Engine {
         self.parts.is_absent.store(true, Ordering::Relaxed);
         self.for_anyone()
@@ -69,15 +70,16 @@ impl Engine {
             && let Some(index) = SimpleTokens::index_of(token)
             && *published.applied.borrow() < index
         {
-            // Every member's applied entries are committed, and this member has them afterwards. A
-            // token with a higher index is forged, or from before a restore. Do not wait for it.
+            // A genuine token has a committed index, which this member has applied after the barrier. Do not wait
+            // for the index itself: the token may be forged, or from before a restore.
             let _ = self.linearizable_barrier().await;
         }
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: Some(Arc::new(credentials)), trace, call: self.call.clone() }
     }
 
-    /// The user that the client has proved to be. `None` for the program and the member itself.
+    /// The client's authenticated identity, with an empty user if there is none. `None` for the embedding program
+    /// and the member itself.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`].
@@ -94,7 +96,7 @@ impl Engine {
         identity.map(Some).inspect_err(|error| self.log_denied(error, None))
     }
 
-    /// The name of a client's user, for the log. Empty if it has proved none.
+    /// The name of a client's user, for the log. Empty if the client is unauthenticated.
     pub(crate) fn user_of(&self, client: &Credentials) -> String {
         if !self.parts.shared.published.is_auth_enabled() {
             return String::new();
@@ -102,7 +104,8 @@ impl Engine {
         self.verify_credentials(client).unwrap_or_default().user
     }
 
-    /// Returns `None` if the client's token is invalid.
+    /// Derives a client's identity from its token or, without a token, from its certificate. Returns `None` if the
+    /// token is invalid, and an empty identity if the client has neither or authentication is disabled.
     pub(super) fn verify_credentials(&self, client: &Credentials) -> Option<Identity> {
         let auth = &self.outline().auth;
         if !auth.is_enabled() {
@@ -127,7 +130,7 @@ impl Engine {
     /// again when it applies a command. For the keys of a lease, use [`Engine::authorize_lease`].
     ///
     /// # Errors
-    /// Those of [`Engine::identity`] and [`Outline::authorize`](crate::snapshot::outline::Outline::authorize).
+    /// The errors of [`Engine::identity`] and [`Outline::authorize`](crate::snapshot::outline::Outline::authorize).
     pub(super) fn authorize(&self, access: Access<'_>) -> Result<Option<Identity>, Error> {
         let identity = self.identity()?;
         if identity.is_some() && self.parts.shared.published.is_auth_enabled() {
@@ -150,7 +153,8 @@ impl Engine {
         Ok(identity)
     }
 
-    /// Waits for the state only if the outline and the short form of a lease's keys do not allow it.
+    /// Checks `access` without the state's lock if possible, using the outline and the published key ranges of
+    /// leases. Both can deny too much, so a denial is checked again under the lock.
     async fn check_access(&self, identity: &Identity, access: Access<'_>) -> Result<(), Error> {
         let (shared, outline) = (&self.parts.shared, self.outline());
         let may_write = |id| shared.lease_keys.may_write(&outline, identity, id);
@@ -166,7 +170,7 @@ impl Engine {
     /// token, but may not know of a revoked permission yet.
     ///
     /// # Errors
-    /// Those of [`StateMachine::authorize`], or no response from the cluster.
+    /// The errors of [`StateMachine::authorize`], or no response from the cluster.
     pub(crate) async fn authorize_forwarded(
         &self,
         client: Option<&Identity>,
@@ -176,12 +180,13 @@ impl Engine {
             return Ok(());
         }
         let Some(client) = client else { return Ok(()) };
+        // The members' auth revisions can differ, so check the user at this member's revision.
         let current =
             || Identity { auth_revision: self.outline().auth.revision(), ..client.clone() };
         if self.check_access(&current(), access).await.is_ok() {
             return Ok(());
         }
-        // That member may also have applied a change of users before this one.
+        // The forwarding member may have applied a change of users that this member has not. Catch up and retry.
         self.linearizable_barrier().await?;
         let check = |state: &StateMachine| {
             let current = Identity { auth_revision: state.auth().revision(), ..client.clone() };
@@ -200,14 +205,14 @@ impl Engine {
     }
 }
 
-/// Checks that no user or role changed since the identity was proved. As in etcd, a read ends with
+/// Checks that no user or role changed since the client authenticated. As in etcd, a read ends with
 /// this check. Without it, a read of several steps could return keys that the client may no longer
 /// read. A JSON Web Token can also have a later revision, such as one from before a restore.
 pub(super) fn check_auth_revision(
     auth: &AuthStore,
     identity: Option<&Identity>,
 ) -> Result<(), Error> {
-    // A client that has proved nothing has no revision.
+    // An unauthenticated client has the revision 0.
     let has_other_revision = |identity: &Identity| {
         identity.auth_revision != 0 && identity.auth_revision != auth.revision()
     };

@@ -1,4 +1,5 @@
-//! Has commands committed. Every write that a client requests passes [`Engine::commit`].
+//! Proposes commands and waits until they are applied. Every write that a client requests passes
+//! [`Engine::commit`].
 //!
 //! The texts of timeout errors are etcd's: clients and operators tell the causes apart by them.
 
@@ -25,8 +26,8 @@ macro_rules! response {
 pub(super) use response;
 
 impl Engine {
-    /// Has a command committed on behalf of `identity`, which [`Engine::authorize`] returned. Returns
-    /// the response of the same kind, with a complete header.
+    /// Proposes a command on behalf of `identity`, which [`Engine::authorize`] returned, and waits until it is
+    /// applied. Returns the response of the same kind, with a complete header.
     pub(super) async fn commit(
         &self,
         identity: Option<Identity>,
@@ -43,13 +44,14 @@ impl Engine {
         request: Request,
     ) -> Result<Response, Error> {
         let began = Instant::now();
-        // A change of users can also fail because the user that it names does not exist.
+        // For a change of users, errors such as `UserNotFound` can refer to the user that the request names, not to
+        // the caller. Only `PermissionDenied` is certain to be a denial then.
         let names_user = matches!(request, Request::Auth(_));
         let call = self.call.as_deref();
         let proposed = self.parts.proposer.propose_for(call, identity, trace, request).await;
         let mut response = proposed.map_err(|error| {
             if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
-                // Determined again, because copying it for each write would cost more.
+                // The proposal consumed the identity. Deriving it again is cheaper than a clone for each write.
                 let identity =
                     self.client.as_ref().and_then(|client| self.verify_credentials(client));
                 self.log_denied(&error, identity.as_ref());
@@ -62,8 +64,8 @@ impl Engine {
         Ok(response)
     }
 
-    /// Must precede a command that the leader or this member proposes for the client's call, instead of
-    /// [`Engine::commit`]. A drain cannot refuse the call afterwards.
+    /// Marks the client's call as having a proposal in flight, so that a drain can no longer reject it. Call this
+    /// before the leader or this member proposes a command for the call without [`Engine::commit`].
     ///
     /// # Errors
     /// [`Error::NoLeader`] if a drain refuses the call.
@@ -103,8 +105,8 @@ pub(super) fn unexpected(expected: &str, response: &Response) -> Error {
     Error::Stopped
 }
 
-/// Whether `this` member has lost the connection to the leader or, if it is the leader itself, to a
-/// majority since the request began. False if there is no known leader (0).
+/// Whether `this` member has lost the connection to the leader or, if it is the leader itself, to a quorum since
+/// the request began. False if there is no known leader (0).
 fn is_partitioned(
     this: u64,
     leader: u64,

@@ -13,13 +13,14 @@ use crate::state::reconfig::join::{self, Step};
 use crate::state::reconfig::peer_urls;
 
 impl Engine {
-    /// Makes at most one membership change.
+    /// Handles one request of a joining node, with at most one membership change. The node calls again until it is
+    /// added or rejected.
     pub(crate) async fn join_step(
         &self,
         mut node: JoinRequest,
         caller: Credentials,
     ) -> Result<Outcome, Error> {
-        // Its own URLs can still be wrong.
+        // Until this member has caught up, its record of its own URLs can be stale.
         if !self.parts.shared.published.has_caught_up() {
             return Err(Error::NoLeader);
         }
@@ -43,7 +44,8 @@ impl Engine {
             None => false,
         };
         let step = join::next_step(&members, &node, max_learners, is_gone);
-        // An earlier kvorum sends no proof.
+        // Change the membership only if the node is reachable at its peer URLs. An earlier kvorum sends no proof,
+        // so it cannot be checked.
         if matches!(step, Step::Add(_) | Step::Remove(_))
             && !node.proof.is_empty()
             && let Err(reason) = self.peers().reach_node(&node.peer_urls, &node.proof).await
@@ -65,6 +67,7 @@ impl Engine {
         })
     }
 
+    /// Asks the other voters to probe member `id`. True if a quorum responds and none finds a sign that it runs.
     async fn is_gone(&self, members: &[MemberRecord], id: u64) -> bool {
         let voters = members.iter().filter(|member| !member.is_learner && member.id != id);
         let answers = join_all(voters.map(|voter| self.peers().ask_may_run(voter.id, id))).await;

@@ -47,6 +47,7 @@ impl Engine {
         answered
     }
 
+    /// Finds the keys of a range under the state's lock, then reads their values without it.
     async fn read_range(&self, request: RangeRequest, may_encode: bool) -> Result<List, Error> {
         self.before_read(request.serializable).await?;
         let began = Instant::now();
@@ -126,6 +127,7 @@ impl Engine {
         Ok(response)
     }
 
+    /// Runs a read-only transaction on this member, without a log entry.
     async fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.before_read(check::is_txn_serializable(request)).await?;
         let began = Instant::now();
@@ -133,7 +135,7 @@ impl Engine {
         let scanned = if request.compare.iter().all(|compare| compare.range_end.is_empty()) {
             self.scan_txn(request).await
         } else {
-            // A comparison reads its whole range in one step.
+            // A comparison reads its whole range in one step, which can take long. So use a thread that may block.
             let (engine, request) = (self.clone(), request.clone());
             Error::check_runtime()?;
             let scan = move || Handle::current().block_on(engine.scan_txn(&request));
@@ -157,7 +159,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`]. With `physical`, also [`Error::Stopped`];
-    /// the compaction is in force then.
+    /// the compaction has taken effect then.
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
         let span = self.span("compact", || spans::compact(&request));
         let identity = self.authorize(Access::Root)?;
@@ -165,7 +167,7 @@ impl Engine {
             self.commit_traced(span.as_deref(), identity, Request::Compaction(request));
         let compacted = committing.await;
         if request.physical && matches!(compacted, Ok(_) | Err(Error::Compacted)) {
-            // As in etcd, a repeated compaction waits until the first one has finished.
+            // As in etcd, a retried compaction waits until the first one has finished.
             let revision = match compacted {
                 Ok(_) => request.revision,
                 Err(_) => self.outline().compact_revision,

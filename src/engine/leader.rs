@@ -1,4 +1,4 @@
-//! The leader: answers requests that only the leader can answer, and transfers leadership.
+//! Routes requests that only the leader can serve, transfers leadership, and detects the loss of the leader.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use crate::pb::kvorumpb::Identity;
 use crate::peer::Client;
 use crate::state::Access;
 
-/// Pause before a failed call to the leader is retried; etcd's value.
+/// Backoff before a failed call to the leader is retried; etcd's value.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Watches of the library that require a leader end after so many election timeouts without one, as gRPC
-/// streams do.
+/// Number of election timeouts without a leader after which the library's watches that require a leader end, as
+/// gRPC streams do.
 const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// Time between two warnings while this member has no leader.
@@ -26,7 +26,8 @@ impl Engine {
     /// Repeats a warning while this member has lost its leader, until the future is dropped.
     pub(crate) async fn warn_without_leader(self) {
         let mut role = self.parts.shared.published.role.subscribe();
-        // The start warns until the first leader. The sender lives as long as the engine.
+        // Startup has its own warnings until there is a first leader. The wait cannot fail, because the sender
+        // lives as long as the engine.
         let _ = role.wait_for(|role| role.leader != 0).await;
         while role.wait_for(|role| role.leader == 0).await.is_ok() {
             let found = role.wait_for(|role| role.leader != 0);
@@ -49,9 +50,10 @@ impl Engine {
         }
     }
 
-    /// Has the leader answer a request: with `local` if this member is the leader, otherwise with
-    /// `forward`, on behalf of `identity`. Waits for a leader and retries as soon as there is another one,
-    /// up to the request timeout.
+    /// Runs a request on the leader: calls `local` if this member leads, and otherwise `forward` with a client that
+    /// acts for `identity`. Waits for a leader and retries after a leader change, up to the request timeout.
+    ///
+    /// `forward` returns `Err(None)` if the leader did not respond.
     pub(super) async fn run_on_leader<T, Local, Forward>(
         &self,
         identity: Option<&Identity>,
@@ -67,10 +69,12 @@ impl Engine {
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
         let waits_for_leader = !self.parts.shared.policies.abandon_unresponsive_leader;
+        // Only set with `waits_for_leader`: a leader whose call failed slowly, without a response. Retries keep
+        // going to it, even if another member is elected.
         let mut unresponsive = None;
         loop {
             let has_stopped = *stopped.borrow();
-            // In this order, a call that need not wait sets no timer.
+            // Wait for a leader. The branches are polled in order, so a call that need not wait sets no timer.
             let (leader, term) = tokio::select! {
                 biased;
                 role = role.wait_for(|role| role.leader != 0 || unresponsive.is_some()), if !has_stopped => {
@@ -86,7 +90,7 @@ impl Engine {
                 let _slow = paused_clock::slow_down();
                 let client = self.parts.peers.client_for(leader, identity);
                 let began = Instant::now();
-                // This future is large. Without the box, the leader would copy its space for each call.
+                // This future is large. Without the box, local calls would also pay for copying it.
                 let answer = Box::pin(forward(client.ok_or(Error::NotLeader)?)).await;
                 let is_slow = unresponsive.is_some()
                     || began.elapsed() > self.parts.limits.election_timeout / 2;
@@ -103,7 +107,8 @@ impl Engine {
             let answer = tokio::select! {
                 biased;
                 answer = tokio::time::timeout_at(deadline, attempt) => answer,
-                // The call to a leader that hangs would fail only when its connection is given up.
+                // Retry as soon as a new leader is elected: a call to a leader that hangs would fail only when its
+                // connection times out.
                 Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
                     if leader != self.member_id() && !waits_for_leader => continue,
             };
@@ -153,11 +158,12 @@ impl Engine {
     /// Called before the server stops. If this member is the leader, it commits the remaining TTLs
     /// of the leases and transfers leadership to a suitable voter.
     pub(crate) async fn transfer_leadership(&self) {
-        // After an error, the member has stopped.
+        // An error means that the member has already stopped.
         let _ = self.checkpoint_leases().await;
         self.parts.proposer.transfer_leadership().await;
     }
 
+    /// Commits the remaining TTLs of the leases, so that the next leader does not restart them in full.
     async fn checkpoint_leases(&self) -> Result<(), Error> {
         Error::check_runtime()?;
         let shared = &self.parts.shared;

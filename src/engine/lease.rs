@@ -70,6 +70,7 @@ impl Engine {
         let header = Some(self.header());
         Error::check_runtime()?;
         let shared = &self.parts.shared;
+        // Fast path: renew the lease here if that needs no waiting.
         let at_once = || shared.leases.keep_alive_at_once(id, &self.parts.proposer);
         if let Some(ttl) = shared.fatal.guard("leases", at_once)? {
             shared.metrics.debugging_lease_renewed_total.inc();
@@ -78,7 +79,7 @@ impl Engine {
         let forward = |mut client: Client| async move {
             refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
         };
-        // Boxed, so that the usual call stays small.
+        // The future is boxed to keep the fast path's future small.
         let response =
             Box::pin(self.run_on_leader(identity.as_ref(), || self.keep_alive_here(id), forward))
                 .await?;
@@ -118,7 +119,8 @@ impl Engine {
             Some(call) => call.unless_refused(pending).await?,
         };
         if identity.is_some() && !response.keys.is_empty() {
-            // The leader may have known more keys, users and roles than this member.
+            // The leader may know more keys, users and roles than this member did. Catch up, and check that the
+            // client may read each returned key.
             self.linearizable_barrier().await?;
             let allowed = self.parts.shared.read(|state| {
                 let may = |access| state.authorize(identity.as_ref(), access);
@@ -131,7 +133,7 @@ impl Engine {
         Ok(LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
     }
 
-    /// What a client needs to ask for the remaining TTL.
+    /// The access that a client needs for a `LeaseTimeToLive` request.
     pub(crate) fn time_to_live_access(request: LeaseTimeToLiveRequest) -> Access<'static> {
         if request.keys { Access::ReadLease(request.id) } else { Access::User }
     }
@@ -142,6 +144,7 @@ impl Engine {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         self.linearizable_barrier().await?;
+        // A new leader must first set the deadlines of all leases.
         self.parts.shared.leases.taken_over(&self.parts.proposer).await?;
         let id = request.id;
         let mut response = LeaseTimeToLiveResponse {
@@ -168,7 +171,7 @@ impl Engine {
     /// Lists all leases, the next to expire first.
     ///
     /// # Errors
-    /// None at present.
+    /// None for a program that embeds the server.
     pub async fn lease_leases(
         &self,
         _request: LeaseLeasesRequest,

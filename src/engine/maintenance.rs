@@ -37,7 +37,7 @@ impl Engine {
         self.outline().alarms.contains(&AlarmMember { member_id, alarm: alarm as i32 })
     }
 
-    /// Raises an alarm that this member has found a reason for.
+    /// Raises an alarm on this member's own behalf, without a permission check.
     pub(super) async fn raise_alarm(&self, alarm: AlarmType, member_id: u64) -> Result<(), Error> {
         let action = AlarmAction::Activate as i32;
         let request = AlarmRequest { action, member_id, alarm: alarm as i32 };
@@ -125,6 +125,7 @@ impl Engine {
         })
     }
 
+    /// Computes the hash of the keys at `revision`; 0 means the current revision.
     async fn hash_keys(&self, revision: i64) -> Result<KeyValueHash, Error> {
         let job = self.parts.shared.read(|state| {
             let store = state.store();

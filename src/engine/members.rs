@@ -82,7 +82,8 @@ impl Engine {
     ) -> Result<(), Error> {
         let id = self.member_id();
         let request = Request::MemberPublish(MemberPublish { id, name, client_urls });
-        // The others refuse an empty directory of a member that has published.
+        // Peers reject a member that has published and then returns with an empty data directory. So they must
+        // learn the ID of this directory first.
         self.parts.peers.promise();
         self.parts.proposer.propose(request).await?;
         self.parts.shared.published.set_caught_up();
@@ -101,6 +102,7 @@ impl Engine {
         self.add_member_with_limit(request, self.parts.limits.max_learners).await
     }
 
+    /// Like [`Engine::member_add`], with `max_learners` in place of `--max-learners`.
     pub(super) async fn add_member_with_limit(
         &self,
         request: MemberAddRequest,
@@ -187,6 +189,7 @@ impl Engine {
         self.begin_indirect_proposal()?;
         let id = request.id;
         let promote = |engine: Engine, identity: Option<Identity>| async move {
+            // Counts forwarded attempts that were cancelled or got no response. Each may have taken effect.
             let unanswered = &AtomicUsize::new(0);
             let forward = |mut client: Client| async move {
                 unanswered.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +203,7 @@ impl Engine {
                 engine.member_records().iter().any(|one| one.id == id && one.is_learner);
             let local = || engine.promote_here(identity.clone(), id);
             match engine.run_on_leader(identity.as_ref(), local, forward).await {
-                // An earlier leader has promoted it, and did not answer any more.
+                // The retry found a voter: an earlier attempt promoted the learner, but its response was lost.
                 Err(Error::MemberNotLearner)
                     if was_learner && unanswered.load(Ordering::Relaxed) > 0 =>
                 {
@@ -238,6 +241,7 @@ impl Engine {
         Ok(MemberPromoteResponse { header: self.cluster_header(), members })
     }
 
+    /// Checks that this member leads and that the learner has caught up, then proposes the promotion.
     async fn promote(&self, identity: Option<Identity>, id: u64) -> Result<Vec<Member>, Error> {
         let published = &self.parts.shared.published;
         let committed = published.committed();
@@ -286,8 +290,8 @@ impl Engine {
         })
     }
 
-    /// Has a membership change committed on behalf of `identity`, unless it would exceed
-    /// `max_learners`. Returns all members as of the change.
+    /// Proposes a membership change on behalf of `identity` and waits until it is applied. The change fails if it
+    /// would exceed `max_learners`. Returns all members as of the change.
     async fn change_members(
         &self,
         identity: Option<Identity>,
@@ -303,7 +307,7 @@ impl Engine {
         Some(ResponseHeader { revision: 0, ..self.header() })
     }
 
-    /// Says at the start why a member of a cluster does not serve clients yet.
+    /// Logs at startup that this member waits for a quorum before it serves clients.
     pub(crate) fn log_if_waiting_for_majority(&self) {
         let voters = self.member_records().iter().filter(|one| !one.is_learner).count();
         if voters > 1 && self.parts.shared.published.role.borrow().leader == 0 {

@@ -2,7 +2,7 @@
 //! call it directly.
 //!
 //! An [`Engine`] takes etcd's request messages and returns etcd's responses with complete headers.
-//! For a write, it checks the request and the available space, and then has the command committed.
+//! For a write, it checks the request and the available space, and then proposes the command.
 //! For a read, it waits until the member may answer. Cloning an engine is cheap; all clones use the
 //! same server.
 //!
@@ -38,9 +38,9 @@ mod snapshot;
 mod usage;
 mod versions;
 
-// What the requests share: `space` checks the space for a write, `throttle` slows it, `commit` has it committed, `read`
-// waits until a read may run, `response_size` reserves memory for a response, `leader` sends a
-// request to the leader, and `spans` traces requests.
+// Steps that the requests share: `space` checks the space for a write, `throttle` slows it, `commit` proposes it,
+// `read` waits until a read may run, `response_size` reserves memory for a response, `leader` sends a request to
+// the leader, and `spans` traces requests.
 mod commit;
 mod leader;
 mod read;
@@ -49,7 +49,7 @@ mod space;
 mod spans;
 mod throttle;
 
-// Whom the requests are for, and what they may do.
+// The caller's identity and permissions, and the audit log.
 mod audit;
 mod caller;
 
@@ -184,7 +184,7 @@ pub(crate) struct Parts {
     pub(crate) draining: Option<watch::Receiver<bool>>,
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
-    /// Whether the data has reached half of the quota since the start. It causes at most one warning.
+    /// Whether the data has reached half of the quota since the start. Limits the warning about that to one.
     pub(crate) has_reached_half_of_quota: AtomicBool,
     pub(crate) limits: Limits,
     pub(crate) versions: Versions,
@@ -229,7 +229,7 @@ impl Engine {
         &self.parts.shared
     }
 
-    /// Closes the connections to the other members. Handles of a stopped server would keep them.
+    /// Closes the connections to the other members, which handles of a stopped server would otherwise keep open.
     pub(crate) fn disconnect(&self) {
         self.parts.peers.close();
     }
@@ -247,6 +247,7 @@ impl Engine {
             let allowed = engine.authorize(Access::Read(key, &create.range_end));
             allowed.map(drop).map_err(|error| cancel_reason(&error))
         });
+        // Only the watches of clients need permissions.
         let check = if self.client.is_some() { Some(check) } else { None };
         Ok(self.parts.hub.open_stream(check))
     }
@@ -341,7 +342,7 @@ impl Engine {
         self.parts.draining.clone()
     }
 
-    /// Whether writes are in progress that need no other member, and are small together.
+    /// Whether this is the only member and has writes in flight, of at most [`QUICK_BYTES_MAX`] in total.
     pub(crate) fn has_small_local_write(&self) -> bool {
         let MemberHandles { published, waiters, .. } = &self.parts.shared;
         published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())

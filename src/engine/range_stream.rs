@@ -33,7 +33,7 @@ use crate::state::chunks::{Chunks, Ready};
 use crate::state::{Access, check};
 use crate::trace::Span;
 
-/// Messages that wait for a slow client.
+/// Maximum number of messages that are queued for a slow client.
 const STREAM_MESSAGES_MAX: usize = 4;
 /// If a client takes no message for this long, a compaction may remove the versions that it has not
 /// read yet.
@@ -102,6 +102,8 @@ impl Engine {
 }
 
 impl<M> Reader<M> {
+    /// Scans the range in steps and sends its messages, until the range ends, a step fails or the client
+    /// disconnects.
     async fn run(mut self) {
         let may_encode = self.may_encode;
         let answer = |range| ListAnswer { range, may_encode };
@@ -152,7 +154,8 @@ impl<M> Reader<M> {
     }
 }
 
-/// Waits until there is space for a message; `None` if the client has disconnected.
+/// Waits until there is space for a message; `None` if the client has disconnected. Meanwhile, releases `pin` if
+/// the client stalls or the pin holds too much memory.
 async fn wait_for_permit<'a, M>(
     engine: &Engine,
     messages: &'a mpsc::Sender<M>,

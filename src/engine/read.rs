@@ -1,10 +1,15 @@
 //! Reads of the state: when a read may run, and how a long one is divided.
 //!
-//! A linearizable read waits in [`Engine::linearizable_barrier`].
+//! A linearizable read waits in [`Engine::linearizable_barrier`], which uses raft's ReadIndex. Reads that wait at
+//! the same time share one ReadIndex request.
 //!
 //! A long read runs in steps. Each step holds the state's lock for a few thousand keys, and other
 //! requests run between the steps. All steps read the same revision. It is pinned until the last
 //! step, so that a compaction does not remove it.
+//!
+//! The lock is not held while values are read from disk: a read finds the keys and the locations of their values
+//! under the lock, and reads the values afterwards. So does a write that returns previous values. Only a compared
+//! value is needed under the lock, so [`Engine::prefetch`] loads it into the page cache first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +47,7 @@ impl Engine {
         let proposer = &self.parts.proposer;
         match &self.call {
             None => proposer.read_barrier().await,
-            // Boxed, so that the usual call stays small.
+            // This rare path is boxed to keep the caller's future small.
             Some(call) => Box::pin(call.unless_refused(proposer.read_barrier())).await,
         }
     }
@@ -64,7 +69,8 @@ impl Engine {
 
     /// Like [`Engine::serializable_check`], for watches and leases, which also need the server's tasks.
     pub(super) fn check_tasks_running(&self) -> Result<(), Error> {
-        // A stop and a fatal error end the hub too, but they are published before.
+        // A shutdown or a fatal error also ends the watch hub, but is published first. Checking the hub first
+        // therefore keeps them from being mistaken for the end of the runtime.
         let has_ended = self.parts.hub.has_ended();
         self.serializable_check()?;
         if has_ended && !*self.parts.stopping.borrow() {
@@ -73,8 +79,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the response of an answer. Reads the records that are on disk, without delaying other
-    /// requests: on a thread that may block, unless they are few and in the page cache.
+    /// Builds the client's response from an [`Answer`] by reading its records from disk. To avoid delaying other
+    /// requests, uses a thread that may block, unless the records are few and in the page cache.
     pub(super) fn read_records<A>(
         &self,
         answer: A,
@@ -97,6 +103,7 @@ impl Engine {
         A::Response: Send + 'static,
     {
         let (cache, state) = (&self.parts.read_cache, &self.parts.shared.state);
+        // Count the records, and load those that the read cache has. At most `KEYS_PER_STEP` lookups run in this task.
         let mut records = 0;
         let mut looked_up = 0;
         let mut on_disk = 0;
@@ -112,12 +119,14 @@ impl Engine {
             }
         });
         let mut may_block = records > RECORDS_IN_TASK_MAX || !values::is_short_read(on_disk, bytes);
+        // A short read stays in this task if the page cache has all its records.
         if on_disk > 0 && !may_block {
             state.guard(|| answer.visit(&mut |kv| may_block |= !load_now(cache, kv)))?;
         }
         let read = if may_block {
             let (cache, state) = (Arc::clone(cache), Arc::clone(state));
             let reading = task::spawn_blocking(move || {
+                // Do the cache lookups that were skipped above.
                 if looked_up > KEYS_PER_STEP {
                     answer.visit(&mut |kv| _ = cache.load(kv));
                 }
@@ -131,7 +140,7 @@ impl Engine {
         read.inspect_err(|error| self.stop_if_unreadable(error))
     }
 
-    /// Frees the memory of cached values that are no longer read. Never ends.
+    /// Periodically evicts cached values that are no longer read. Never returns.
     pub(crate) async fn free_unread_values(self) {
         loop {
             tokio::time::sleep(READ_CACHE_PERIOD).await;
@@ -189,6 +198,7 @@ impl Engine {
             let store = state.store();
             let mut scan = begin(store).inspect_err(|error| self.stop_if_unreadable(error))?;
             let has_more = step(&mut scan, store, KEYS_PER_STEP) == ScanProgress::More;
+            // A scan that ends in its first step needs no pin.
             let pin = if has_more { Some(shared.pins.pin(at(&scan))) } else { None };
             Ok((scan, pin))
         });

@@ -40,7 +40,8 @@ impl Engine {
             _ => return Ok(allowance),
         };
         allowance.is_admitted = branches.into_iter().all(is_small);
-        // A client that will be refused learns nothing about the data.
+        // An unauthorized client must not learn the size of the data. Its write fails when it is applied. The
+        // future is lazy, so a small response does not take the state's lock.
         let allowed = self.parts.shared.read(|state| state.authorize_command(identity, request));
         if allowance.is_admitted || allowed.await.is_err() {
             return Ok(allowance);
@@ -68,7 +69,8 @@ impl Engine {
         scanned.map_or(0, |scan| scan.finish().cost())
     }
 
-    /// Returns the response to a write that has happened.
+    /// Builds the response to an applied write. If the response is too large, the error says that the write
+    /// happened.
     pub(super) async fn respond_to_write<A>(
         &self,
         answer: A,
@@ -91,6 +93,7 @@ fn range(key: &Bytes, range_end: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() }
 }
 
+/// Whether the operations return only single keys, and at most [`SINGLE_KEYS_UNMEASURED`] of them.
 fn is_small(operations: &[RequestOp]) -> bool {
     let mut count = 0;
     let mut has_interval = false;

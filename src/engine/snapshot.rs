@@ -1,4 +1,4 @@
-//! Saves a snapshot file and streams it meanwhile.
+//! Streams a snapshot file in etcd's format while [`crate::snapshot::save`] produces it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ impl Engine {
     /// Like [`Engine::snapshot`]. While it waits for a large write, other tasks run.
     ///
     /// # Errors
-    /// Those of [`Engine::snapshot`].
+    /// The errors of [`Engine::snapshot`].
     pub async fn begin_snapshot(&self) -> Result<Snapshot, Error> {
         let engine = self.clone();
         task::spawn_blocking(move || engine.snapshot()).await.unwrap_or(Err(Error::Stopped))

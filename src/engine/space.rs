@@ -18,7 +18,7 @@ impl Engine {
     /// quota, raises this member's NOSPACE alarm and refuses the write, as etcd does.
     pub(super) async fn reserve_space(&self, cost: u64) -> Result<(), Error> {
         if self.parts.shared.shortage.is_throttled() {
-            // Boxed, so that the usual call stays small.
+            // This rare path is boxed to keep the caller's future small.
             Box::pin(self.wait_for_checkpoint(cost)).await?;
         }
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
@@ -41,7 +41,8 @@ impl Engine {
         Err(Error::NoSpace)
     }
 
-    /// A program that embeds a store seldom knows that it keeps all old versions, and would learn it from refused writes.
+    /// Warns once if the store has never been compacted. Authors of embedding programs seldom know that the store
+    /// keeps all old versions, and would otherwise find out from rejected writes.
     async fn warn_if_never_compacted(&self, quota: u64) {
         // Several writes can cross the limit at once.
         if self.parts.has_reached_half_of_quota.swap(true, Ordering::Relaxed) {
@@ -78,7 +79,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Reserves the disk space for a write of this cost.
+    /// Reserves the disk space for a write of this cost. Waits up to [`DISK_SPACE_TIMEOUT`] for it.
     async fn reserve_disk_space(&self, cost: u64) -> Result<(), Error> {
         let shortage = &self.parts.shared.shortage;
         let deadline = Instant::now() + DISK_SPACE_TIMEOUT;
@@ -87,6 +88,8 @@ impl Engine {
                 return Ok(());
             }
             if Instant::now() >= deadline {
+                // If small writes still fit, reject only this write. Otherwise declare a shortage, which ends the
+                // loop and rejects all writes that need space.
                 if let Some(reason) = shortage.refusal_of_large(cost) {
                     return Err(Error::DiskFull(reason));
                 }

@@ -22,8 +22,8 @@ impl Engine {
         self.trace.as_ref()
     }
 
-    /// Begins the span of a request, if it is sampled. The requests of a program that embeds the
-    /// server arrive in no call, so the sampling rate decides.
+    /// Begins the span of a request, if it is sampled. A request of the embedding program has no parent gRPC span,
+    /// so the sampling rate decides.
     pub(super) fn span(
         &self,
         name: &'static str,

@@ -19,18 +19,20 @@ use crate::pb::kvorumpb::{ClientUsage, KeysUsage, UsageRequest, UsageResponse};
 use crate::state::Access;
 use crate::usage::{INTERVAL_MAX, NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
 
-/// Limit of the measurements that run at once.
+/// Maximum number of concurrent measurements.
 const MEASUREMENTS_MAX: usize = 8;
-/// Limit of the rows that a measurement counts apart. Further ones are added to a row without an address.
+/// Maximum number of separate client rows in a measurement. Further clients share the row "others".
 const CLIENTS_MAX: usize = 4096;
 
+/// The traffic of one measurement, by IP address, user and key prefix.
 type Clients = HashMap<(Option<IpAddr>, String, Bytes), ClientUsage>;
 
 /// Counts calls while a measurement runs.
 pub(crate) struct Traffic {
     slots: Semaphore,
-    /// The length of `counts`, which each call reads.
+    /// The length of `counts`, so that each call can check it without the lock.
     running: AtomicUsize,
+    /// One table for each running measurement.
     counts: Mutex<Vec<Arc<Mutex<Clients>>>>,
 }
 
@@ -46,7 +48,7 @@ impl Traffic {
         self.running.load(Ordering::Relaxed) > 0
     }
 
-    /// Counts a call with these sizes of its request and its response.
+    /// Adds a call to all running measurements. `bytes` has the sizes of its request and its response.
     pub(crate) fn count(
         &self,
         remote: Option<SocketAddr>,
@@ -73,6 +75,7 @@ impl Traffic {
         }
     }
 
+    /// Changes the list of running measurements, and keeps `running` equal to its length.
     fn change(&self, change: impl FnOnce(&mut Vec<Arc<Mutex<Clients>>>)) {
         let mut counts = self.counts.lock();
         change(&mut counts);
@@ -80,7 +83,7 @@ impl Traffic {
     }
 }
 
-/// Ends the counting, also if the call is cancelled.
+/// Unregisters a measurement when dropped, so that counting also ends if the call is cancelled.
 struct CountingGuard<'a>(&'a Traffic, Arc<Mutex<Clients>>);
 
 impl Drop for CountingGuard<'_> {
@@ -94,7 +97,7 @@ impl Engine {
         &self.parts.traffic
     }
 
-    /// Counts calls and writes for a time, and then the keys. Never waits for the cluster.
+    /// Counts calls and writes during the requested interval, then sums the keys. Never waits for the cluster.
     pub(crate) async fn measure(&self, request: UsageRequest) -> Result<UsageResponse, Error> {
         self.serializable_check()?;
         self.authorize(Access::Root)?;
@@ -106,6 +109,7 @@ impl Engine {
         let revision_before = self.revision();
         let mut stopping = self.stopping();
         let interval = Duration::from_millis(request.interval_ms).min(INTERVAL_MAX);
+        // Sleep for the interval, unless the server stops first.
         if tokio::time::timeout(interval, stopping.wait_for(|stops| *stops)).await.is_ok() {
             return Err(Error::Stopped);
         }
@@ -135,7 +139,8 @@ impl Engine {
         Ok(UsageResponse { interval_ms, keys, clients, disk_used_bytes, followers })
     }
 
-    /// Reads no values. Writes continue between the steps, so the sums are not those of one revision.
+    /// Sums the keys of `range` by prefix, with their writes in the revisions `written`. Reads no values. Writes
+    /// continue between the steps, so the sums are not those of one revision.
     async fn count_keys(
         &self,
         mut range: KeyRange,

@@ -6,7 +6,7 @@
 //! - While a downgrade is enabled, it sets the cluster version to the target.
 //! - After a cancel, and after an update of all members, it raises the cluster version again.
 //! - When all members have the target version, the downgrade is complete, and the leader cancels it.
-//! - When a member has missed a change, it has the newest versions set again.
+//! - When a member has missed a change, it proposes the newest versions again.
 //!
 //! [`crate::state::downgrade`] has the rules. They need the versions of all members, so the leader
 //! asks for them every second.
@@ -15,10 +15,9 @@
 //! downgrade cannot be enabled while such a member answers. If it has missed changes, the leader
 //! corrects this after the member's update.
 //!
-//! **Concurrent changes.** Whoever changes the versions has read them before, and may have waited for
-//! other members since. The command therefore says up to which entry the log was applied at that
-//! time. If a later entry has set the versions, the command changes nothing, and its sender decides
-//! again.
+//! **Concurrent changes.** A change is a compare-and-swap. The proposer reads the versions, and may then wait for
+//! other members. The command therefore carries the applied index of that read. If a later entry has set the
+//! versions, the command changes nothing, and the proposer retries from the read.
 
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ use crate::version::{ETCD_VERSION, Minor, ProtocolVersion};
 
 /// Time between two checks whether the versions have to change.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often a client's request is decided again because the versions have changed meanwhile.
+/// Maximum number of attempts for a client's request that conflicts with concurrent changes of the versions.
 const ATTEMPTS_MAX: usize = 10;
 
 /// The versions of this member; `None` if it cannot read the cluster version.
@@ -64,7 +63,7 @@ fn reported_versions(answer: &MembersResponse) -> Option<VersionState> {
     })
 }
 
-/// Another member, and its answer if there was one.
+/// Another member, and its response if there was one.
 type PeerResponse = (MemberRecord, Option<MembersResponse>);
 
 /// Refuses a downgrade if a member that answers would ignore it.
@@ -143,7 +142,7 @@ impl Engine {
         self.cluster_version()
     }
 
-    /// What this member tells others about the cluster and its versions.
+    /// The response to a peer's `Members` call: this member's view of the cluster and its versions.
     pub(crate) fn members_response(&self) -> MembersResponse {
         let state = self.outline();
         MembersResponse {
@@ -159,8 +158,8 @@ impl Engine {
         }
     }
 
-    /// Sets the versions to what they are, unless they have been set before. The state then shows that
-    /// [`ProtocolVersion::AUTH`] is in use, also while authentication is disabled.
+    /// Records in the state that [`ProtocolVersion::AUTH`] is in use, even while authentication is disabled. To do
+    /// so, proposes the current versions unchanged, unless an entry has already set them.
     pub(super) async fn use_auth_protocol(&self) -> Result<(), Error> {
         let state = self.outline();
         if state.versions_set_at > 0 {
@@ -172,7 +171,7 @@ impl Engine {
             decided_at: 0,
         };
         self.begin_indirect_proposal()?;
-        // As in etcd, the trace of the client has one proposal.
+        // This proposal is not traced, so that the client's trace has one proposal, as in etcd.
         self.parts.proposer.propose(Request::ClusterVersionSet(unchanged)).await.map(drop)
     }
 
@@ -186,6 +185,7 @@ impl Engine {
             let answers =
                 responses.iter().filter_map(|(_, answer)| reported_versions(answer.as_ref()?));
             let known: Vec<VersionState> = answers.chain([own]).collect();
+            // Bring a member that missed a change up to date before the cluster version changes again.
             let next = if let Some(newest) = missed_update(&known) {
                 VersionState { applied: own.applied, ..newest }
             } else {
@@ -228,14 +228,14 @@ impl Engine {
         }
     }
 
-    /// `None` if this member is not the leader.
+    /// This member's versions; `None` if it is not the leader.
     fn versions_if_leader(&self) -> Option<VersionState> {
         let is_leader = self.parts.shared.published.role.borrow().is_leader;
         if is_leader { local_versions(&self.outline()) } else { None }
     }
 
-    /// Has the cluster version and the target of `next` committed, in a command of this `kind`.
-    /// Returns false if nothing was changed, because others have set them after `next.applied`.
+    /// Proposes the cluster version and the downgrade target of `next`, in a command of this `kind`, and waits
+    /// until it is applied. Returns false if nothing changed, because an entry after `next.applied` has set them.
     async fn set_versions(
         &self,
         identity: Option<Identity>,

@@ -1,4 +1,7 @@
-//! A copy of the state without its keys and leases, which can be read during a write.
+//! A published copy of the state without its keys and leases.
+//!
+//! Health probes, metrics, lease renewals and peers need no key. They read this copy, so they do not wait for the
+//! state's lock during a long write.
 
 use std::sync::Arc;
 
@@ -12,7 +15,8 @@ use crate::state::members::Members;
 use crate::state::{Access, AuthStore, StateMachine};
 use crate::version::ProtocolVersion;
 
-/// Each field has the result of the method with its name, of the state machine or of its store.
+/// The state without keys and leases. Each field holds the result of the method of the same name on the state
+/// machine or its store.
 pub(crate) struct Outline {
     pub applied: LogId,
     pub revision: i64,
@@ -33,7 +37,7 @@ impl Outline {
     pub(super) fn of(state: &StateMachine, before: Option<&Outline>) -> Outline {
         let (store, members, auth) = (state.store(), state.members(), state.auth());
         let same_members = before.map(|before| &before.members).filter(|old| ***old == *members);
-        // Every other change increases the auth revision.
+        // Comparing these three fields is enough: every other change increments the auth revision.
         let same_auth = before.map(|before| &before.auth).filter(|old| {
             (old.revision(), old.is_enabled(), old.token_key())
                 == (auth.revision(), auth.is_enabled(), auth.token_key())
@@ -54,7 +58,8 @@ impl Outline {
         }
     }
 
-    /// Like [`StateMachine::authorize`], but only root has an access that can depend on the keys of a lease.
+    /// Like [`StateMachine::authorize`], but stricter: the outline has no leases, so an access that can depend on
+    /// the keys of a lease is granted only to root.
     pub(crate) fn authorize(
         &self,
         identity: Option<&Identity>,

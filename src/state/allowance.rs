@@ -10,28 +10,28 @@ use crate::invariant::Must as _;
 use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
-/// What a record of a response takes beside its bytes: the lists that refer to it.
+/// Memory overhead of each record of a response: its entries in the lists that refer to it.
 const RECORD_OVERHEAD_BYTES: usize = 48;
-/// Records in memory are encoded with those on disk if they are at most this fraction (a quarter) of all, or
-/// less than [`LARGE_BYTES`]. More would take too much memory that the response does not need.
+/// [`Allowance::encode`] copies in-memory records only if they are at most a quarter of the encoding, or less than
+/// [`LARGE_BYTES`]. Copying more would waste memory, because they can be sent without a copy.
 const IN_MEMORY_PART_MAX: usize = 4;
 const FITS: &str = "the records fit into the buffer of their response";
 
-/// The memory of one response.
+/// The memory budget of one response.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
-    /// What was reserved before the request changed anything.
+    /// The memory that was reserved before the request changed anything.
     reserved: Reservation,
     /// Whether the response is known to be small enough, and is never refused.
     pub(crate) is_admitted: bool,
-    /// What the parts of the response have needed so far.
+    /// The total memory that the parts of the response have needed so far.
     needed_bytes: usize,
-    /// Is offered the records and blocks that are read from disk.
+    /// The cache to which records and blocks are offered after they are read from disk.
     pub(crate) cache: Option<Arc<ReadCache>>,
 }
 
 impl Allowance {
-    /// The memory that a record needs in a response. One in memory is sent without a copy.
+    /// The memory that a record needs in a response. An in-memory record needs none: it is sent without a copy.
     pub(crate) fn cost(kv: &Kv) -> usize {
         match kv {
             Kv::Disk(_) => kv.len() + RECORD_OVERHEAD_BYTES,
@@ -47,7 +47,7 @@ impl Allowance {
         Ok(())
     }
 
-    /// Memory for a part of the response; `None` while the response is small.
+    /// Charges `bytes` for a part of the response. Returns their reservation; `None` while the response is small.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
         let reservation = if !is_large {
@@ -86,6 +86,7 @@ impl Allowance {
         }
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
         let mut buffer = reservation.unwrap_or_default().into_buffer(len);
+        // Write the tag and length of each record, and leave a gap for its bytes. `read_into` fills the gaps.
         let mut parts = Vec::with_capacity(kvs.len());
         let mut rest = buffer.bytes.as_mut_slice();
         for kv in kvs {
@@ -103,16 +104,19 @@ impl Allowance {
         Ok(Some(buffer.freeze()))
     }
 
+    /// Offers a record to the read cache, if it was read from disk.
     fn offer(&self, kv: &Kv, record: &[u8]) {
         if let (Some(cache), Kv::Disk(place)) = (&self.cache, kv) {
             cache.offer(place, record);
         }
     }
 
+    /// Like [`Allowance::read`], but does not offer the records to the cache.
     fn read_without_offer(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);
         };
+        // A large response reads all records from disk into one reserved buffer, and returns slices of it.
         let mut parts = Vec::new();
         let mut len = 0;
         for kv in kvs.iter().filter(|kv| kv.in_memory().is_none()) {

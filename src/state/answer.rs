@@ -56,8 +56,8 @@ pub(crate) struct ListAnswer {
 /// The response of a [`ListAnswer`].
 pub(crate) struct List {
     pub(crate) response: RangeResponse,
-    /// Unless it is empty, the field `kvs` in wire format, which `response` then lacks. Records from disk are
-    /// read into it, so that a connection sends them without a second copy.
+    /// The field `kvs` in wire format; empty if `response` holds the records instead. Records from disk are read
+    /// into this buffer, so that a connection sends them without a second copy.
     pub(crate) encoded_kvs: Bytes,
 }
 
@@ -65,7 +65,7 @@ impl List {
     /// The number of the field `kvs`.
     pub(crate) const KVS: u32 = 2;
 
-    /// Its length as a `RangeResponse` in wire format.
+    /// The length of the whole `RangeResponse` in wire format.
     pub(crate) fn encoded_len(&self) -> usize {
         self.response.encoded_len() + self.encoded_kvs.len()
     }
@@ -151,6 +151,7 @@ impl Answer for ListAnswer {
         let RangeAnswer { header, kvs, more, count, by_value } = self.range;
         let kvs = match by_value {
             Some(order) => {
+                // The memory for the values stays reserved during the sort.
                 let _values = allowance.take(order.cost())?;
                 order.sort(kvs)?
             }

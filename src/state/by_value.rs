@@ -13,7 +13,8 @@ use crate::values::{Kv, read_all};
 /// Number of values that are read before the rows beyond the limit are dropped.
 const ROWS_PER_STEP: usize = 256;
 
-/// The value in a record that may come from the version file. A start checks only the index of that file.
+/// Decodes the value of a record that may come from the version file. The record can be invalid, because startup
+/// checks only the index of that file.
 pub(super) fn value_in(kv: Bytes) -> Result<Bytes, Error> {
     KeyValue::decode(kv).map(|kv| kv.value).map_err(|error| {
         Error::Unreadable(format!(
@@ -38,10 +39,12 @@ impl ByValue {
     pub(super) fn cost(&self) -> usize {
         let mut costs: Vec<usize> = self.versions.iter().map(Allowance::cost).collect();
         costs.sort_unstable();
+        // The sort holds at most twice the limit, plus one step. Assume that these are the largest values.
         costs.iter().rev().take(self.limit.saturating_mul(2).saturating_add(ROWS_PER_STEP)).sum()
     }
 
-    /// Returns the first rows. Those with equal values stay in key order. Blocks if values are on disk.
+    /// Returns the first `limit` rows by value. Rows with equal values stay in key order. Blocks if values are on
+    /// disk.
     pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, Error> {
         let mut rows = rows.into_iter();
         let mut ranked = Vec::new();
@@ -50,7 +53,7 @@ impl ByValue {
             for ((kv, version), row) in kvs.zip(&mut rows) {
                 let mut value = value_in(kv)?;
                 if version.in_memory().is_none() {
-                    // A slice would keep all that was read with it in memory.
+                    // A slice would keep the whole read buffer in memory.
                     value = Bytes::copy_from_slice(&value);
                 }
                 ranked.push((value, row));

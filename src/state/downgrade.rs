@@ -10,7 +10,7 @@
 //! time, when it knows the versions of all members.
 //!
 //! Members of an earlier kvorum ignore all this. After their update they can differ from the others.
-//! [`missed_update`] finds out, and the leader has the newest versions set again.
+//! [`missed_update`] detects that, and the leader proposes the newest versions again.
 
 use crate::error::Error;
 use crate::version::Minor;
@@ -28,8 +28,8 @@ pub(crate) struct VersionState {
     pub applied: u64,
 }
 
-/// The versions that were set last, if a member missed that. `members` are all members whose versions
-/// are known.
+/// Returns the newest versions if a member has ignored the entry that set them. `members` are all members whose
+/// versions are known.
 pub(crate) fn missed_update(members: &[VersionState]) -> Option<VersionState> {
     let newest = *members.iter().max_by_key(|member| member.set_at)?;
     // A member that has not applied the entry yet only lags behind.

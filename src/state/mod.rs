@@ -1,9 +1,13 @@
-//! The state of a member, and how requests change it. This module is pure: it uses no clock,
-//! threads, randomness, files or sockets. Equal logs lead to equal states on all members.
+//! The state of a member, and how requests change it. This module is deterministic: it uses no clock, threads,
+//! locks, randomness or sockets, and opens no file. Equal logs lead to equal states on all members.
+//!
+//! Responses, comparisons and hashes read stored values through `values`, and responses reserve memory for them.
+//! The changes that an entry makes depend neither on where a value is stored nor on the free memory.
 //!
 //! * `machine`: the state machine, and the only function that changes it.
 //! * `response`: what applying a command returns.
 //! * `answer`: responses whose records may still be on disk.
+//! * `allowance`: the memory budget of a response.
 //! * `auth`: users, roles and permissions.
 //! * `check`: validates requests before they are proposed, with etcd's errors.
 //! * `txn`: executes puts, deletes, ranges and transactions.

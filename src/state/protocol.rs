@@ -1,12 +1,12 @@
-//! The [`ProtocolVersion`] of each command, and the decoding that finds commands of a later level.
+//! The [`ProtocolVersion`] of each command, and a decoder that detects commands of a later version.
 //!
-//! A member that ignored a command or a field would differ from the others afterwards. So a command is
-//! proposed only if all members have its level ([`crate::peer::Peers::check_protocol`]), and a member stops
-//! at an entry that it does not know completely.
+//! A member that ignored a command or a field would diverge from the others. So a command is proposed only if all
+//! members support its protocol version ([`crate::peer::Peers::check_protocol`]), and a member stops at an entry
+//! that it does not fully understand. This lets a cluster upgrade one member at a time.
 //!
 //! **A new command, field or meaning of a value** needs three changes: a new [`ProtocolVersion`], a case in
-//! [`required`], and a trace in the state by which [`StateMachine::protocol`](super::StateMachine::protocol)
-//! knows that the level is in use. This file does not compile until it names the command or field.
+//! [`required`], and a marker in the state by which [`StateMachine::protocol`](super::StateMachine::protocol) knows
+//! that the version is in use. This file does not compile until it names the command or field.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -21,7 +21,7 @@ use crate::pb::kvorumpb::member_change::Change as MemberKind;
 use crate::pb::kvorumpb::*;
 use crate::version::ProtocolVersion;
 
-/// The level that a member needs to apply a request.
+/// The protocol version that a member needs to apply a request.
 pub(crate) fn required(request: &Request) -> ProtocolVersion {
     match request {
         Request::Put(_)
@@ -106,21 +106,22 @@ assert_exhaustive! {
 /// Why bytes are not a command that this member can apply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unknown {
-    /// They are no command at all.
+    /// The bytes are not a valid command.
     #[error(transparent)]
     Invalid(#[from] prost::DecodeError),
-    /// A later version has written them.
+    /// A later version of kvorum wrote the command.
     #[error("it has an unknown request or field")]
     Later,
 }
 
-/// Decodes a command, if this member knows all of it.
+/// Decodes a command. Fails if it has a request or field that this member does not know.
 ///
 /// # Errors
 /// [`Unknown`].
 pub(crate) fn decode(bytes: &Bytes) -> Result<Command, Unknown> {
     let command = Command::decode(bytes.clone())?;
-    // Decoding skips unknown fields. Members write nothing else that it would drop.
+    // prost skips unknown fields, and members write nothing else that decoding drops. So a shorter encoding means
+    // that there was an unknown field.
     if command.encoded_len() < bytes.len() { Err(Unknown::Later) } else { Ok(command) }
 }
 

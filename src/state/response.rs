@@ -1,4 +1,4 @@
-//! What applying a command returns: the response, and the side effects for the apply thread.
+//! The results of applying a command: the response, and the side effects for the apply thread.
 
 use crate::error::Error;
 use crate::mvcc::{Change, HashKv};
@@ -93,6 +93,6 @@ pub struct Effects {
     /// Hash computations for compactions, started just before the compactions took effect.
     pub compactions: Vec<HashKv>,
     /// Whether the membership changed: the set of members, which of them are voters, their URLs, or
-    /// the level that they need.
+    /// the protocol version that they need.
     pub members_changed: bool,
 }

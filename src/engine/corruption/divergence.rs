@@ -47,7 +47,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 32;
 /// Number of milestones that are compared, for members that lag further behind.
 const MILESTONES_MAX: usize = 32;
-/// Time limit for a member to answer.
+/// Timeout of a call to another member.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of undecided rounds before the check stops waiting for members that have not answered.
 const UNDECIDED_ROUNDS: u32 = 10;
@@ -92,6 +92,7 @@ fn judge(
         let mut hashes = vec![(this, *hash)];
         for other in others {
             let answered = answers.get(other).and_then(|answer| answer.get(index)).copied();
+            // The hashes form a chain: a member that agreed at this index or a later one has the same hash.
             let has_agreed = agreed.get(other).is_some_and(|upto| upto >= index);
             if let Some(theirs) = answered {
                 hashes.push((*other, theirs));
@@ -103,6 +104,7 @@ fn judge(
         match vote(members, &hashes) {
             Vote::Equal => {}
             Vote::Outvoted(members) => return RoundResult::Diverged { index: *index, members },
+            // An older index may still have a majority. Until then, prefer an index that all members answered for.
             Vote::NoMajority if all || verdict == RoundResult::Agreed => {
                 verdict = RoundResult::Undecided { index: *index, all };
             }
@@ -123,7 +125,7 @@ fn note_agreed(agreed: &mut AgreedUpTo, own: &[At], answers: &BTreeMap<u64, Hash
     }
 }
 
-/// What is kept between rounds.
+/// The state that is kept between rounds.
 #[derive(Default)]
 struct Rounds {
     /// How often the state had been replaced by another member's snapshot.
@@ -216,9 +218,11 @@ impl Engine {
         );
     }
 
+    /// Runs one round: fetches the peers' rolling hashes, compares them with this member's, and acts on the result.
     async fn compare(&self, rounds: &mut Rounds) {
         let hashes = &self.parts.shared.rolling_hashes;
         let replaced = hashes.replaced();
+        // An installed snapshot invalidates the results of earlier rounds.
         if rounds.replaced != replaced {
             *rounds = Rounds { replaced, ..Rounds::default() };
         }
@@ -233,6 +237,7 @@ impl Engine {
         let this = self.member_id();
         let others = self.other_members();
         rounds.agreed.retain(|id, _| others.contains(id));
+        // Compare only the indexes that some member has not yet agreed on, newest first.
         let all_agree_upto = others
             .iter()
             .map(|id| rounds.agreed.get(id).copied().unwrap_or_default())
@@ -246,6 +251,7 @@ impl Engine {
             return;
         }
         let answers = self.fetch_rolling_hashes(&own, &others, &rounds.agreed).await;
+        // If a snapshot was installed during the calls, `own` is stale.
         if hashes.replaced() != rounds.replaced {
             return;
         }
@@ -254,6 +260,8 @@ impl Engine {
         self.act_on(verdict, rounds).await;
     }
 
+    /// Asks each peer for its hashes at the indexes of `own` that it has not yet agreed on. Omits peers that do not
+    /// respond.
     async fn fetch_rolling_hashes(
         &self,
         own: &[At],
@@ -282,6 +290,7 @@ impl Engine {
         calls.join_all().await.into_iter().flatten().collect()
     }
 
+    /// Logs a difference and raises the CORRUPT alarm. Stops this member if a majority has a different state.
     async fn act_on(&self, verdict: RoundResult, rounds: &mut Rounds) {
         let this = self.member_id();
         match verdict {
@@ -304,7 +313,7 @@ impl Engine {
                     }
                 }
                 if members.contains(&this) {
-                    // It may have applied writes that the others have lost.
+                    // Record the divergence on disk: this member may have applied writes that the others have lost.
                     let dir = self.parts.shared.member_dir.clone();
                     let _ = task::spawn_blocking(move || StopFile::Diverged.write(dir.as_deref()))
                         .await;

@@ -44,14 +44,14 @@ pub enum Inconsistent {
     Own(u64, Error),
 }
 
-/// A peer's answer, or its error; `None` if the error is unknown.
+/// A peer's response to `HashKV`, or its error; `Err(None)` if the error is unknown.
 struct PeerHash {
     id: u64,
     answer: Result<HashKvResponse, Option<Error>>,
 }
 
-/// Checks a follower's revisions against those of the leader. `after` is the leader's own hash,
-/// computed after the follower answered.
+/// Returns the violated rule if a follower's revisions are ahead of the leader's. `after` is the leader's own hash,
+/// computed after the follower responded.
 fn revision_violation(after: &HashKvResponse, follower: &HashKvResponse) -> Option<&'static str> {
     let revision = |hash: &HashKvResponse| hash.header.as_ref().map_or(0, |header| header.revision);
     if revision(follower) > revision(after) {
@@ -158,9 +158,11 @@ impl Engine {
         }
     }
 
+    /// Runs one periodic check on the leader, and raises the CORRUPT alarm for each member with wrong data.
     async fn check_all_data(&self) -> Result<(), Error> {
         let before = self.hash_kv(HashKvRequest { revision: 0 }).await?;
         let peers = self.hashes_of_peers(before.hash_revision).await;
+        // After the barrier, the leader has applied everything that a follower had when it responded.
         self.linearizable_barrier().await?;
         let after = self.hash_kv(HashKvRequest { revision: 0 }).await?;
         let is_same_moment = after.hash_revision == before.hash_revision
@@ -168,6 +170,7 @@ impl Engine {
         let this = self.member_id();
         let members = peers.len() + 1;
         let mut wrong = BTreeSet::new();
+        // Two hashes of the same revisions differ only if the leader's own data is corrupt.
         if is_same_moment && after.hash != before.hash {
             tracing::warn!(revision = before.hash_revision, "found hash mismatch");
             wrong.insert(this);
@@ -196,6 +199,7 @@ impl Engine {
             Vote::Equal => {}
             Vote::Outvoted(members) => wrong.extend(members),
             Vote::NoMajority => {
+                // Member 0 means the whole cluster.
                 wrong.insert(0);
             }
         }
@@ -284,6 +288,7 @@ impl Engine {
         let mut hashes = Vec::new();
         for PeerHash { id, answer } in answers {
             let Ok(theirs) = answer else { continue };
+            // Hashes are comparable only if they cover the same revisions.
             if range(&theirs) == range(&own) && voters.contains(&id) {
                 hashes.push((id, theirs.hash));
             }

@@ -18,6 +18,7 @@ impl Ranges {
         let mut merged: Vec<(Bytes, Option<Bytes>)> = Vec::with_capacity(ranges.len());
         for (start, end) in ranges {
             match merged.last_mut() {
+                // The range overlaps or touches the previous one.
                 Some((_, last)) if last.as_ref().is_none_or(|last| start <= *last) => {
                     let is_longer = match (&end, &*last) {
                         (_, None) => false,
@@ -37,6 +38,7 @@ impl Ranges {
     /// Whether the set has every key of the range. As in etcd, an empty `range_end` means the one
     /// key, and a range that ends before it starts counts as its first key.
     fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
+        // Only the last range that starts at or before `key` can contain it.
         let after = self.0.partition_point(|(start, _)| start.as_ref() <= key);
         let Some((_, end)) = after.checked_sub(1).and_then(|at| self.0.get(at)) else {
             return false;
@@ -48,7 +50,7 @@ impl Ranges {
     }
 }
 
-/// What a user may do with keys.
+/// The keys that a user may read and write.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Permissions {
     read: Ranges,

@@ -273,6 +273,7 @@ impl Intervals {
         }
     }
 
+    /// Adds `[start, end)`, merged with all intervals that it overlaps or touches.
     fn insert(&mut self, mut start: Bytes, mut end: Bytes) {
         // Every removed interval was inserted once, so the amortized cost is O(log n).
         while let Some((at, until)) = self.0.range::<Bytes, _>(..=&end).next_back() {

@@ -68,6 +68,7 @@ impl Chunks {
 
     /// Processes at most `max_keys` more keys, live or deleted.
     pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Ready {
+        // Look for one key beyond the message, to know whether it is the last message.
         let missing = self.keys.saturating_add(1).saturating_sub(self.scan.ready());
         let step = self.scan.step_to(store, missing, max_keys);
         if self.scan.ready() > self.keys {
@@ -98,6 +99,7 @@ impl Chunks {
     }
 }
 
+/// The number of keys in the next message, after a message of `keys` keys and `bytes` bytes.
 fn next_keys(keys: usize, bytes: usize, target_bytes: usize) -> usize {
     if bytes < target_bytes / 2 {
         keys.saturating_mul(2)

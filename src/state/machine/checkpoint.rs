@@ -75,6 +75,7 @@ impl StateMachine {
     pub fn restore(restored: Restored) -> StateMachine {
         let Restored { head, members, leases, auth, store } = restored;
         let mut lessor = Lessor::restore(leases);
+        // A stored lease does not list its keys, so attach them from the store.
         let everything = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
         store.scan(&everything, store.revision(), usize::MAX, usize::MAX, &mut |key, version| {
             if version.lease != 0 {

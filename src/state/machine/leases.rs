@@ -37,6 +37,7 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Stores the remaining TTLs of a lease checkpoint. Skips leases that no longer exist.
     pub(super) fn set_remaining(&mut self, checkpoints: Vec<LeaseCheckpoint>) {
         for lease in checkpoints {
             if self.lessor.set_remaining(lease.id, lease.remaining_ttl).is_some() {
@@ -45,6 +46,7 @@ impl StateMachine {
         }
     }
 
+    /// Records a changed or revoked lease in the rolling hash and for the checkpoint.
     fn record_lease(&mut self, id: i64) {
         let lease = self.lessor.get(id).map(Lease::to_record);
         self.rolling.lease(id, lease.as_ref());

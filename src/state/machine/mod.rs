@@ -8,8 +8,8 @@
 //! The state machine also records its changes for the next checkpoint. The apply thread takes them
 //! with [`StateMachine::take_delta`].
 //!
-//! A violated invariant can end a change in its middle. From then on, work that asks for the keys, the
-//! leases or the checkpoint head is [abandoned](abandon), so nothing answers from them or stores them.
+//! A violated invariant can interrupt a change. From then on, work that asks for the keys, the leases or the
+//! checkpoint head is [abandoned](abandon), so that the half-changed state is neither served nor stored.
 
 mod checkpoint;
 mod hash;
@@ -58,7 +58,7 @@ pub struct StateMachine {
     applied: LogId,
     rolling: RollingHash,
     dirty: Dirty,
-    /// Set during a change, and after one that did not end.
+    /// Set during a change. Stays set if the change was interrupted.
     is_changing: bool,
 }
 
@@ -104,7 +104,7 @@ impl StateMachine {
         StateMachine { applied: LogId::default(), ..bootstrapped }
     }
 
-    /// Makes a change that a violated invariant can interrupt.
+    /// Runs `change`. If a violated invariant interrupts it, `is_changing` stays set and poisons the state.
     fn change<T>(&mut self, change: impl FnOnce(&mut StateMachine) -> T) -> T {
         self.abandon_if_interrupted();
         self.is_changing = true;
@@ -113,7 +113,7 @@ impl StateMachine {
         result
     }
 
-    /// Whether the last change has ended.
+    /// Whether the last change ran to completion.
     pub(crate) fn is_whole(&self) -> bool {
         !self.is_changing
     }
@@ -186,15 +186,15 @@ impl StateMachine {
     /// Checks that a client may do something: see [`access::authorize`].
     ///
     /// # Errors
-    /// Those of [`access::authorize`].
+    /// The errors of [`access::authorize`].
     pub fn authorize(&self, identity: Option<&Identity>, access: Access<'_>) -> Result<(), Error> {
         access::authorize(&self.auth, &self.lessor, identity, access)
     }
 
-    /// Checks that a client may have a command applied.
+    /// Checks that a client has the permission that a command needs.
     ///
     /// # Errors
-    /// Those of [`access::authorize`].
+    /// The errors of [`access::authorize`].
     pub fn authorize_command(
         &self,
         identity: Option<&Identity>,
@@ -209,6 +209,7 @@ impl StateMachine {
         self.admit(command.identity.as_ref(), request).is_ok().then_some(revoke.id)
     }
 
+    /// Rejects a command that an active alarm forbids, or that the client has no permission for.
     fn admit(&self, identity: Option<&Identity>, request: &Request) -> Result<(), Error> {
         if self.has_alarm(AlarmType::Corrupt) && is_refused_when_corrupt(request) {
             return Err(Error::Corrupt);
@@ -310,7 +311,7 @@ impl StateMachine {
                 self.set_remaining(request.checkpoints);
                 Ok(Response::Done)
             }
-            // These were decided by the leader of an earlier term, and are no longer valid.
+            // These commands are stale: the leader of an earlier term decided them.
             Request::AutoCompact(_) | Request::LeaseExpire(_) | Request::LeaseRemainders(_) => {
                 Ok(Response::Done)
             }
@@ -318,6 +319,7 @@ impl StateMachine {
             Request::MemberChange(request) => {
                 let Some(change) = request.change else { return Ok(Response::Done) };
                 if let Some(max_learners) = request.max_learners {
+                    // An invalid change reports its own error before that of the learner limit.
                     self.members.check(&change)?;
                     reconfig::check_learner_limit(&self.members, max_learners)?;
                 }
@@ -335,7 +337,7 @@ impl StateMachine {
                     self.rolling.auth_row(table as u64, &key, value.as_deref());
                     self.dirty.auth.insert((table, key), value);
                 }
-                // No row is empty, so this cannot be mistaken for one.
+                // The token key is not a row. It is hashed under the empty key, which no row has.
                 self.rolling.auth_row(AuthTable::Auth as u64, b"", Some(self.auth.token_key()));
                 self.dirty.rest = true;
                 Ok(Response::Auth(header(self.store.revision())))
@@ -361,18 +363,21 @@ impl StateMachine {
         step.done
     }
 
-    /// Frees the memory of versions that are on disk. Clients cannot see when this happens.
+    /// Evicts versions from memory: replaces their bytes with their locations in the version file. Clients cannot
+    /// see when this happens.
     pub fn move_to<'a>(&mut self, versions: impl Iterator<Item = (&'a [u8], Revision, Place)>) {
         self.change(|state| {
             versions.for_each(|(key, revision, place)| state.store.move_to(key, revision, place));
         });
     }
 
-    /// Gives a version that is on disk its new place, or its bytes. If it is in memory, returns its bytes.
+    /// Replaces the location of an on-disk version with `to` after a rewrite of the checkpoint: a new location, or
+    /// the bytes themselves. A version in memory stays unchanged, and its bytes are returned.
     pub fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
         self.change(|state| state.store.relocate(key, revision, to))
     }
 
+    /// Advances the compact revision. [`StateMachine::compact_step`] removes the compacted versions later.
     fn compact(&mut self, revision: i64, effects: &mut Effects) -> Outcome {
         let hash = self.store.compaction_hash_begin(revision);
         self.store.compact(revision)?;
@@ -383,12 +388,14 @@ impl StateMachine {
         Ok(Response::Compact(response))
     }
 
+    /// Records a changed or removed member in the rolling hash, for the checkpoint and for the apply thread.
     fn record_member(&mut self, id: u64, effects: &mut Effects) {
         self.rolling.member(id, self.members.get(id));
         self.dirty.rest = true;
         effects.members_changed = true;
     }
 
+    /// Lists, raises or disarms alarms. The response has the alarms that were listed or affected.
     fn alarm(&mut self, request: AlarmRequest) -> AlarmResponse {
         let member = AlarmMember { member_id: request.member_id, alarm: request.alarm };
         let record = (member.member_id, member.alarm);
@@ -412,7 +419,7 @@ impl StateMachine {
         AlarmResponse { header: header(self.store.revision()), alarms }
     }
 
-    /// Records changed keys for their leases, for the checkpoint and for watchers.
+    /// Records changed keys in their leases, in the rolling hash, for the checkpoint and for watchers.
     fn record_changes(&mut self, changes: Vec<Change>, effects: &mut Effects) {
         for change in &changes {
             if change.deleted {

@@ -1,7 +1,7 @@
 //! The cluster version and the downgrade in the state machine.
 //!
 //! Members of an earlier kvorum may have ignored the commands that set them. So the rolling hash does not
-//! cover them, and members can differ until the leader has them set again ([`super::super::downgrade`]).
+//! cover them, and members can differ until the leader proposes them again ([`super::super::downgrade`]).
 
 use super::StateMachine;
 use crate::pb::kvorumpb::VersionsSet;
@@ -35,10 +35,10 @@ impl StateMachine {
         self.versions.set_at
     }
 
-    /// The level that is in use: a member needs it to follow the log.
+    /// The protocol version in use, which a member must support to apply the log.
     pub fn protocol(&self) -> ProtocolVersion {
-        // Users alone show nothing: a member of the first level keeps those that it imports from etcd.
-        // So the versions are set before the first change of users.
+        // The existence of users does not imply `AUTH`: a member with protocol version `FIRST` keeps the users that
+        // it imports from etcd. So the engine sets the versions before the first change of users, as a marker.
         if self.versions.set_at > 0 || self.auth.is_enabled() {
             ProtocolVersion::AUTH
         } else {
@@ -46,7 +46,7 @@ impl StateMachine {
         }
     }
 
-    /// Sets both, unless they were set after this was decided.
+    /// Sets the cluster version and the downgrade target, unless an entry after `request.decided_at` has set them.
     pub(crate) fn set_versions(&mut self, index: u64, request: VersionsSet) -> Response {
         let VersionsSet { cluster_version, downgrade_target, decided_at } = request;
         if decided_at < self.versions.set_at {

@@ -1,23 +1,27 @@
 //! Chooses the next membership change for a node that wants to join.
 //!
-//! A join has no state of its own. Its member publishes a name only after its promotion, so a learner without a
-//! name is a join that has not ended. Until then the quorum is unchanged, and a failure stops no write.
+//! A join is a series of membership changes, and has no state of its own. The new member publishes its name only
+//! after its promotion, so a learner without a name is an unfinished join. Until the promotion the quorum is
+//! unchanged, so a failed join blocks no write. `src/server/join/mod.rs` is the joining node's side.
 //!
 //! A voter that was lost before it published its name cannot be replaced by name, and needs `member remove`.
 
 use super::quorum;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
 
-/// Joins that run and do not end can exceed `--max-learners` by so many.
+/// Number of learners allowed beyond `--max-learners` when other joins are stuck but their nodes may still run.
 const EXTRA_LEARNERS_MAX: u64 = 4;
 
 /// The result of [`next_step`].
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
-    /// Add a learner, unless that makes more than so many.
+    /// Add the node as a learner, with this limit on the number of learners.
     Add(u64),
+    /// Remove this member, which blocks the join and no longer runs.
     Remove(u64),
+    /// Retry later, because this member blocks the join.
     WaitFor(u64),
+    /// Reject the join for this reason.
     Refuse(String),
 }
 
@@ -26,13 +30,15 @@ pub(crate) fn is_joining(member: &MemberRecord) -> bool {
     member.is_learner && member.name.is_empty()
 }
 
-/// Whether a majority of all voters has looked for a member, and none has found a sign that it runs.
+/// Whether a quorum of voters has probed a member, and none has found a sign that it runs. `may_run` has the result
+/// of each voter that responded.
 pub(crate) fn is_gone(members: &[MemberRecord], may_run: &[bool]) -> bool {
     let voters = members.iter().filter(|member| !member.is_learner).count();
     may_run.len() >= quorum(voters) && !may_run.contains(&true)
 }
 
-/// The member that keeps the node from being added: its earlier one, or another join.
+/// The member that blocks the join: one with the node's name or peer URL or, at the learner limit, another
+/// unfinished join.
 pub(crate) fn obstacle<'a>(
     members: &'a [MemberRecord],
     node: &JoinRequest,
@@ -47,7 +53,7 @@ pub(crate) fn obstacle<'a>(
         .or_else(|| find(&|member| is_full && is_joining(member)))
 }
 
-/// `is_gone` tells whether the [`obstacle`] [is gone](is_gone).
+/// Chooses the next step of a join. `is_gone` tells whether the [`obstacle`] [is gone](is_gone).
 pub(crate) fn next_step(
     members: &[MemberRecord],
     node: &JoinRequest,
@@ -64,8 +70,10 @@ pub(crate) fn next_step(
     };
     let has_url = has_url(member, node);
     let urls = peer_urls.join(",");
+    // The node sets `overdue` after it has waited long enough for the same obstacle.
     let is_overdue = node.overdue == Some(Obstacle { id, is_gone });
-    // At another URL, the member may only be restarting.
+    // A member at the node's own URL is removed at once. A member at another URL may only be restarting, so the
+    // node waits first.
     if is_gone && (has_url || is_overdue) {
         Step::Remove(id)
     } else if !is_overdue {
@@ -75,6 +83,7 @@ pub(crate) fn next_step(
             "the member {name:?} at {urls} may still run; give this one another name and peer URL, or stop that member to replace it"
         ))
     } else {
+        // The obstacle is another join that is stuck. It must not block this one forever.
         Step::Add(max_learners.saturating_add(EXTRA_LEARNERS_MAX))
     }
 }
@@ -112,6 +121,7 @@ fn has_url(member: &MemberRecord, node: &JoinRequest) -> bool {
     member.peer_urls.iter().any(|url| node.peer_urls.contains(url))
 }
 
+/// Whether the member has the node's name. The default name never matches, because several members can have it.
 fn has_name(member: &MemberRecord, node: &JoinRequest) -> bool {
     node.has_own_name && member.name == node.name
 }

@@ -96,11 +96,14 @@ impl View<'_> {
         if started < quorum(voters) { Err(Error::NotEnoughStartedMembers) } else { Ok(()) }
     }
 
+    /// The number of voters, other than `without`, that have published their name.
     fn started_voters(&self, without: Option<u64>) -> usize {
         let counts = |member: &&MemberRecord| !member.name.is_empty() && Some(member.id) != without;
         self.members.voters().filter(counts).count()
     }
 
+    /// The number of voters that have been connected for longer than [`HEALTHY_AFTER`]. This member counts as
+    /// connected.
     fn connected_voters(&self) -> usize {
         let is_connected = |id| (self.connected)(id).is_some_and(|since| since > HEALTHY_AFTER);
         let counts = |member: &&MemberRecord| member.id == self.this || is_connected(member.id);

@@ -41,8 +41,8 @@ pub(super) fn holds(store: &impl Reads, compare: &Compare) -> Result<bool, Error
     }
 }
 
-/// All numbers of a missing key are 0. A value compare with a missing key is always false, even
-/// "not equal".
+/// Evaluates a compare for one key. All numbers of a missing key are 0. A value compare with a missing key is
+/// always false, even "not equal".
 fn holds_for(compare: &Compare, version: Option<&Version>) -> Result<bool, Error> {
     let compared =
         |number: fn(&Version) -> i64| version.map_or(0, number).cmp(&given_number(compare));
@@ -75,6 +75,7 @@ fn given_number(compare: &Compare) -> i64 {
     }
 }
 
+/// Whether `ordering` satisfies the compare's operator. An unknown operator is always satisfied.
 fn has_result(compare: &Compare, ordering: Ordering) -> bool {
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),

@@ -157,6 +157,7 @@ struct Path<'a> {
     kept: Vec<Bytes>,
 }
 
+/// Evaluates the compares of a transaction, and of the nested ones in the chosen branch, before anything changes.
 fn choose_path<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'a>, Error> {
     let mut succeeded = true;
     for compare in &request.compare {
@@ -174,6 +175,7 @@ fn choose_path<'a>(store: &impl Reads, request: &'a TxnRequest) -> Result<Path<'
     Ok(Path { succeeded, operations, nested, kept: Vec::new() })
 }
 
+/// Runs all checks that can fail for the operations of `path`, and fills `path.kept`.
 fn check_path(
     store: &impl Reads,
     path: &mut Path<'_>,
@@ -194,8 +196,8 @@ fn check_path(
     })
 }
 
-/// Within a transaction, a negative revision does not mean the newest revision. It counts as
-/// compacted, once there has been a compaction.
+/// Checks the revision of a range in a transaction. There, a negative revision does not mean the newest revision.
+/// It counts as compacted, once there has been a compaction.
 fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
     if revision == 0 {
         Ok(())
@@ -208,8 +210,8 @@ fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
     }
 }
 
-/// Returns the value that the put keeps; an empty one if it keeps none. It is read before anything is
-/// changed, because that can fail.
+/// Checks a put against the state. Returns the value that it keeps with `ignore_value`, and otherwise an empty one.
+/// The value is read before anything changes, because the read can fail.
 fn check_put(
     store: &impl Reads,
     request: &PutRequest,
@@ -225,6 +227,7 @@ fn check_put(
     if request.ignore_value { value_of(previous) } else { Ok(Bytes::new()) }
 }
 
+/// Executes the operations of a path that has passed [`check_path`].
 fn execute(write: &mut impl Writes, path: &Path<'_>) -> TxnAnswer {
     let mut nested = path.nested.iter();
     let mut kept = path.kept.iter();
@@ -258,7 +261,8 @@ fn put(write: &mut impl Writes, request: &PutRequest, kept: &Bytes) -> PutAnswer
     if request.ignore_value || request.ignore_lease {
         let previous = write.store().get(&request.key);
         if request.ignore_value {
-            // What the transaction itself has put is in memory.
+            // A version that this transaction wrote is in memory. So a version on disk is still the one that `kept`
+            // was read from.
             value = match previous.map(|version| &version.kv) {
                 Some(Kv::Memory(record)) => decode(record).value,
                 Some(Kv::Disk(_)) => kept.clone(),

@@ -19,14 +19,14 @@ const PREFETCHED_KEYS_MAX: usize = 256;
 pub(crate) struct NeededValues(Vec<KeyRange>);
 
 impl NeededValues {
-    /// Adds what a put needs.
+    /// Adds the key of a put that keeps its value.
     pub(crate) fn add_put(&mut self, put: &PutRequest) {
         if put.ignore_value {
             self.0.push(KeyRange::single(put.key.clone()));
         }
     }
 
-    /// Adds what any branch of a transaction needs.
+    /// Adds the keys whose values a transaction compares or keeps, in any branch.
     pub(crate) fn add_txn(&mut self, txn: &TxnRequest) {
         let compares = txn.compare.iter().filter(|one| one.target == CompareTarget::Value as i32);
         self.0.extend(

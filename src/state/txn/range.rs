@@ -99,6 +99,7 @@ impl RangeScan {
         }
         if !self.started {
             self.started = true;
+            // If the store can count the keys, the scan need not continue past the last row.
             let may_stop_early = self.rows.request.count_only || self.rows.limit < usize::MAX;
             if may_stop_early && let Some(count) = store.count(&self.rest, self.at, COUNT_BUDGET) {
                 self.count = count;

@@ -1,6 +1,6 @@
 //! Selects the rows of a range's response: revision filters, sorting and the limit, like etcd.
 //!
-//! It keeps only rows that can still be in the response.
+//! Only rows that can still be in the response are kept.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -104,6 +104,7 @@ impl Rows {
         }
     }
 
+    /// Takes the next key of the scan, and keeps its row if the filters and the limit allow it.
     pub(super) fn offer(&mut self, key: &[u8], version: &Version) {
         if self.request.count_only || self.more || self.is_filtered_out(version) {
             return;
@@ -187,7 +188,7 @@ impl Rows {
         std::mem::replace(&mut self.kvs, rest)
     }
 
-    /// The rows, whether there are more, and how they are yet to be sorted and cut.
+    /// Returns the rows, whether there are more, and the sort by value that is still to be done, if any.
     pub(super) fn finish(mut self) -> (Vec<Kv>, bool, Option<Box<ByValue>>) {
         if !self.versions.is_empty() {
             let descending = self.is_descending();

@@ -1,5 +1,5 @@
-//! What requests need from a store. [`Store`] and [`WriteTxn`] provide it, and a simple model in
-//! tests.
+//! The store operations that requests need. [`Store`] and [`WriteTxn`] implement them, and so does a simple model
+//! in tests.
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -19,17 +19,16 @@ use crate::pb::etcdserverpb::{
 use crate::pb::kvorumpb::Identity;
 use crate::pb::kvorumpb::command::Request;
 
-/// What an operation needs.
+/// The permission that an operation needs.
 #[derive(Debug, Clone, Copy)]
 pub enum Access<'a> {
     /// Reading the keys from the first up to the second, as in a range request.
     Read(&'a [u8], &'a [u8]),
-    /// What the put needs: writing its key and all other keys of its lease, and reading for
-    /// `prev_kv`.
+    /// Writing the put's key and all other keys of its lease, and reading the key for `prev_kv`.
     Put(&'a PutRequest),
-    /// What the delete needs: writing the range, and reading it for `prev_kv`.
+    /// Writing the deleted range, and reading it for `prev_kv`.
     DeleteRange(&'a DeleteRangeRequest),
-    /// What all operations of both branches and all comparisons need, nested ones included.
+    /// The permissions for all comparisons and all operations of both branches, nested ones included.
     Txn(&'a TxnRequest),
     /// Writing all keys of the lease.
     WriteLease(i64),
@@ -47,7 +46,7 @@ pub enum Access<'a> {
     Nothing,
 }
 
-/// What a command needs when it is applied.
+/// The permission that a command needs when it is applied.
 pub(crate) fn required(request: &Request) -> Access<'_> {
     match request {
         Request::Put(request) => Access::Put(request),
@@ -56,8 +55,8 @@ pub(crate) fn required(request: &Request) -> Access<'_> {
         Request::LeaseGrant(_) => Access::User,
         Request::LeaseRevoke(request) => Access::WriteLease(request.id),
         Request::Alarm(request) if request.action == AlarmAction::Get as i32 => Access::User,
-        // A member proposes these on its own behalf. They are root's if a client should ever be
-        // able to send them.
+        // A client needs the role root for these commands. That includes internal ones such as `LeaseExpire`, in
+        // case a client is ever able to send them.
         Request::Alarm(_)
         | Request::Compaction(_)
         | Request::MemberChange(_)
@@ -72,8 +71,8 @@ pub(crate) fn required(request: &Request) -> Access<'_> {
     }
 }
 
-/// Checks that a client may do something. Without an identity, it is the member itself or the
-/// program that embeds it.
+/// Checks that a client has `access`. A caller without an identity is the member itself or the embedding program,
+/// and may do everything.
 ///
 /// # Errors
 /// [`Error::UserEmpty`] for a client that has not authenticated, [`Error::AuthOldRevision`] for one
@@ -94,13 +93,14 @@ pub(crate) fn authorize(
     }
 }
 
+/// The permission checks for one client, while authentication is enabled.
 struct Check<'a> {
     auth: &'a AuthStore,
     lessor: &'a Lessor,
     identity: &'a Identity,
     /// The client's user, if it exists.
     user: Option<&'a User>,
-    /// What the user's roles allow.
+    /// The permissions that the user's roles grant.
     permissions: Option<&'a Permissions>,
 }
 
@@ -142,6 +142,7 @@ impl Check<'_> {
         if has_role(user, ROOT) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
+    /// Checks that the client may read or write all keys of a range, and that its auth revision is not stale.
     fn keys(&self, key: &[u8], range_end: &[u8], usage: Use) -> Result<(), Error> {
         self.authenticated()?;
         if self.identity.auth_revision < self.auth.revision() {
@@ -160,7 +161,7 @@ impl Check<'_> {
 
     fn put(&self, request: &PutRequest) -> Result<(), Error> {
         self.keys(&request.key, b"", Use::Write)?;
-        // Who attaches a key to a lease decides when the lease's other keys are deleted.
+        // As in etcd, attaching a key to a lease needs write permission for the lease's other keys.
         self.lease(request.lease, Use::Write)?;
         if request.prev_kv { self.keys(&request.key, b"", Use::Read) } else { Ok(()) }
     }
@@ -202,7 +203,7 @@ impl Check<'_> {
         let mut keys = lease.keys();
         let Some(first) = keys.next() else { return Ok(()) };
         let after_last = [keys.next_back().unwrap_or(first).as_ref(), b"\0"].concat();
-        // Usually one permission covers them all. A lease can have many keys.
+        // A lease can have many keys, and usually one permission covers them all. So try their whole span first.
         self.keys(first, &after_last, usage)
             .or_else(|_| lease.keys().try_for_each(|key| self.keys(key, b"", usage)))
     }

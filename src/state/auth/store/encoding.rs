@@ -8,7 +8,7 @@ use crate::pb::authpb::{Role, User};
 use crate::state::auth::rows::{self, AuthRow, AuthTable};
 
 impl AuthStore {
-    /// All rows, ordered by table and key. None if nothing about authentication was ever changed.
+    /// All rows, ordered by table and key. Empty if nothing about authentication was ever changed.
     pub fn rows(&self) -> Vec<AuthRow> {
         if *self == AuthStore::default() {
             return Vec::new();
@@ -20,7 +20,7 @@ impl AuthStore {
     /// Restores the store from its rows. Unknown rows of the table `Auth` are ignored.
     ///
     /// # Errors
-    /// What is wrong with a row.
+    /// A description of the first invalid row.
     pub fn from_rows(rows: &[AuthRow], token_key: Bytes) -> Result<AuthStore, String> {
         let mut enabled = false;
         let mut revision = 0;

@@ -1,7 +1,7 @@
 //! Users and roles, and how requests change them. Results and errors are etcd's.
 //!
-//! Every change increments the auth revision, except enabling authentication. A request of a client
-//! that proved its identity at an older revision is refused, and the client authenticates again.
+//! Every change increments the auth revision, except enabling authentication and setting the token key. A request
+//! of a client that authenticated at an older revision is rejected, and the client authenticates again.
 
 mod encoding;
 
@@ -32,7 +32,7 @@ pub struct AuthStore {
     revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
-    /// What each user's roles allow.
+    /// The permissions of each user, derived from its roles.
     permissions: BTreeMap<String, Permissions>,
     token_key: Bytes,
 }
@@ -119,7 +119,7 @@ impl AuthStore {
         self.users.get(name).ok_or(Error::UserNotFound)
     }
 
-    /// The permissions of a role. Those of `root` are all keys, whatever was granted to it.
+    /// The permissions of a role. The role `root` covers all keys, whatever was granted to it.
     ///
     /// # Errors
     /// [`Error::RoleNotFound`].
@@ -132,7 +132,7 @@ impl AuthStore {
         Ok(role.key_permission.clone())
     }
 
-    /// What a user's roles allow. `None` if the user does not exist.
+    /// The permissions that a user's roles grant. `None` if the user does not exist.
     pub(super) fn permissions(&self, user: &str) -> Option<&Permissions> {
         self.permissions.get(user)
     }
@@ -289,10 +289,12 @@ impl AuthStore {
         Ok(())
     }
 
+    /// The rows with the enabled flag and the auth revision.
     fn settings(&self) -> impl Iterator<Item = ChangedRow> + use<> {
         rows::settings(self.enabled, self.revision).into_iter().map(put)
     }
 
+    /// Stores a user and recomputes its permissions. Returns the changed row.
     fn put_user(&mut self, user: User) -> ChangedRow {
         let row = put(rows::user(&user));
         let name = String::from_utf8_lossy(&user.name).into_owned();
@@ -301,6 +303,7 @@ impl AuthStore {
         row
     }
 
+    /// Stores a role and recomputes the permissions of its users. Appends the role's row to `changed`.
     fn put_role(&mut self, role: Role, changed: &mut Vec<ChangedRow>) {
         changed.push(put(rows::role(&role)));
         let name = String::from_utf8_lossy(&role.name).into_owned();
@@ -314,7 +317,7 @@ impl AuthStore {
         self.users.values().filter(|user| has_role(user, role)).cloned().collect()
     }
 
-    /// Computes the permissions of a user again.
+    /// Recomputes a user's permissions from its roles.
     fn refresh_permissions(&mut self, name: &str) {
         let user = self.users.get(name).must("a user is stored under its name");
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
