@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Simulates a crash of the leader of a cluster on this machine: kills it with SIGKILL, then writes
-# a key through another member. Kills nothing if the other members would not be a majority.
+# a key through another member. Kills nothing if the other members would not form a quorum.
 #
 #     config/kill-leader.sh [CLIENT-URL...]
 #

@@ -31,8 +31,8 @@ peer-transport-security:
   trusted-ca-file: /etc/kvorum/ca.crt
   client-cert-auth: true
 
-# In milliseconds. A heartbeat is sent about once in a round trip. If the leader hangs or is cut
-# off, writes pause for one to two election timeouts.
+# In milliseconds. A heartbeat is sent about once in a round trip. If the leader hangs or is
+# partitioned, writes pause for one to two election timeouts.
 heartbeat-interval: 300
 election-timeout: 3000
 
@@ -40,7 +40,7 @@ election-timeout: 3000
 # client knows only one member: see docs/cluster.md.
 drain-after-leader-loss: 6s
 
-# A member that was cut off gets the entries that it has missed, if the leader still has them.
-# Otherwise it needs all data again, which takes long on a slow network.
+# A member that was partitioned gets the entries that it has missed, if the leader still has them.
+# Otherwise it needs a snapshot of all data, which takes long on a slow network.
 snapshot-count: 50000
 snapshot-catchup-entries: 50000
