@@ -1,4 +1,6 @@
 //! A tokio runtime that does not depend on that of the caller.
+//!
+//! An embedded server runs the traffic between members on such a runtime, and a test cluster runs its members on one.
 
 use std::io;
 use std::sync::{Arc, Weak, mpsc};

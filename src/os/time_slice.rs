@@ -1,4 +1,4 @@
-//! Lets other threads run during long background work.
+//! Lets other threads run during long background work, such as checkpoint rewrites, hashes and snapshot files.
 //!
 //! Linux may queue a thread that wakes up behind a busy one, even if another processor becomes idle a
 //! moment later. The thread then waits for the next timer tick, up to 4 ms, and a put wakes several

@@ -11,8 +11,17 @@
 //! # }
 //! ```
 //!
-//! The server uses no process-global state and never exits or panics the process. A fatal error
-//! stops only that server, and [`Server::wait_for_failure`] returns the reason.
+//! The server never exits or panics the process. A fatal error stops only that server, and
+//! [`Server::wait_for_failure`] returns the reason. Inside another program, the traffic between members has a tokio
+//! runtime of its own, so that a blocked runtime of that program causes no election.
+//!
+//! Each server has its own data, metrics and TLS settings. This state is global to the process:
+//! - the memory budget for large responses, because all servers share the memory limit of the process;
+//! - sled's lock and its threads for writes;
+//! - the stopped engine that [`Client::engine`] returns for a remote client;
+//! - two flags for actions that happen once: a hint to the allocator, and a test cluster's note about etcd's errors.
+//!
+//! Servers on a runtime whose clock is paused also share the record of how long that clock has stood still.
 //!
 //! `start` has the phases of a start. Shutdown order:
 //! 1. The member transfers leadership.
@@ -20,7 +29,7 @@
 //!    short time to finish. Peers can still reach the member meanwhile.
 //! 3. The peer listeners stop.
 //! 4. The raft thread stops, then the log thread (after an fsync), the apply thread and the
-//!    checkpoint thread.
+//!    checkpoint thread, which first writes the last changes.
 
 mod absent_engine;
 mod blocking;

@@ -1,4 +1,7 @@
 //! Implements the gRPC service that the other members call.
+//!
+//! A snapshot from the leader also arrives here. `peer::snapshot` receives it, `storage::received_snapshot` stores it,
+//! and the raft thread passes it on to `runtime::checkpoint_thread`, which installs it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -10,6 +10,8 @@
 //! Versions in sled stay in memory, and can take several times their size on disk. So versions that would exceed the
 //! limit go to the version file at once. Usually a rewrite moves all versions at that moment. Without space for it,
 //! only the new ones go there.
+//!
+//! Because the versions in sled stay in memory, no request takes sled's lock, which all servers of a process share.
 
 use std::path::Path;
 

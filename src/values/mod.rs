@@ -10,6 +10,10 @@
 //!
 //! A [`KvFile`] stays open as long as one of its places exists, even if the file was removed from its
 //! directory.
+//!
+//! A version in sled always stays in memory. Any other version stays until the version file has it, and then while the
+//! value cache has room (`runtime::resident`). Versions that are read repeatedly have a cache of their own (`cache`).
+//! After a cache miss, a compressed version is read and decompressed with its whole block.
 
 pub(crate) mod block;
 mod cache;

@@ -1,7 +1,7 @@
 //! Runs: the parts of the version file that are sorted by key.
 //!
 //! New versions are appended in revision order. A rewrite divides the versions before the compact
-//! revision into runs of consecutive revisions, and sorts each run by key:
+//! revision into runs of consecutive revisions (4 MiB each), and sorts each run by key:
 //!
 //! ```text
 //! revisions   2 … 4,000      4,001 … 8,000    8,001 = compact revision …

@@ -5,8 +5,8 @@
 //! existing   the same, with retries              no answer: refuse to start
 //! ```
 //!
-//! A joining member needs a linearizable answer: the list that a single peer remembers may be out
-//! of date, so a majority has to confirm it, as when the member was added.
+//! A joining member needs a linearizable answer: the list that a single peer remembers may be
+//! stale, so a quorum has to confirm it, as when the member was added.
 //!
 //! A member of a new cluster asks in case it already belonged to the cluster and lost its data. A
 //! joining member gets its id from the answer. A member whose directory holds data does not ask.

@@ -5,6 +5,8 @@
 //! GET /version, /members, /downgrade/enabled
 //! ```
 //!
+//! The check covers the caller's member and cluster IDs, its proof, and the ID of its data directory.
+//!
 //! `Members`, `Confirm` and the HTTP endpoints are open to everybody, and change no data. A link begins with
 //! `Members`, so that is where a member learns that it is a second cluster, or was removed by
 //! `--force-new-cluster`. `Join` checks its caller as the client port does.
@@ -22,7 +24,7 @@
 //!
 //! A member checks callers once it has applied `auth enable`, and whenever it may have missed that entry: from its
 //! start until it has caught up, and while it has no leader. It sends a copy of the store without a proof only
-//! after a majority has confirmed that authentication is off.
+//! after a quorum has confirmed that authentication is off.
 
 mod callers;
 pub(super) mod contacts;

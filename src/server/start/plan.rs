@@ -1,7 +1,7 @@
 //! The phases "ask the peers" and "decide" of a start: asks the other nodes and [decides](crate::startup::decision), until the
 //! decision is one that changes the data directory or starts the member.
 //!
-//! A node with `auto` waits here without a time limit, as a member of a new cluster waits for a majority.
+//! A node with `auto` waits here without a timeout, as a member of a new cluster waits for a quorum.
 
 use std::time::Duration;
 

@@ -35,6 +35,14 @@
 //! | `document`, `json` | its formats |
 //!
 //! `testing::comparison` tells how a run differs from the clean ones, and `testing::rules` which differences are bugs.
+//!
+//! For example, a lost response becomes a verdict in these steps:
+//! 1. The clean runs record the program's requests. `plan` makes a schedule with one step for one of the writes.
+//! 2. `testing::schedule` runs it on a new cluster. When the write arrives, the request layer gets a rule for it.
+//! 3. The layer lets the member apply the write, and replaces the response with etcd's timeout error.
+//! 4. The journal records each request, its result, the fault, and the program's output.
+//! 5. These events and the final keys are compared with the clean runs. A difference is a bug only if a repetition of
+//!    the plan shows it too.
 
 mod clean;
 mod document;

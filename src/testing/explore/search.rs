@@ -1,6 +1,6 @@
 //! The order of the runs: the clean ones, the plans, and for each suspicious plan a control and a repetition.
 //!
-//! A fault also costs time, and a repeated write adds a revision. The *control* has only these effects: it delays the
+//! A fault also costs time, and a retried write adds a revision. The *control* has only these effects: it delays the
 //! same request, and begins at a later revision. It then counts as a clean run, so what it changes is masked.
 
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,4 @@
-//! The lost members, and the faults so far. A member is *lost* while it is down, paused or cut off.
+//! The lost members, and the faults so far. A member is *lost* while it is down, paused or partitioned.
 //!
 //! ```text
 //! ──────────────┬────────────────────────┬─────────────────────▶ time

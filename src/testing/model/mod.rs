@@ -6,7 +6,7 @@
 //! | `client` | whether a client gets answers; it owns the next four |
 //! | `watches` | each watched range, with the revision that the client has received |
 //! | `leases` | each lease, with its keys |
-//! | `requests`, `writes` | the requests that fail, and whether they are repeated |
+//! | `requests`, `writes` | the requests that fail, and whether they are retried |
 //! | `locks` | each lock, with its holder, and what a former holder does |
 //! | `periodic` | the requests that a service sends again and again |
 //! | `process` | the start and the exit of the program under test |

@@ -9,7 +9,7 @@
 //! wait for ever. tonic therefore gets the headers of watches, renewals and `Observe` at once.
 //!
 //! With TLS on a port that also serves HTTP, etcd writes every status in trailers. Here that port has the same
-//! form as the others, because clients repeat a failed call only if its status is in the headers.
+//! form as the others, because clients retry a failed call only if its status is in the headers.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -1,12 +1,12 @@
-//! Whether a client repeats the requests that a lost member has got. It may lose a few when a member fails. Afterwards
-//! it must avoid that member, or repeat each request at another one.
+//! Whether a client retries the requests that a lost member has got. It may lose a few when a member fails. Afterwards
+//! it must avoid that member, or retry each request at another one.
 //!
 //! | State of a request | Event | Next state |
 //! |---|---|---|
 //! | open | it ends at a lost member without a useful answer | failed |
-//! | open at a lost member, or failed | the same request succeeds at a working member | repeated, and forgotten |
-//! | open at a lost member | a write with a similar key succeeds at a working member | perhaps repeated |
-//! | failed | a write with a similar key follows at once, and succeeds | perhaps repeated |
+//! | open at a lost member, or failed | the same request succeeds at a working member | retried, and forgotten |
+//! | open at a lost member | a write with a similar key succeeds at a working member | perhaps retried |
+//! | failed | a write with a similar key follows at once, and succeeds | perhaps retried |
 //! | open | it ends in any other way | forgotten |
 //! | failed | [`RETRY_TIME`] passes | lost |
 

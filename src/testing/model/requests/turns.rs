@@ -1,12 +1,12 @@
 //! Whether each periodic request of a client has had its turn at a lost member. A client that uses the members in turn
-//! can repeat its reads and lose its writes, so each group of requests must show what happens to it.
+//! can retry its reads and lose its writes, so each group of requests must show what happens to it.
 //!
 //! | State of a group | Event | Next state |
 //! |---|---|---|
 //! | `Counting` | it is sent to a lost member | `Counting`, from 0 |
 //! | `Counting` | it succeeds often enough at working members | `Avoids` |
 //! | `Avoids` | it is sent to a lost member | `Counting`, from 0 |
-//! | any | a request that a lost member has got is repeated at another one | `Repeats` |
+//! | any | a request that a lost member has got is retried at another one | `Repeats` |
 
 use std::collections::BTreeMap;
 
