@@ -152,14 +152,17 @@ struct Applied {
 }
 
 /// The thread while it runs.
-pub(crate) struct Running(ApplyThread, ApplyProgress);
+pub(crate) struct Running {
+    thread: ApplyThread,
+    progress: ApplyProgress,
+}
 
 impl Running {
     /// Handles the waiting work without waiting for more. The simulator calls this instead of
     /// [`ApplyThread::run`]. Returns whether more work waits.
     #[cfg(test)]
     pub(crate) fn simulated_turn(&mut self) -> Result<bool, ApplyError> {
-        let Running(thread, progress) = self;
+        let Running { thread, progress } = self;
         thread.take_turn(progress)?;
         let more = !progress.entries.is_empty();
         if !more {
@@ -172,7 +175,7 @@ impl Running {
     /// Stops the member after an error.
     fn stop_on_error(&self, turn: Result<Flow, ApplyError>) -> Flow {
         turn.unwrap_or_else(|error| {
-            self.0.shared.fatal.raise("apply", error);
+            self.thread.shared.fatal.raise("apply", error);
             Flow::Stop
         })
     }
@@ -180,20 +183,22 @@ impl Running {
 
 impl Worker<ApplyTask> for Running {
     fn turn(&mut self) -> Flow {
-        let turn = self.0.take_turn(&mut self.1);
+        let turn = self.thread.take_turn(&mut self.progress);
         self.stop_on_error(turn)
     }
 
     fn quick_turn(&mut self, tasks: Vec<ApplyTask>) -> Result<Flow, Vec<ApplyTask>> {
-        let Running(thread, progress) = self;
+        let Running { thread, progress } = self;
         let [ApplyTask::Entries(entries)] = tasks.as_slice() else { return Err(tasks) };
-        let Some(mut decoded) = decode_if_quick(entries).filter(|_| progress.entries.is_empty())
-        else {
+        let Some(mut decoded) = decode_if_quick(entries) else { return Err(tasks) };
+        if !progress.entries.is_empty() {
             return Err(tasks);
-        };
+        }
         let lock = Arc::clone(&thread.shared.state);
-        let is_quick = |state: &WriteGuard<'_>| !may_check_many_keys(state, &decoded);
-        let Some(state) = lock.try_write().filter(is_quick) else { return Err(tasks) };
+        let Some(state) = lock.try_write() else { return Err(tasks) };
+        if may_check_many_keys(&state, &decoded) {
+            return Err(tasks);
+        }
         thread.checkpointer.count(decoded.iter().map(|decoded| decoded.bytes).sum());
         // A checkpoint that becomes due wakes the thread.
         let turn = thread.apply_under_lock(state, Duration::MAX, &mut decoded, progress);
@@ -202,15 +207,11 @@ impl Worker<ApplyTask> for Running {
     }
 
     fn due_at(&self) -> Option<std::time::Instant> {
-        let Running(thread, progress) = self;
+        let Running { thread, progress } = self;
         let has_work = !progress.entries.is_empty() || thread.resident.is_over();
+        let work_at = if has_work { Some(Instant::now()) } else { None };
         let report_at = progress.unreported.map(|(_, due)| due);
-        let due = [
-            has_work.then(Instant::now),
-            progress.compact_at,
-            thread.checkpointer.due_at(),
-            report_at,
-        ];
+        let due = [work_at, progress.compact_at, thread.checkpointer.due_at(), report_at];
         due.into_iter().flatten().min().map(Instant::into_std)
     }
 }
@@ -230,7 +231,8 @@ impl ApplyThread {
     pub(crate) fn begin(self) -> Running {
         // The recovered state may hold versions that a compaction had not removed yet.
         let compact_at = Some(Instant::now() + self.pace.pause);
-        Running(self, ApplyProgress { compact_at, ..ApplyProgress::default() })
+        let progress = ApplyProgress { compact_at, ..ApplyProgress::default() };
+        Running { thread: self, progress }
     }
 
     fn take_turn(&mut self, progress: &mut ApplyProgress) -> Result<Flow, ApplyError> {
@@ -361,8 +363,8 @@ impl ApplyThread {
             rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
             let changed = effects.changes.len() - changes_before;
             if is_conf_change {
-                let (index, is_accepted) = (entry.index, outcome.is_ok());
-                let _ = self.raft.send(RaftInput::Changed { index, is_accepted });
+                let input = RaftInput::Changed { index: entry.index, is_accepted: outcome.is_ok() };
+                let _ = self.raft.send(input);
             }
             if entry.index <= self.recovered_index {
                 effects.compactions.clear();
@@ -376,20 +378,7 @@ impl ApplyThread {
             }
         }
         let revision = state.store().revision();
-        self.checkpointer.track_changes(&state);
-        self.shared.leases.take_note(&effects.leases, state.lessor());
-        self.shared.published.set_size(state.store().size_in_use_bytes());
-        self.shared.published.set_auth_enabled(state.auth().is_enabled());
-        self.shared.lease_keys.note(&state, &effects);
-        if effects.members_changed {
-            // Those who are woken read the outline.
-            state.publish();
-            self.shared.published.set_members(&state);
-        }
-        for hash in std::mem::take(&mut effects.compactions) {
-            // Pin the revision before compaction can remove anything that the hash reads.
-            self.hashes.push(HashJob::new(hash, &self.shared.pins));
-        }
+        self.publish_under_lock(&state, &mut effects);
         drop(state);
 
         self.shared.rolling_hashes.extend(&rolling_hashes);
@@ -399,16 +388,7 @@ impl ApplyThread {
         if !effects.changes.is_empty() {
             self.feed.publish(revision_before, revision, Arc::from(effects.changes));
         }
-        let took = began.elapsed();
-        if took >= self.slow_apply {
-            self.shared.metrics.server_slow_apply_total.inc();
-            tracing::warn!(
-                took = ?took,
-                expected = ?self.slow_apply,
-                entries = applied.len(),
-                "apply request took too long"
-            );
-        }
+        self.warn_if_slow(began.elapsed(), applied.len());
         self.respond_to_proposers(applied, began, progress);
         self.shared.waiters.overtake(last.term);
         let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
@@ -417,6 +397,36 @@ impl ApplyThread {
             self.report_applied(progress);
         }
         Ok(())
+    }
+
+    /// Updates the data that is derived from the state, before readers can see the applied entries.
+    fn publish_under_lock(&mut self, state: &WriteGuard<'_>, effects: &mut Effects) {
+        self.checkpointer.track_changes(state);
+        self.shared.leases.take_note(&effects.leases, state.lessor());
+        self.shared.published.set_size(state.store().size_in_use_bytes());
+        self.shared.published.set_auth_enabled(state.auth().is_enabled());
+        self.shared.lease_keys.note(state, effects);
+        if effects.members_changed {
+            // Those who are woken read the outline.
+            state.publish();
+            self.shared.published.set_members(state);
+        }
+        for hash in std::mem::take(&mut effects.compactions) {
+            // Pin the revision before compaction can remove anything that the hash reads.
+            self.hashes.push(HashJob::new(hash, &self.shared.pins));
+        }
+    }
+
+    fn warn_if_slow(&self, took: Duration, entries: usize) {
+        if took >= self.slow_apply {
+            self.shared.metrics.server_slow_apply_total.inc();
+            tracing::warn!(
+                took = ?took,
+                expected = ?self.slow_apply,
+                entries,
+                "apply request took too long"
+            );
+        }
     }
 
     /// Tells the raft thread what is applied.
@@ -523,7 +533,7 @@ impl ApplyThread {
             progress.compaction.get_or_insert_with(PhysicalCompaction::begin).records += removed;
         }
         let pause = self.pace.pause_after(progress.examined, budget);
-        progress.compact_at = (!done).then(|| Instant::now() + pause);
+        progress.compact_at = if done { None } else { Some(Instant::now() + pause) };
         progress.examined += budget;
         if done || progress.examined >= self.pace.keys_per_step {
             progress.examined = 0;
@@ -589,26 +599,30 @@ fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
         };
     let is_small = entries.len() <= QUICK_ITEMS_MAX
         && entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= QUICK_BYTES_MAX;
-    let decoded = entries.iter().map(|entry| decode(entry).ok().filter(is_quick));
-    is_small.then(|| decoded.collect()).flatten()
+    if !is_small {
+        return None;
+    }
+    entries.iter().map(|entry| decode(entry).ok().filter(is_quick)).collect()
 }
 
 /// Whether the permission for a put could be checked for each key of a large lease.
 fn may_check_many_keys(state: &StateMachine, decoded: &VecDeque<Decoded>) -> bool {
+    if !state.auth().is_enabled() {
+        return false;
+    }
     let is_large = |put: &PutRequest| {
         state.lessor().get(put.lease).is_some_and(|lease| lease.keys().len() > QUICK_LEASE_KEYS_MAX)
     };
     let mut requests = decoded.iter().filter_map(|entry| entry.command.as_ref()?.request.as_ref());
-    state.auth().is_enabled()
-        && requests.any(|request| match request {
-            Request::Put(put) => is_large(put),
-            Request::Txn(txn) => {
-                txn.success.iter().chain(&txn.failure).any(
-                    |op| matches!(&op.request, Some(Operation::RequestPut(put)) if is_large(put)),
-                )
-            }
-            _ => false,
-        })
+    requests.any(|request| match request {
+        Request::Put(put) => is_large(put),
+        Request::Txn(txn) => txn
+            .success
+            .iter()
+            .chain(&txn.failure)
+            .any(|op| matches!(&op.request, Some(Operation::RequestPut(put)) if is_large(put))),
+        _ => false,
+    })
 }
 
 /// Number of delete operations that a transaction carried out.

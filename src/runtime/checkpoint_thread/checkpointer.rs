@@ -121,9 +121,11 @@ impl Checkpointer {
     /// Takes a delta and sends it to the checkpoint thread if one is due and the previous one is
     /// written.
     pub(crate) fn checkpoint_if_due(&mut self, state: &StateLock) {
-        let old = self.dirty_since.is_some_and(|since| since.elapsed() >= DIRTY_AGE_MAX);
-        let Some(reason) = self.reason_now().or(old.then_some(CheckpointReason::Dirty)) else {
-            return;
+        let is_old = self.dirty_since.is_some_and(|since| since.elapsed() >= DIRTY_AGE_MAX);
+        let reason = match self.reason_now() {
+            Some(reason) => reason,
+            None if is_old => CheckpointReason::Dirty,
+            None => return,
         };
         if self.busy.swap(true, Ordering::AcqRel) {
             return;
@@ -169,8 +171,10 @@ impl Checkpointer {
             || self.shortage.is_log_too_long(log_bytes)
         {
             Some(CheckpointReason::Snapshot)
+        } else if self.dirty_bytes >= DIRTY_BYTES_SOON {
+            Some(CheckpointReason::Dirty)
         } else {
-            (self.dirty_bytes >= DIRTY_BYTES_SOON).then_some(CheckpointReason::Dirty)
+            None
         }
     }
 }

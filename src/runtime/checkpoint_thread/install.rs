@@ -140,9 +140,12 @@ impl CheckpointThread {
         snapshot_id: LogId,
     ) -> Result<Option<Filled>, CheckpointError> {
         let filled = loop {
-            while !self.has_room(received_snapshot)
-                && self.free_retired(&mut ReclaimPacer::urgent())
-            {}
+            while !self.has_room(received_snapshot) {
+                let can_free_more = self.free_retired(&mut ReclaimPacer::urgent());
+                if !can_free_more {
+                    break;
+                }
+            }
             if self.has_room(received_snapshot) {
                 match self.fill_once(received_snapshot) {
                     Err(error) if error.is_full() => {}
@@ -162,7 +165,8 @@ impl CheckpointThread {
         if state.applied() != snapshot_id || snapshot_id.index <= self.durable_index {
             drop(next);
             self.generations.discard();
-            let (found, durable_index) = (state.applied(), self.durable_index);
+            let found = state.applied();
+            let durable_index = self.durable_index;
             return Err(
                 FillError::OtherIndex { found, expected: snapshot_id, durable_index }.into()
             );
@@ -182,7 +186,8 @@ impl CheckpointThread {
         let reserve_bytes =
             space::reserve_bytes_at(self.directory.as_deref(), received_snapshot.stored_bytes());
         let spare_bytes = space::log_spare_bytes(reserve_bytes);
-        let (checked_at, is_full) = (Cell::new(Instant::now()), Cell::new(false));
+        let checked_at = Cell::new(Instant::now());
+        let is_full = Cell::new(false);
         let should_abort = || {
             if checked_at.get().elapsed() >= SPACE_POLL {
                 checked_at.set(Instant::now());
@@ -196,10 +201,13 @@ impl CheckpointThread {
             Err(error) => {
                 drop(next);
                 self.generations.discard();
-                let Some(dir) = self.directory.as_deref().filter(|_| is_full.get()) else {
-                    return Err(error);
-                };
-                Err(StorageError::io(dir, "fill it", io::ErrorKind::StorageFull.into()).into())
+                if is_full.get()
+                    && let Some(dir) = self.directory.as_deref()
+                {
+                    let full = StorageError::io(dir, "fill it", io::ErrorKind::StorageFull.into());
+                    return Err(full.into());
+                }
+                Err(error)
             }
         }
     }

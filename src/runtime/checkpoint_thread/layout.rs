@@ -25,11 +25,13 @@ impl CheckpointThread {
 
     /// Whether this delta must go to the version file, although the checkpoint has its versions in sled.
     pub(super) fn overflows_with(&self, delta: &Delta) -> bool {
-        let usage = self.storage.as_ref().map(|storage| storage.usage());
-        usage.filter(|usage| usage.layout == Layout::Sled).is_some_and(|usage| {
-            let more_bytes = records::new_counted_bytes(delta, self.durable_revision);
-            usage.has_overflowed || self.current_sled_limit().is_exceeded(usage, more_bytes)
-        })
+        let Some(storage) = &self.storage else { return false };
+        let usage = storage.usage();
+        if usage.layout != Layout::Sled {
+            return false;
+        }
+        let more_bytes = records::new_counted_bytes(delta, self.durable_revision);
+        usage.has_overflowed || self.current_sled_limit().is_exceeded(usage, more_bytes)
     }
 
     /// The layout for a rewrite with so many bytes of records.
@@ -53,7 +55,8 @@ impl CheckpointThread {
 
     /// Notes the layout of the checkpoint that is about to replace the present one.
     pub(super) fn note_next_layout(&mut self, next: Layout) {
-        let is_in_file = self.storage.as_ref().is_some_and(|it| it.usage().layout == Layout::File);
+        let is_in_file =
+            self.storage.as_ref().is_some_and(|storage| storage.usage().layout == Layout::File);
         if is_in_file && next == Layout::Sled {
             self.returned_to_sled_at = Some(Instant::now());
         }
@@ -80,7 +83,8 @@ impl CheckpointThread {
 
     /// Begins the rewrite that follows an overflow. Without space for it, the next delta tries again.
     pub(super) fn begin_rewrite_after_overflow(&mut self) -> Result<(), StorageError> {
-        let has_overflowed = self.storage.as_ref().is_some_and(|it| it.usage().has_overflowed);
+        let has_overflowed =
+            self.storage.as_ref().is_some_and(|storage| storage.usage().has_overflowed);
         if has_overflowed && self.rewrite.is_none() {
             let _ = self.begin_rewrite()?;
         }
@@ -90,7 +94,8 @@ impl CheckpointThread {
     /// Adds the changes since the last delta to sled, so that sled has all keys of a stopped member. The apply
     /// thread must have ended. Does nothing if they do not fit, because the log has them too.
     pub(super) fn write_last_changes(&mut self) -> Result<(), StorageError> {
-        let is_in_sled = self.storage.as_ref().is_some_and(|it| it.usage().layout == Layout::Sled);
+        let is_in_sled =
+            self.storage.as_ref().is_some_and(|storage| storage.usage().layout == Layout::Sled);
         if !is_in_sled || self.shared.fatal.get().is_some() {
             return Ok(());
         }

@@ -280,58 +280,67 @@ impl CheckpointThread {
         if self.move_to_file_at_limit(delta)? {
             return Ok(true);
         }
-        let fits = |bytes| self.has_free_space(self.needed_bytes(bytes));
-        let fits =
-            fits(delta_bytes) || fits(records::new_stored_bytes(delta, self.durable_revision));
+        let has_space_for = |bytes| self.has_free_space(self.needed_bytes(bytes));
+        let fits = has_space_for(delta_bytes)
+            || has_space_for(records::new_stored_bytes(delta, self.durable_revision));
         if fits && self.try_reopen_storage()? {
-            let overflows = self.overflows_with(delta);
-            let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
-            if overflows {
-                storage.overflow();
-            }
-            let began = Instant::now();
-            return match records::write(storage, delta, self.durable_revision) {
-                Ok(written) => {
-                    if !written.is_empty() {
-                        // Without the apply thread, nobody needs these places.
-                        let _ = self.apply.send(ApplyTask::Written(written));
-                    }
-                    // Rewrites are not measured: they take longer by design and would look like a
-                    // slow disk.
-                    let took = began.elapsed().as_secs_f64();
-                    self.shared.metrics.disk_backend_commit_duration_seconds.observe(took);
-                    self.durable_index = delta.head.applied_index;
-                    self.durable_revision = delta.head.revision;
-                    if let Some(rewrite) = &mut self.rewrite {
-                        rewrite.grown_bytes += delta_bytes;
-                    }
-                    self.reclaim_if_disk_is_low(delta.dirty.removed)?;
-                    self.begin_rewrite_after_overflow()?;
-                    Ok(true)
-                }
-                Err(error) if error.is_full() => {
-                    self.close_full_storage(&error);
-                    Ok(false)
-                }
-                Err(error) if error.is_damage() => {
-                    self.replace_damaged(&error)?;
-                    if self.durable_index >= delta.head.applied_index {
-                        return Ok(true);
-                    }
-                    if self.storage.is_none() {
-                        return Ok(false);
-                    }
-                    // An earlier rewrite has ended before this delta. Without one, the next call does not get here.
-                    let delta_bytes = records::new_bytes(delta, self.durable_revision);
-                    self.try_write_delta(delta, delta_bytes)
-                }
-                Err(error) => Err(error),
-            };
+            return self.append_delta(delta, delta_bytes);
         }
         // The state includes this delta. Compaction may have left so little data that
         // a complete new checkpoint fits although the delta does not fit beside the old data.
         // A rewrite in progress may end before this delta, which then waits for the next turn.
-        Ok(!is_rewrite_due && self.rewrite.is_none() && self.try_rewrite_now()?.is_ok())
+        if is_rewrite_due || self.rewrite.is_some() {
+            return Ok(false);
+        }
+        Ok(self.try_rewrite_now()?.is_ok())
+    }
+
+    /// Appends a delta to the current checkpoint, and recovers from a full disk or a damaged store. Returns whether
+    /// the delta is durable.
+    fn append_delta(&mut self, delta: &Delta, delta_bytes: u64) -> Result<bool, StorageError> {
+        let overflows = self.overflows_with(delta);
+        let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
+        if overflows {
+            storage.overflow();
+        }
+        let began = Instant::now();
+        match records::write(storage, delta, self.durable_revision) {
+            Ok(written) => {
+                if !written.is_empty() {
+                    // Without the apply thread, nobody needs these places.
+                    let _ = self.apply.send(ApplyTask::Written(written));
+                }
+                // Rewrites are not measured: they take longer by design and would look like a
+                // slow disk.
+                let took = began.elapsed().as_secs_f64();
+                self.shared.metrics.disk_backend_commit_duration_seconds.observe(took);
+                self.durable_index = delta.head.applied_index;
+                self.durable_revision = delta.head.revision;
+                if let Some(rewrite) = &mut self.rewrite {
+                    rewrite.grown_bytes += delta_bytes;
+                }
+                self.reclaim_if_disk_is_low(delta.dirty.removed)?;
+                self.begin_rewrite_after_overflow()?;
+                Ok(true)
+            }
+            Err(error) if error.is_full() => {
+                self.close_full_storage(&error);
+                Ok(false)
+            }
+            Err(error) if error.is_damage() => {
+                self.replace_damaged(&error)?;
+                if self.durable_index >= delta.head.applied_index {
+                    return Ok(true);
+                }
+                if self.storage.is_none() {
+                    return Ok(false);
+                }
+                // An earlier rewrite has ended before this delta. Without one, the next call does not get here.
+                let delta_bytes = records::new_bytes(delta, self.durable_revision);
+                self.try_write_delta(delta, delta_bytes)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// The store filled the disk and cannot be used any more. It is reopened when there is space,
@@ -415,11 +424,8 @@ impl CheckpointThread {
         let truncate_index_max =
             snapshot.index.saturating_sub(catch_up_entries).max(previous_large_log_index);
         let mut to = None;
-        while let Some(log_id) =
-            self.snapshots.front().filter(|log_id| log_id.index <= truncate_index_max)
-        {
-            to = Some(*log_id);
-            self.snapshots.pop_front();
+        while self.snapshots.front().is_some_and(|oldest| oldest.index <= truncate_index_max) {
+            to = self.snapshots.pop_front();
         }
         if let Some(to) = to {
             // When the server stops, the log thread may have stopped already.

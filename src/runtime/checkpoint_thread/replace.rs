@@ -52,7 +52,8 @@ impl CheckpointThread {
     fn replace_unusable(&mut self) -> Result<(), StorageError> {
         // Without space, the deltas wait, and each of them tries again.
         self.rewrite_now_or_begin()?;
-        if let Some(storage) = self.storage.take_if(|storage| !storage.is_usable()) {
+        let is_unusable = self.storage.as_ref().is_some_and(|storage| !storage.is_usable());
+        if is_unusable && let Some(storage) = self.storage.take() {
             self.closed_file = storage.kv_file();
             // sled would overwrite the data after the damage, which a rescue may still need.
             self.reopen = false;
@@ -63,7 +64,8 @@ impl CheckpointThread {
     /// Checks some versions, and rewrites the checkpoint if this or another read has found damage.
     /// Returns whether more versions are left to check.
     pub(super) fn verify_some(&mut self) -> Result<bool, StorageError> {
-        let error = match self.storage.as_mut().map_or(Ok(false), |storage| storage.verify_some()) {
+        let Some(storage) = &mut self.storage else { return Ok(false) };
+        let error = match storage.verify_some() {
             Ok(has_more) => return Ok(has_more),
             Err(error) => error,
         };

@@ -63,8 +63,12 @@ impl ReclaimPacer {
 
     /// Whether the commit index has changed lately.
     fn has_writes(&mut self, committed: u64, now: Instant) -> bool {
-        self.committed.take_if(|(seen, _)| *seen != committed);
-        now < self.committed.get_or_insert((committed, now)).1 + PAUSE_MAX
+        let changed_at = match self.committed {
+            Some((seen, since)) if seen == committed => since,
+            _ => now,
+        };
+        self.committed = Some((committed, changed_at));
+        now < changed_at + PAUSE_MAX
     }
 
     /// Frees space of `file` until `until`. With `is_throttled`, does one step, or none during a pause. Returns
@@ -98,7 +102,8 @@ impl CheckpointThread {
             return Ok(());
         }
         let waiting = Arc::new(AtomicUsize::new(0));
-        let (mut versions, mut is_first) = (Vec::new(), true);
+        let mut versions = Vec::new();
+        let mut is_first = true;
         let mut send = |versions: Vec<_>| {
             let moved = Moved { versions, is_first, waiting: Waiting::new(&waiting) };
             is_first = false;
@@ -137,7 +142,9 @@ impl CheckpointThread {
     /// free more.
     pub(super) fn free_retired(&mut self, pacer: &mut ReclaimPacer) -> bool {
         if self.retired.is_empty() {
-            pacer.is_urgent &= self.rewrite.is_some();
+            if self.rewrite.is_none() {
+                pacer.is_urgent = false;
+            }
             return false;
         }
         let now = Instant::now();
@@ -161,8 +168,8 @@ impl CheckpointThread {
                 let _ = file.file().set_len(0);
                 return false;
             };
-            file.metadata().is_ok_and(|file| file.nlink() == 0)
-                && pacer.free(file, is_throttled, now + FREEING_MAX).unwrap_or(false)
+            let is_unlinked = file.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
+            is_unlinked && pacer.free(file, is_throttled, now + FREEING_MAX).unwrap_or(false)
         });
         // An open file may have kept its directory. The end of a rewrite removes that too.
         if self.retired.len() < count_before && self.rewrite.is_none() {

@@ -58,10 +58,11 @@ impl CheckpointThread {
         if !self.has_compacted || self.rewrite.is_some() {
             return Ok(());
         }
-        self.has_compacted = !self.has_free_space(self.reserve_bytes().saturating_mul(2));
-        let Some(storage) = self.storage.as_ref().filter(|_| self.has_compacted) else {
+        if self.has_free_space(self.reserve_bytes().saturating_mul(2)) {
+            self.has_compacted = false;
             return Ok(());
-        };
+        }
+        let Some(storage) = &self.storage else { return Ok(()) };
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
         if storage.size_uncompressed()? / 2 > self.needed_bytes(kept_bytes) {
             // Without space for the rewrite, the next delta tries again.
@@ -87,9 +88,8 @@ impl CheckpointThread {
     /// Rewrites little data at once. For more, begins a rewrite that the next turns continue. Does
     /// nothing without space. Returns whether the checkpoint was rewritten.
     pub(super) fn rewrite_now_or_begin(&mut self) -> Result<bool, StorageError> {
-        if records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX)
-            > space::rewrite_floor_bytes(None)
-        {
+        let kept_bytes = records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX);
+        if kept_bytes > space::rewrite_floor_bytes(None) {
             return self.begin_rewrite().map(|_| false);
         }
         Ok(self.try_rewrite_now()?.is_ok())
@@ -189,7 +189,8 @@ impl CheckpointThread {
                 self.replace_storage(rewrite.next);
                 self.generations.discard();
                 self.send_new_locations()?;
-                (self.has_compacted, self.sorts) = (false, true);
+                self.has_compacted = false;
+                self.sorts = true;
                 Ok(())
             }
             // The version that cannot be read may be compacted by now.
@@ -273,6 +274,15 @@ impl CheckpointThread {
     /// Writes more records. After the last one, completes the new checkpoint, switches to it and returns
     /// `true`.
     fn write_step(&mut self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
+        let is_complete = self.copy_records(rewrite)?;
+        if is_complete {
+            self.commit_rewrite(rewrite)?;
+        }
+        Ok(is_complete)
+    }
+
+    /// Copies one step's share of the records to the new checkpoint. Returns whether all records are copied.
+    fn copy_records(&self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
         let Rewrite { next, records, metadata, written_bytes, grown_bytes, callers, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
@@ -290,13 +300,14 @@ impl CheckpointThread {
         let has_time = self.shared.shortage.has_time_to_spare();
         records.yields = has_time;
         next.sync_often(has_time && callers.is_empty());
-        let (mut throttle, mut is_complete) = (Throttle::begin(records.yielded()), false);
+        let mut throttle = Throttle::begin(records.yielded());
         // Do not pause while other work waits for this thread.
         let skips_pause =
             || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
+
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
-        let (mut runs_left, mut has_more_runs) =
-            ((step_bytes as usize / run_bytes).max(1), self.sorts);
+        let mut runs_left = (step_bytes as usize / run_bytes).max(1);
+        let mut has_more_runs = self.sorts;
         while has_more_runs && runs_left > 0 {
             runs_left -= 1;
             has_more_runs =
@@ -309,11 +320,14 @@ impl CheckpointThread {
             // The next step writes what did not fill a run.
             *grown_bytes = end_bytes.saturating_sub(*written_bytes) / 2;
         }
+
+        let mut is_complete = false;
         let mut step = std::iter::from_fn(|| {
             while !has_more_runs && *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {
-                    *written_bytes += record_bytes(record.2.len());
-                    throttle.add_and_pause(record.2.len(), records.yielded(), skips_pause);
+                    let kv_len = record.2.len();
+                    *written_bytes += record_bytes(kv_len);
+                    throttle.add_and_pause(kv_len, records.yielded(), skips_pause);
                     return Some(record);
                 }
                 // The log may be truncated up to the old checkpoint, so the new one must reach as far.
@@ -329,12 +343,16 @@ impl CheckpointThread {
         if let Some(error) = records.error.take() {
             return Err(error.into());
         }
-        if !is_complete {
-            return Ok(false);
-        }
+        Ok(is_complete)
+    }
+
+    /// Writes the metadata to the new checkpoint, and durably makes that checkpoint the current one.
+    fn commit_rewrite(&mut self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
+        let Rewrite { next, metadata, written_bytes, .. } = rewrite;
         self.set_installed_if_ahead_of_log(metadata);
         records::fill(next.as_mut(), metadata)?;
-        let (size_bytes, stored_bytes) = (next.size_uncompressed()?, next.size_compressed()?);
+        let size_bytes = next.size_uncompressed()?;
+        let stored_bytes = next.size_compressed()?;
         // Nothing may fail after this: the caller would go on with the old checkpoint.
         self.generations.switch()?;
         self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
@@ -343,7 +361,7 @@ impl CheckpointThread {
         self.durable_revision = metadata.head.revision;
         let layout = next.usage().layout;
         tracing::info!(applied_index = self.durable_index, ?layout, "rewrote the checkpoint");
-        Ok(true)
+        Ok(())
     }
 }
 

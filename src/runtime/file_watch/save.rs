@@ -31,9 +31,8 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> St
     let segments = files.segments.lock().clone();
     let is_removed = |segment: &&OpenSegment| losses.contains(&Loss::Removed(segment.path.clone()));
     let mut removed = segments.iter().filter(is_removed);
-    if removed.clone().count() == losses.len()
-        && removed.try_for_each(OpenSegment::put_back).is_ok()
-    {
+    let only_segments_removed = removed.clone().count() == losses.len();
+    if only_segments_removed && removed.try_for_each(OpenSegment::put_back).is_ok() {
         return "Removed segments were written again from the open files, and no acknowledged write is \
                 lost: start the member again"
             .to_owned();
@@ -63,13 +62,15 @@ fn save_anywhere(files: &Files, shared: &MemberHandles) -> io::Result<PathBuf> {
     let member_dir = std::path::absolute(&files.member_dir)?;
     // The data directory, and the one above it.
     let dirs = member_dir.ancestors().skip(1).take(2).map(Path::to_owned);
+    let candidates = dirs.chain(files.log_dir()).chain([std::env::temp_dir()]);
     let mut first_error = None;
-    for dir in dirs.chain(files.log_dir()).chain([std::env::temp_dir()]).filter(|dir| dir.is_dir())
-    {
+    for dir in candidates.filter(|dir| dir.is_dir()) {
         let path = dir.join(&name);
         match Save::new(&shared.state, &shared.pins).write_file(&path, |record| record) {
             Ok(()) => return Ok(path),
-            Err(error) => drop(first_error.get_or_insert(error)),
+            Err(error) => {
+                first_error.get_or_insert(error);
+            }
         }
     }
     Err(first_error.unwrap_or_else(|| io::ErrorKind::NotFound.into()))

@@ -307,7 +307,10 @@ impl LeaseClock {
 
     /// Keeps only the leases that are still expired; none if this member no longer leads in `term`.
     pub(super) fn retain_due(&self, term: u64, ids: &mut Vec<i64>) {
-        let Some(deadlines) = self.deadlines.of_term(term) else { return ids.clear() };
+        let Some(deadlines) = self.deadlines.of_term(term) else {
+            ids.clear();
+            return;
+        };
         let now = self.now();
         ids.retain(|id| deadlines.expiry.is_due(*id, now));
     }

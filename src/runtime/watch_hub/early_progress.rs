@@ -41,10 +41,12 @@ impl EarlyProgress {
         self.0.retain(|stream, request| {
             if request.received_at.elapsed() >= WINDOW || request.sent == NOTIFICATIONS_MAX {
                 return false;
-            } else if watchers.position() <= request.revision {
+            }
+            if watchers.position() <= request.revision {
                 return true;
             }
-            (request.revision, request.sent) = (watchers.position(), request.sent + 1);
+            request.revision = watchers.position();
+            request.sent += 1;
             watchers.notify_caches(*stream)
         });
     }

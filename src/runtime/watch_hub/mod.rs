@@ -663,7 +663,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     if self.streams.is_empty() {
                         self.resume_feed();
                     }
-                    let (stream, header) = (gate.stream, Arc::clone(&self.header));
+                    let stream = gate.stream;
+                    let header = Arc::clone(&self.header);
                     let outbox = StreamOutbox { queue: responses, gate, header };
                     self.watchers.open(stream, outbox.clone());
                     let stream_end =
@@ -718,8 +719,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
                         let at = Instant::now() + interval(&self.config, &mut self.random);
                         self.progress_timers.insert((at, id));
                     }
-                    let history = &self.history;
-                    let (revision, compacted) = (history.revision(), history.compact_revision());
+                    let revision = self.history.revision();
+                    let compacted = self.history.compact_revision();
                     self.watchers.create(id, create, revision, compacted);
                 }
                 Some(RequestUnion::CancelRequest(cancel)) => {
@@ -755,7 +756,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 continue;
             }
             let Some(loaded) = self.load_prev_kvs(&message.changes, may_block) else {
-                (self.postponed, self.needs_blocking_turn) = (Some(message), true);
+                self.postponed = Some(message);
+                self.needs_blocking_turn = true;
                 break false;
             };
             through = message.revision;
@@ -772,8 +774,11 @@ impl<H: History + Send + 'static> WatchHub<H> {
         }
         // Without streams, nobody needs the changes of a gap, and `resume_feed` skips them.
         let has_gap = !self.streams.is_empty() && self.watchers.position() < latest;
-        self.needs_blocking_turn |= has_gap;
-        has_gap && may_block && self.watchers.advance(&self.history)
+        if !has_gap {
+            return false;
+        }
+        self.needs_blocking_turn = true;
+        may_block && self.watchers.advance(&self.history)
     }
 
     /// Reads replaced versions into memory, if a watcher may want them. Watchers that do not get them
@@ -791,7 +796,10 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let cached = PageCacheOnly { history: &self.history, has_missed: Cell::new(false) };
         self.watchers.load_for_live(&mut changes, &cached);
         if cached.has_missed.get() {
-            may_block.then(|| self.watchers.load_for_live(&mut changes, &self.history))?;
+            if !may_block {
+                return None;
+            }
+            self.watchers.load_for_live(&mut changes, &self.history);
         }
         Some(changes.into())
     }

@@ -114,9 +114,13 @@ impl Files {
             let path = dir.join(name);
             check(&path, &mut |expected| {
                 let (file, metadata) = open(&path)?;
-                expected.id.take_if(|_| is_disk_full || name == "conf");
+                if is_disk_full || name == "conf" {
+                    expected.id = None;
+                }
                 // sled fills its free segments with zeros when it is opened again.
-                expected.probe.take_if(|_| is_disk_full && name == "db");
+                if is_disk_full && name == "db" {
+                    expected.probe = None;
+                }
                 expected.check_id(&metadata)?;
                 expected.check_content(&file, metadata.len().min(bytes_max), 0)?;
                 if name == "db" && !is_disk_full {
@@ -140,14 +144,13 @@ impl Files {
             if is_first || is_disk_full {
                 *untrimmed_version_file = Some((revision(), bytes));
             }
-            if is_disk_full || untrimmed_version_file.is_some_and(|(at, _)| revision() > at) {
-                untrimmed_version_file
-                    .take_if(|(at, start_bytes)| revision() > *at && *start_bytes != bytes);
-                (expected.bytes_min, expected.probe) =
-                    (expected.bytes_min.min(1), expected.probe.map(|_| 0));
-                return expected.check_content(&file, bytes.min(1), 0);
-            }
-            expected.check_content(&file, bytes, bytes.saturating_sub(PROBE_BYTES))
+            expected.check_version_file(
+                &file,
+                bytes,
+                untrimmed_version_file,
+                revision,
+                is_disk_full,
+            )
         });
         losses.extend(loss_of(&DiskGenerations::current(member_dir), current));
         losses
@@ -160,7 +163,8 @@ impl Files {
         let number = |text: &str| text.lines().next()?.strip_prefix("ckpt-")?.parse::<u64>().ok();
         if number(&text) > number(&self.current) {
             self.current = text.into_owned();
-            (self.untrimmed_version_file, self.sled_size) = (None, (0, 0));
+            self.untrimmed_version_file = None;
+            self.sled_size = (0, 0);
         } else if text != self.current {
             return Err(Failure::Lost(Loss::Replaced));
         }
@@ -188,10 +192,12 @@ impl From<io::Error> for Failure {
 /// Checks the content of sled's file if that has become smaller. A write after a truncation restores its length, but
 /// not its blocks.
 fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> CheckResult {
-    if (file.len() < *bytes || file.blocks() < *blocks) && SledStorage::has_lost_data(dir) {
+    let has_shrunk = file.len() < *bytes || file.blocks() < *blocks;
+    if has_shrunk && SledStorage::has_lost_data(dir) {
         return Err(Failure::Lost(Loss::Truncated));
     }
-    (*bytes, *blocks) = (file.len(), file.blocks());
+    *bytes = file.len();
+    *blocks = file.blocks();
     Ok(())
 }
 
@@ -219,7 +225,12 @@ impl ExpectedFile {
             file.read_at(&mut read, offset)?;
             Ok(read.iter().any(|byte| *byte != 0))
         };
-        if bytes < self.bytes_min || !self.probe.map_or(Ok(true), has_data)? {
+        if bytes < self.bytes_min {
+            return Err(Failure::Lost(Loss::Truncated));
+        }
+        if let Some(offset) = self.probe
+            && !has_data(offset)?
+        {
             return Err(Failure::Lost(Loss::Truncated));
         }
         self.bytes_min = bytes;
@@ -229,11 +240,40 @@ impl ExpectedFile {
         Ok(())
     }
 
+    /// Checks the content of the version file, whose length is `bytes`. For `untrimmed`, see
+    /// [`Files::untrimmed_version_file`].
+    fn check_version_file(
+        &mut self,
+        file: &File,
+        bytes: u64,
+        untrimmed: &mut Option<(i64, u64)>,
+        revision: &dyn Fn() -> i64,
+        is_disk_full: bool,
+    ) -> CheckResult {
+        let may_be_trimmed =
+            is_disk_full || untrimmed.is_some_and(|(old_revision, _)| revision() > old_revision);
+        if !may_be_trimmed {
+            return self.check_content(file, bytes, bytes.saturating_sub(PROBE_BYTES));
+        }
+        if let Some((old_revision, old_bytes)) = *untrimmed
+            && revision() > old_revision
+            && old_bytes != bytes
+        {
+            *untrimmed = None;
+        }
+        self.bytes_min = self.bytes_min.min(1);
+        if self.probe.is_some() {
+            self.probe = Some(0);
+        }
+        self.check_content(file, bytes.min(1), 0)
+    }
+
     /// The content is checked first, so a segment that counts as removed is still complete.
     fn check_segment(&mut self, segment: &OpenSegment) -> CheckResult {
         // FUSE may not tell the size of a file that was removed.
         if let Ok(open) = segment.file.metadata() {
-            (self.bytes_min, self.probe) = (self.bytes_min.max(segment.bytes), Some(0));
+            self.bytes_min = self.bytes_min.max(segment.bytes);
+            self.probe = Some(0);
             self.id = Some((open.dev(), open.ino()));
             self.check_content(&segment.file, open.len(), 0)?;
         }
