@@ -1,13 +1,14 @@
 //! The thread that applies committed entries. It is the only writer of the state.
 //!
-//! In each turn it takes the waiting entries, decodes them, and applies them under the write lock
-//! for at most about a millisecond. Clients rely on the order of the next steps: first the state is
-//! visible, then watchers are notified, then proposers get their answer.
+//! In each turn, the thread decodes the queued entries and applies them, holding the write lock for about a
+//! millisecond at most. Clients rely on the order of the next steps: first the state becomes visible, then watchers
+//! are notified, then proposers get their responses.
 //!
-//! Between turns it does all other work that changes the state in memory: physical compaction in
-//! small steps, and deltas for the checkpoint.
+//! Between batches, the thread does all other work that changes the state in memory: physical compaction in small
+//! steps, eviction of values that are on disk, and taking deltas for the checkpoint.
 //!
-//! While it sleeps, whoever commits a few short commands applies them too ([`mailbox`]).
+//! While the thread sleeps, the sender of a few short commands applies them itself, which is faster than a wake-up.
+//! This is a *quick turn* ([`mailbox`]).
 
 mod install;
 
@@ -47,8 +48,8 @@ const ENTRIES_PER_LOCK: usize = 256;
 const LOCK_HELD_MAX: Duration = Duration::from_millis(1);
 /// A quick turn checks the permission for at most this many keys of a lease.
 const QUICK_LEASE_KEYS_MAX: usize = 1024;
-/// Applied entries are reported to the raft thread after this time, unless it waits for them. Otherwise it
-/// only frees their memory, which is not worth waking two threads for a few writes.
+/// Delay before the applied index is reported to the raft thread, unless raft is waiting for it. Such a report only
+/// frees the memory of entries, which is not worth waking two threads for a few writes.
 const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Entries of this total size, in bytes, are reported at once.
 const UNREPORTED_BYTES_MAX: usize = 128 << 10;
@@ -69,8 +70,8 @@ pub(crate) struct CompactionPace {
 }
 
 impl CompactionPace {
-    /// The pause after a part of `keys` keys, which follows `before` keys of the same step. The pauses of
-    /// a step add up to `pause`.
+    /// A step is split into parts, with a pause after each. Returns the pause after a part of `keys` keys, when
+    /// earlier parts of the step covered `before` keys. The pauses of a step add up to `pause`.
     fn pause_after(self, before: usize, keys: usize) -> Duration {
         let count = |keys: usize| u32::try_from(keys).unwrap_or(u32::MAX);
         let per_key = (self.pause / count(self.keys_per_step).max(1)).min(PAUSE_PER_KEY_MAX);
@@ -99,7 +100,7 @@ pub(crate) struct ApplyThread {
     pub hashes: HashQueue,
     /// Receives deltas.
     pub checkpointer: Checkpointer,
-    /// Frees the memory of versions that are on disk.
+    /// Evicts values that are on disk from memory.
     pub resident: Resident,
     /// Speed of physical compaction.
     pub pace: CompactionPace,
@@ -107,15 +108,16 @@ pub(crate) struct ApplyThread {
     pub slow_apply: Duration,
 }
 
-/// Work in progress of this thread.
+/// Unfinished work that is carried from one turn to the next.
 #[derive(Default)]
 struct ApplyProgress {
+    /// Committed entries that are not applied yet.
     entries: VecDeque<Entry>,
     /// When the next part of a step of physical compaction is due; `None` when there is nothing to remove.
     compact_at: Option<Instant>,
     /// The physical compaction in progress.
     compaction: Option<PhysicalCompaction>,
-    /// The changes that compaction has examined in this step.
+    /// The number of changes that compaction has examined in the current step.
     examined: usize,
     /// The number of keys that this turn has changed.
     changed: usize,
@@ -128,16 +130,18 @@ struct ApplyProgress {
 /// Progress of a physical compaction.
 struct PhysicalCompaction {
     began: Instant,
+    /// The number of records removed so far.
     records: usize,
 }
 
 /// A decoded entry.
 struct Decoded {
     entry: LogId,
+    /// `None` for an empty entry, such as the one that a new leader appends.
     command: Option<Command>,
-    /// Whether it also changes raft's configuration if it is accepted.
+    /// Whether the entry also changes raft's configuration, provided that the state machine accepts it.
     is_conf_change: bool,
-    /// The size of its data.
+    /// The size of the entry's data.
     bytes: usize,
 }
 
@@ -151,7 +155,7 @@ struct Applied {
     changed: usize,
 }
 
-/// The thread while it runs.
+/// The apply thread with its unfinished work: the [`Worker`] that the mailbox drives.
 pub(crate) struct Running {
     thread: ApplyThread,
     progress: ApplyProgress,
@@ -166,7 +170,7 @@ impl Running {
         thread.take_turn(progress)?;
         let more = !progress.entries.is_empty();
         if !more {
-            // The thread would wake up for this.
+            // The real thread would send this report after `REPORT_DELAY`.
             thread.report_applied(progress);
         }
         Ok(more)
@@ -187,6 +191,8 @@ impl Worker<ApplyTask> for Running {
         self.stop_on_error(turn)
     }
 
+    /// Applies a few cheap entries on the sender's thread. Returns the tasks to the caller if they could block or
+    /// take long, or if earlier entries are still queued.
     fn quick_turn(&mut self, tasks: Vec<ApplyTask>) -> Result<Flow, Vec<ApplyTask>> {
         let Running { thread, progress } = self;
         let [ApplyTask::Entries(entries)] = tasks.as_slice() else { return Err(tasks) };
@@ -221,13 +227,13 @@ impl ApplyThread {
     /// an error.
     pub(crate) fn run(self) {
         let waiters = Arc::clone(&self.shared.waiters);
-        // This drops the inbox, which tells the raft thread that this thread has ended. So the raft
-        // thread answers later callers.
+        // `mailbox::run` drops the inbox at its end. The raft thread then sees that this thread has ended, and
+        // responds to later proposals itself.
         mailbox::run(&self.tasks.mailbox(), Box::new(self.begin()));
         waiters.fail_all(&Error::Stopped);
     }
 
-    /// The thread before its first turn.
+    /// Prepares the thread for its first turn.
     pub(crate) fn begin(self) -> Running {
         // The recovered state may hold versions that a compaction had not removed yet.
         let compact_at = Some(Instant::now() + self.pace.pause);
@@ -235,6 +241,7 @@ impl ApplyThread {
         Running { thread: self, progress }
     }
 
+    /// Applies one batch of queued entries, and then does the background work that is due.
     fn take_turn(&mut self, progress: &mut ApplyProgress) -> Result<Flow, ApplyError> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue
@@ -253,8 +260,8 @@ impl ApplyThread {
         if progress.unreported.is_some_and(|(_, due)| due <= Instant::now()) {
             self.report_applied(progress);
         }
-        // Compact even while entries keep coming, because compacted versions take memory.
-        // Both kinds of work grow with the changes, so that they keep up with any load.
+        // Compact even while entries keep coming, because compacted versions take memory. The budget for compaction
+        // and eviction grows with the number of changed keys, so that both keep up with any load.
         let budget = VERSIONS_PER_STEP + std::mem::take(&mut progress.changed);
         self.compact(progress, budget);
         self.resident.free_some(&self.shared.state, budget);
@@ -269,7 +276,7 @@ impl ApplyThread {
             ApplyTask::Written(written) => self.resident.add(written),
             ApplyTask::Moved(moved) => self.resident.relocate(moved, &self.shared.state),
             ApplyTask::Install(replacement) => {
-                // A later report would be of an entry before the snapshot.
+                // Flush the pending report first: after the installation, its index would be stale.
                 self.report_applied(progress);
                 self.install(*replacement, progress);
             }
@@ -293,7 +300,8 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Reads the values that the commands need into the page cache: see [`NeededValues`].
+    /// Reads the values that the commands need into the page cache, so that applying them does not wait for the
+    /// disk under the write lock. See [`NeededValues`].
     fn prefetch(&self, decoded: &VecDeque<Decoded>) {
         let commands = decoded.iter().filter_map(|decoded| decoded.command.as_ref());
         for Command { request, identity, .. } in commands {
@@ -316,7 +324,8 @@ impl ApplyThread {
         }
     }
 
-    /// Applies entries until there are no more, or until the lock was held for `held_max`.
+    /// Applies entries until none are left or the lock has been held for `held_max`. Then releases the lock, and
+    /// notifies readers, watchers, proposers and raft, in that order.
     fn apply_under_lock(
         &mut self,
         mut state: WriteGuard<'_>,
@@ -350,14 +359,14 @@ impl ApplyThread {
             let header = command.header;
             let op = command.request.as_ref().map(Op::from);
             let changes_before = effects.changes.len();
-            // A revocation can take long, and another member can acknowledge it first. No renewal must
-            // succeed after that.
+            // Drop the lease's deadline before the revocation is applied. Applying can take long, another member
+            // may acknowledge the revocation first, and no renewal may succeed after that.
             if let Some(id) = state.will_revoke(&command) {
                 self.shared.leases.take_note(&[LeaseChange::Revoked(id)], state.lessor());
             }
             let outcome = state.apply(entry, command, &mut effects);
             if let Err(Error::Unreadable(error)) = outcome {
-                // The entry was not applied, and other members can apply it.
+                // The failure is local: other members can apply the entry, so skipping it would diverge.
                 return Err(ApplyError::Unreadable(error));
             }
             rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
@@ -367,6 +376,7 @@ impl ApplyThread {
                 let _ = self.raft.send(input);
             }
             if entry.index <= self.recovered_index {
+                // As in etcd, compactions that are replayed at a start are not hashed again.
                 effects.compactions.clear();
             }
             let now = began.elapsed();
@@ -390,6 +400,7 @@ impl ApplyThread {
         }
         self.warn_if_slow(began.elapsed(), applied.len());
         self.respond_to_proposers(applied, began, progress);
+        // Pending proposals of earlier terms can no longer commit, so their proposers may retry.
         self.shared.waiters.overtake(last.term);
         let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
         progress.unreported = Some((last.index, due));
@@ -407,7 +418,7 @@ impl ApplyThread {
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         self.shared.lease_keys.note(state, effects);
         if effects.members_changed {
-            // Those who are woken read the outline.
+            // Publish the outline first, because the tasks that `set_members` wakes read it.
             state.publish();
             self.shared.published.set_members(state);
         }
@@ -429,7 +440,7 @@ impl ApplyThread {
         }
     }
 
-    /// Tells the raft thread what is applied.
+    /// Reports the applied index to the raft thread, if it has advanced.
     fn report_applied(&self, progress: &mut ApplyProgress) {
         progress.unreported_bytes = 0;
         if let Some((index, _)) = progress.unreported.take() {
@@ -438,7 +449,8 @@ impl ApplyThread {
         }
     }
 
-    /// Sends the results of the commands, whose turn began at `began`, to the proposers.
+    /// Sends each result to its proposer, if that proposer waits on this member, and schedules physical compaction
+    /// after a `Compact` command. `began` is the start of the batch, for tracing.
     fn respond_to_proposers(
         &self,
         applied: Vec<Applied>,
@@ -459,7 +471,7 @@ impl ApplyThread {
         }
     }
 
-    /// Counts like etcd: keys for puts, operations for deletes.
+    /// Updates the metrics of applied commands. As in etcd, puts are counted by key, and deletes by operation.
     fn record_metrics(&self, applied: &[Applied], effects: &Effects, last: LogId) {
         let metrics = &self.shared.metrics;
         metrics.server_proposals_applied_total.set(last.index as i64);
@@ -566,14 +578,13 @@ impl PhysicalCompaction {
 /// Why a committed entry cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApplyError {
-    /// It is not a valid command. The log's checksum is correct, so another program or a newer version
-    /// wrote the entry.
+    /// The entry is not a valid command. Its checksum is correct, so another program or a newer version wrote it.
     #[error(
         "entry {index} of the raft log is not a command that this version can decode ({error}); \
          start the version that wrote it, or restore from a snapshot"
     )]
     Corrupt { index: u64, error: Unknown },
-    /// It needs a value that cannot be read from disk.
+    /// The entry needs a value that cannot be read from disk.
     #[error("{0}")]
     Unreadable(String),
 }
@@ -587,7 +598,8 @@ fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
     Ok(Decoded { entry: log_id, command, is_conf_change, bytes: entry.data.len() })
 }
 
-/// Decodes entries if they are few, and applying them takes microseconds and reads nothing from disk.
+/// Decodes entries for a quick turn. Returns `None` unless they are few and small, and applying them takes only
+/// microseconds and no disk read.
 fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
     let is_quick =
         |decoded: &Decoded| match decoded.command.as_ref().map(|command| &command.request) {
@@ -605,7 +617,8 @@ fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
     entries.iter().map(|entry| decode(entry).ok().filter(is_quick)).collect()
 }
 
-/// Whether the permission for a put could be checked for each key of a large lease.
+/// Whether authorizing these commands may be too slow for a quick turn: a put with a lease needs permission for
+/// every key of that lease.
 fn may_check_many_keys(state: &StateMachine, decoded: &VecDeque<Decoded>) -> bool {
     if !state.auth().is_enabled() {
         return false;

@@ -19,9 +19,9 @@ use crate::state::StateMachine;
 const DIRTY_AGE_MAX: Duration = Duration::from_secs(1);
 /// Changes of this size are written without waiting for that age.
 const DIRTY_BYTES_SOON: usize = 4 * 1024 * 1024;
-/// Entries of this size cause a snapshot before `--snapshot-count` does. A start checks the whole log.
-/// The log is truncated to where this limit was last reached. After a start, it leaves the newest
-/// 256 MiB. `--snapshot-catchup-entries` or a full disk may leave less.
+/// Entries of this total size trigger a snapshot before `--snapshot-count` does, because a start verifies the whole
+/// log. The log is truncated to where this limit was last reached; a start keeps the newest 256 MiB.
+/// `--snapshot-catchup-entries` or a full disk may leave less.
 const SNAPSHOT_BYTES: usize = 256 * 1024 * 1024;
 /// While there are changes, the apply thread checks this often whether a delta has become due
 /// because a disk is low on space.
@@ -30,9 +30,9 @@ const SHORTAGE_POLL: Duration = Duration::from_millis(100);
 /// after this time.
 const BUSY_RETRY: Duration = Duration::from_millis(10);
 
-/// The entry up to which a starting member truncates its log because of its size: the newest one that
-/// `SNAPSHOT_BYTES` follow. `applied` are the applied entries of the log with their
-/// sizes, oldest first. `None` if there are not that many.
+/// The entry up to which a starting member truncates a large log: the newest entry that is followed by at least
+/// `SNAPSHOT_BYTES` of entries, or `None` if the log is smaller. `applied` yields the applied entries with their
+/// sizes, oldest first.
 pub(crate) fn large_log_id(
     applied: impl DoubleEndedIterator<Item = (LogId, usize)>,
 ) -> Option<LogId> {
@@ -46,7 +46,7 @@ pub(crate) fn large_log_id(
     None
 }
 
-/// See the module documentation.
+/// Decides when a delta is due, and sends it to the checkpoint thread.
 pub(crate) struct Checkpointer {
     tasks: Sender<CheckpointTask>,
     busy: Arc<AtomicBool>,
@@ -54,11 +54,13 @@ pub(crate) struct Checkpointer {
     /// Applied index of the last delta that was a snapshot.
     snapshot_index: u64,
     applied_index: u64,
+    /// Size of the records that have changed since the last delta.
     dirty_bytes: usize,
     /// Size of the deltas since the last snapshot.
     delta_bytes: usize,
     /// Size of the applied entries since the last [`CheckpointReason::LargeLog`].
     entry_bytes: usize,
+    /// Time of the first change since the last delta.
     dirty_since: Option<Instant>,
     shortage: Arc<Shortage>,
 }
@@ -99,7 +101,7 @@ impl Checkpointer {
         }
     }
 
-    /// Counts entries of the log, also those that change nothing, and those from before the start.
+    /// Adds applied entries to the size of the log. Entries that change nothing and recovered entries count too.
     pub(crate) fn count(&mut self, entry_bytes: usize) {
         self.entry_bytes += entry_bytes;
     }
@@ -154,7 +156,7 @@ impl Checkpointer {
         let _ = self.tasks.send(CheckpointTask::Write(delta, reason));
     }
 
-    /// The state was replaced by one whose checkpoint is durable, which counts as a snapshot.
+    /// Resets the counters after the state was replaced. Its checkpoint is durable, and counts as a snapshot.
     pub(crate) fn on_snapshot_installed(&mut self, state: &StateMachine) {
         self.snapshot_index = state.applied().index;
         self.entry_bytes = 0;
@@ -163,6 +165,7 @@ impl Checkpointer {
         self.track_changes(state);
     }
 
+    /// The reason for a delta that is due by size or entry count, regardless of the age of the changes.
     fn reason_now(&self) -> Option<CheckpointReason> {
         let log_bytes = self.delta_bytes.saturating_add(self.dirty_bytes);
         if self.entry_bytes > SNAPSHOT_BYTES {

@@ -38,8 +38,9 @@ const SPACE_POLL: Duration = Duration::from_millis(2);
 /// or has failed elsewhere, and the next start completes the installation.
 pub(crate) struct Installing {
     snapshot_id: LogId,
-    /// The data for the log thread, until it is sent.
+    /// The hard state and the write number for the log thread; `None` once they are sent.
     log: Option<(HardState, u64)>,
+    /// Signalled when the other thread has finished the current step.
     pub(crate) wait: Receiver<()>,
     done: oneshot::Sender<()>,
 }
@@ -122,7 +123,7 @@ impl CheckpointThread {
                 term = snapshot_id.term,
                 "installed snapshot"
             );
-            // The sender may have gone.
+            // The caller may have gone.
             let _ = done.send(());
             return None;
         };
@@ -182,7 +183,7 @@ impl CheckpointThread {
         let layout = self.current_sled_limit().layout_for(received_snapshot.counted_bytes());
         let mut next = self.generations.begin(layout)?;
         let Identity { cluster_id, member_id } = self.shared.identity;
-        // The space that was required is an estimate.
+        // `has_room` only estimates, so abort if the free space falls below the log's reserve.
         let reserve_bytes =
             space::reserve_bytes_at(self.directory.as_deref(), received_snapshot.stored_bytes());
         let spare_bytes = space::log_spare_bytes(reserve_bytes);
@@ -218,8 +219,8 @@ impl CheckpointThread {
             .is_none_or(|at| space::has_room_for_snapshot(at, received_snapshot.space_needed(0)))
     }
 
-    /// Waits until the disk may have space. Raft has already decided to install the snapshot, so
-    /// the member cannot continue without it. Returns `false` when the server stops.
+    /// Reports the lack of disk space, and backs off before a retry. Raft has already accepted the snapshot, so the
+    /// member cannot continue without it. Returns `false` when the server stops.
     fn wait_for_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
         if !self.shared.shortage.set_checkpoint_waits(true) {
             tracing::error!(

@@ -14,11 +14,12 @@ use crate::snapshot::records;
 use crate::state::Delta;
 use crate::storage::{Layout, SledLimit, StorageError, counted_bytes};
 
-/// For this time after a store has returned to sled, its compacted versions count for the next return.
+/// Hysteresis: for this long after a store has moved back to sled, compacted versions count against another move
+/// back.
 const RETURN_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 impl CheckpointThread {
-    /// The limit with the disk space that is free now.
+    /// The sled limit, adjusted to the free disk space.
     pub(super) fn current_sled_limit(&self) -> SledLimit {
         self.sled_limit.on_disk(self.directory.as_deref())
     }
@@ -34,7 +35,7 @@ impl CheckpointThread {
         usage.has_overflowed || self.current_sled_limit().is_exceeded(usage, more_bytes)
     }
 
-    /// The layout for a rewrite with so many bytes of records.
+    /// Chooses the layout of a new checkpoint with `kept_bytes` of records.
     pub(super) fn next_layout(&self, kept_bytes: u64) -> Layout {
         // Without a storage, the disk was full or damaged.
         let Some(storage) = &self.storage else { return Layout::File };
@@ -53,7 +54,7 @@ impl CheckpointThread {
         }
     }
 
-    /// Notes the layout of the checkpoint that is about to replace the present one.
+    /// Records the time if the switch to a checkpoint with layout `next` moves the versions back to sled.
     pub(super) fn note_next_layout(&mut self, next: Layout) {
         let is_in_file =
             self.storage.as_ref().is_some_and(|storage| storage.usage().layout == Layout::File);
@@ -65,7 +66,8 @@ impl CheckpointThread {
     /// If this delta would exceed the limit, moves all versions to the version file of a new checkpoint, which then
     /// includes the delta. Returns whether it has done that.
     ///
-    /// The limit keeps this short. A rewrite in the background would write each later delta to both checkpoints.
+    /// The rewrite is synchronous, and the sled limit bounds its duration. A background rewrite would write each
+    /// later delta to both checkpoints.
     pub(super) fn move_to_file_at_limit(&mut self, delta: &Delta) -> Result<bool, StorageError> {
         if self.rewrite.is_some() || !self.overflows_with(delta) {
             return Ok(false);
@@ -75,13 +77,14 @@ impl CheckpointThread {
         if storage.usage().has_overflowed {
             return Ok(false);
         }
-        // This makes the rewrite choose the version file. If it has no space, the delta goes to the version file of
-        // the present checkpoint.
+        // The overflow makes the rewrite choose the version file. Without space for a rewrite, the delta goes to
+        // the version file of the current checkpoint.
         storage.overflow();
         Ok(self.try_rewrite_now()?.is_ok())
     }
 
-    /// Begins the rewrite that follows an overflow. Without space for it, the next delta tries again.
+    /// If new versions have overflowed to the version file, begins a rewrite that moves the older ones there too.
+    /// Without disk space, the next delta retries.
     pub(super) fn begin_rewrite_after_overflow(&mut self) -> Result<(), StorageError> {
         let has_overflowed =
             self.storage.as_ref().is_some_and(|storage| storage.usage().has_overflowed);

@@ -1,7 +1,7 @@
 //! Checkpoints: writes the state in memory to the store in the background.
 //!
-//! The log holds everything that clients were told. A checkpoint only shortens the replay at the
-//! next start, so no request waits for one, and it is written in large steps:
+//! The log holds every acknowledged write. A checkpoint only shortens the replay at the next start, so no request
+//! waits for one. Changes are written in large batches, called *deltas*:
 //!
 //! ```text
 //! apply thread ── delta (all changes up to index A) ──▶ checkpoint thread
@@ -11,8 +11,12 @@
 //! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
 //! ```
 //!
-//! When a delta would leave too much unneeded data in the checkpoint, the whole state, including
-//! the delta, is written to a new checkpoint, and the old one is deleted: see `rewrite`.
+//! When a delta would leave too much compacted data in the checkpoint, the whole state, including the delta, is
+//! written to a new checkpoint, and the old one is deleted: see `rewrite`.
+//!
+//! A *snapshot*, in the sense of `--snapshot-count`, is a delta after which the log is truncated. A snapshot is due
+//! after that many entries, or after 256 MiB of entries. At shutdown, the last changes are written too if the
+//! versions are in sled.
 //!
 //! Invariants:
 //! * The head is written in one batch with all data other than versions. After a crash before that batch, the versions
@@ -57,7 +61,7 @@ use crate::state::Delta;
 use crate::storage::{Generations, SledLimit, Storage, StorageError};
 use crate::values::KvFile;
 
-/// Pause before writing to a full store again.
+/// Backoff before a write to a full disk is retried.
 pub(crate) const FULL_RETRY: Duration = Duration::from_secs(1);
 /// While versions may be read from the files of earlier checkpoints, the thread checks this often
 /// whether their space can be freed.
@@ -71,13 +75,13 @@ const DAMAGE_POLL: Duration = Duration::from_secs(1);
 
 /// Everything the checkpoint thread works with.
 pub(crate) struct CheckpointThread {
-    /// The store. `None` while there is no writable store, because its disk was full or it loses writes.
+    /// The current checkpoint. `None` after it was closed because its disk was full or it is damaged.
     pub storage: Option<Box<dyn Storage>>,
-    /// Creates the next store.
+    /// Creates, switches and deletes checkpoints.
     pub generations: Box<dyn Generations>,
-    /// How much may be in sled, if the disk has room for that.
+    /// The size above which versions move from sled to the version file. Low disk space reduces the limit.
     pub sled_limit: SledLimit,
-    /// When a rewrite has last moved the versions from the version file to sled.
+    /// When a rewrite last moved the versions from the version file back to sled.
     pub returned_to_sled_at: Option<Instant>,
     /// The member's shared data. While the apply thread runs, this thread only reads the state.
     pub shared: MemberHandles,
@@ -85,7 +89,7 @@ pub(crate) struct CheckpointThread {
     pub tasks: Receiver<CheckpointTask>,
     /// Tells the log thread which entries it can delete.
     pub log: Sender<LogTask>,
-    /// Replaces the state.
+    /// Sends installed snapshots and the disk locations of versions to the apply thread.
     pub apply: Mailbox<ApplyTask>,
     /// The applied index of the checkpoint on disk.
     pub durable_index: u64,
@@ -104,13 +108,12 @@ pub(crate) struct CheckpointThread {
     pub full_retry: Duration,
     /// Whether compaction removed data since the last rewrite, while the disk was short of space.
     pub has_compacted: bool,
-    /// Whether a rewrite sorts old versions by key. Values may compress much better in one order, so after a
-    /// rewrite that has filled the disk, the next one tries the other.
+    /// Whether a rewrite sorts old versions by key instead of by revision. Values may compress much better in one
+    /// order, so after a rewrite has filled the disk, the retry uses the other order.
     pub sorts: bool,
     /// `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
-    /// Snapshots that the log still reaches back to, oldest first. The log is truncated at one of
-    /// them.
+    /// Snapshots whose entries are still in the log, oldest first. The log is only truncated at one of them.
     pub snapshots: VecDeque<LogId>,
     /// The index of the last snapshot that was installed or taken for [`CheckpointReason::LargeLog`];
     /// after a start, that of [`large_log_id`]. The next snapshot for that reason removes the
@@ -142,6 +145,7 @@ impl CheckpointThread {
                 return Ok(());
             }
             let has_more_to_verify = self.verify_some()?;
+            // Wait for a task, but only until the most urgent background work is due.
             let task = match pending.deferred.pop_front() {
                 Some(task) => Ok(task),
                 None if self.rewrite.is_some() => self.tasks.recv_timeout(Duration::ZERO),
@@ -156,7 +160,8 @@ impl CheckpointThread {
         }
     }
 
-    /// Handles one task, and writes the waiting delta if there is space.
+    /// Handles one task or a timeout. Then frees space of retired files, tries to write the pending delta, and
+    /// continues the rewrite in progress.
     pub(crate) fn turn(
         &mut self,
         task: Result<CheckpointTask, RecvTimeoutError>,
@@ -172,6 +177,7 @@ impl CheckpointThread {
                 self.defragment_coalesced(done, &mut pending.deferred)?;
             }
             Ok(CheckpointTask::Install(install)) => {
+                // The snapshot makes a rewrite obsolete. Its callers are served after the installation.
                 pending
                     .deferred
                     .extend(self.cancel_rewrite().into_iter().map(CheckpointTask::Rewrite));
@@ -203,14 +209,15 @@ impl CheckpointThread {
         Ok(Flow::Continue)
     }
 
-    /// The log may lack the last applied entries after a crash. A start then continues from the
-    /// checkpoint as from an installed snapshot, instead of reporting a damaged log.
+    /// Sets the `installed` flag if the delta includes entries that the local log has not synced yet. If a crash
+    /// loses those entries, recovery treats the checkpoint as an installed snapshot instead of reporting a damaged
+    /// log.
     fn set_installed_if_ahead_of_log(&self, delta: &mut Delta) {
         delta.head.installed = self.shared.published.is_ahead_of_log(delta.head.applied_index);
     }
 
-    /// Rewrites the checkpoint once for all waiting callers, even if other tasks are queued between
-    /// their requests. The other tasks are left in `deferred`, in order.
+    /// Serves all queued defragmentation requests with a single rewrite. Other queued tasks are moved to
+    /// `deferred`, in order.
     fn defragment_coalesced(
         &mut self,
         first: oneshot::Sender<Result<(), Error>>,
@@ -231,8 +238,9 @@ impl CheckpointThread {
         self.defragment(waiting)
     }
 
-    /// Writes a delta if there is space for it; returns `false` if not. No data is lost in the
-    /// meantime: the log holds what the checkpoint lacks, and writes that need space are refused.
+    /// Makes a delta durable, and truncates the log if the delta is a snapshot. Returns `false` if the caller must
+    /// retry, usually for lack of disk space. No data is lost meanwhile: the log holds the changes, and writes that
+    /// need space are rejected.
     fn write(&mut self, waiting: &WaitingDelta) -> Result<bool, StorageError> {
         let WaitingDelta { delta, reason, since } = waiting;
         // Either the checkpoint was rewritten while the delta waited and now includes it, or a
@@ -240,7 +248,7 @@ impl CheckpointThread {
         let is_superseded = delta.head.applied_index < self.durable_index;
         let delta_bytes = records::new_bytes(delta, self.durable_revision);
         if !is_superseded && !self.try_write_delta(delta, delta_bytes)? {
-            // The delta may wait for a rewrite instead of space.
+            // Report a shortage once, and not if the delta only waits for the rewrite of an unusable store.
             let waits_for_rewrite =
                 self.storage.is_none() && !self.reopen && self.rewrite.is_some();
             if !waits_for_rewrite && !self.shared.shortage.set_checkpoint_waits(true) {
@@ -269,8 +277,8 @@ impl CheckpointThread {
         Ok(true)
     }
 
-    /// Appends a delta to the checkpoint, or rewrites the checkpoint including it. `delta_bytes` is
-    /// the size of the delta's records that the checkpoint lacks.
+    /// Appends a delta to the checkpoint, or rewrites the checkpoint including it. Returns whether the delta is
+    /// durable. `delta_bytes` is the size of the delta's records that the checkpoint lacks.
     fn try_write_delta(&mut self, delta: &Delta, delta_bytes: u64) -> Result<bool, StorageError> {
         // A complete rewrite includes the delta, so the delta is not written separately.
         let is_rewrite_due = self.is_worth_rewriting(delta_bytes, self.overflows_with(delta))?;
@@ -286,9 +294,9 @@ impl CheckpointThread {
         if fits && self.try_reopen_storage()? {
             return self.append_delta(delta, delta_bytes);
         }
-        // The state includes this delta. Compaction may have left so little data that
-        // a complete new checkpoint fits although the delta does not fit beside the old data.
-        // A rewrite in progress may end before this delta, which then waits for the next turn.
+        // The delta cannot be appended. After a compaction, a whole new checkpoint may still fit, and would include
+        // the delta. Skip that if it was tried above, or if a rewrite is in progress: that rewrite may not include
+        // the delta, which is retried in the next turn.
         if is_rewrite_due || self.rewrite.is_some() {
             return Ok(false);
         }
@@ -307,7 +315,7 @@ impl CheckpointThread {
         match records::write(storage, delta, self.durable_revision) {
             Ok(written) => {
                 if !written.is_empty() {
-                    // Without the apply thread, nobody needs these places.
+                    // If the apply thread has ended, the locations are not needed.
                     let _ = self.apply.send(ApplyTask::Written(written));
                 }
                 // Rewrites are not measured: they take longer by design and would look like a
@@ -335,7 +343,8 @@ impl CheckpointThread {
                 if self.storage.is_none() {
                     return Ok(false);
                 }
-                // An earlier rewrite has ended before this delta. Without one, the next call does not get here.
+                // A rewrite that was already in progress has completed without this delta, so retry. The recursion
+                // ends, because any new rewrite includes the delta.
                 let delta_bytes = records::new_bytes(delta, self.durable_revision);
                 self.try_write_delta(delta, delta_bytes)
             }
@@ -343,8 +352,8 @@ impl CheckpointThread {
         }
     }
 
-    /// The store filled the disk and cannot be used any more. It is reopened when there is space,
-    /// if that is safe.
+    /// Closes a store that has filled the disk and is unusable. The store is reopened when there is space, if that
+    /// is safe.
     fn close_full_storage(&mut self, error: &StorageError) {
         tracing::error!(
             %error,
@@ -356,8 +365,8 @@ impl CheckpointThread {
         }
     }
 
-    /// Whether there is a usable store, reopening the one that filled the disk if necessary. It
-    /// holds all earlier deltas durably.
+    /// Reopens the store if it was closed on a full disk; all earlier deltas are durable in it. Returns whether a
+    /// store is open.
     fn try_reopen_storage(&mut self) -> Result<bool, StorageError> {
         if self.storage.is_none() && self.reopen {
             match self.generations.reopen() {
@@ -378,7 +387,7 @@ impl CheckpointThread {
         Ok(self.storage.is_some())
     }
 
-    /// Reports that the delta is durable.
+    /// Logs that a delta is durable, and updates the metrics.
     fn report_durable(
         &mut self,
         delta: &Delta,
@@ -439,11 +448,13 @@ impl CheckpointThread {
         records_bytes.saturating_mul(STORE_BYTES_PER_BYTE).saturating_add(spare_bytes)
     }
 
+    /// The disk space that is kept in reserve at the current data size.
     fn reserve_bytes(&self) -> u64 {
         let data_bytes = self.shared.published.size_bytes();
         space::reserve_bytes_at(self.directory.as_deref(), data_bytes)
     }
 
+    /// Whether the checkpoint's disk has `bytes` free. Also true if the free space is unknown.
     fn has_free_space(&self, bytes: u64) -> bool {
         let free = self.directory.as_deref().and_then(space::free_bytes);
         free.is_none_or(|free| free >= bytes)

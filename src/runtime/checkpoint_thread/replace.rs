@@ -1,16 +1,15 @@
-//! Finds out that the checkpoint is outdated or damaged, and rewrites it. The member serves meanwhile.
+//! Detects an outdated or damaged checkpoint, and rewrites it while the member keeps serving.
 //!
-//! A rewrite reads exactly the versions that clients can still read. So damage in compacted versions
-//! disappears with it, and so does damage in sled, whose data is in memory. Other damage ends it with an error that
-//! stops the member.
+//! A rewrite reads only the versions that clients can still read. So it repairs damage in compacted versions, and
+//! damage in sled, whose data is also in memory. Any other damage fails the rewrite and stops the member.
 
 use super::CheckpointThread;
 use crate::snapshot::records;
 use crate::storage::StorageError;
 
 impl CheckpointThread {
-    /// After a start, rewrites a checkpoint that loses writes, has an earlier format or no index, or has its
-    /// versions in the wrong place for its size.
+    /// At startup, rewrites a checkpoint that would lose new writes, has an older format or no index, or has the
+    /// wrong layout for its size.
     pub(crate) fn convert(&mut self) -> Result<(), StorageError> {
         let Some(storage) = &self.storage else { return Ok(()) };
         let usage = storage.usage();
@@ -38,8 +37,8 @@ impl CheckpointThread {
         Ok(())
     }
 
-    /// Handles damage that a write has found: sled reads evicted pages again. The state has all that sled had, so a
-    /// rewrite loses nothing.
+    /// Handles damage that a write has found when sled reloaded an evicted page. All of sled's data is also in
+    /// memory, so a rewrite loses nothing.
     pub(super) fn replace_damaged(&mut self, error: &StorageError) -> Result<(), StorageError> {
         tracing::warn!(
             %error,
@@ -48,9 +47,9 @@ impl CheckpointThread {
         self.replace_unusable()
     }
 
-    /// Rewrites the checkpoint, or begins that, and writes nothing more to the present one.
+    /// Starts a rewrite, and closes the unusable store so that nothing more is written to it.
     fn replace_unusable(&mut self) -> Result<(), StorageError> {
-        // Without space, the deltas wait, and each of them tries again.
+        // Without disk space, the pending delta retries the rewrite.
         self.rewrite_now_or_begin()?;
         let is_unusable = self.storage.as_ref().is_some_and(|storage| !storage.is_usable());
         if is_unusable && let Some(storage) = self.storage.take() {
@@ -75,7 +74,8 @@ impl CheckpointThread {
              has only compacted versions, and stops otherwise. Check the disk"
         );
         if !self.rewrite_now_or_begin()? && self.rewrite.is_none() {
-            // There is no space for a rewrite, so the versions are only read.
+            // There is no space for a rewrite. Read all live versions instead, to find out whether the damage
+            // affects one.
             let (_, mut records) = records::snapshot(&self.shared.state, &self.shared.pins);
             let is_running = |_: &_| !*self.shared.published.stopped.borrow();
             records.by_ref().take_while(is_running).for_each(drop);

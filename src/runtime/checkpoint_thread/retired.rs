@@ -1,19 +1,19 @@
 //! The version files of earlier checkpoints.
 //!
-//! The state refers to versions in the checkpoint's version file. When another checkpoint replaces the
-//! current one, the old file loses its name, but is still read:
+//! The state refers to versions in the checkpoint's version file. When another checkpoint replaces the current one,
+//! the old file is *retired*: unlinked, but still open and read.
 //!
 //! ```text
 //! 1  switch to the new checkpoint     versions are read from the old file
-//! 2  tell the apply thread the new places, in revision order, or the values that are now in sled
+//! 2  tell the apply thread the new locations, in revision order, or the values that are now in sled
 //! 3  nothing refers to the old file   its space is freed, in steps
 //! ```
 //!
 //! Versions that were compacted are not in the new file. They refer to the old one until they are
 //! removed from the state.
 //!
-//! Each step of freeing delays the writes that meet it. So while clients write and nobody needs the space, a
-//! long pause follows each step ([`ReclaimPacer`]).
+//! Each truncation step delays concurrent writes. So while clients write and the space is not needed, a long pause
+//! follows each step ([`ReclaimPacer`]).
 //!
 //! A file that still has a name is only closed. It may be a hard link of the operator, or the hidden name
 //! that NFS and FUSE give a removed file until it is closed.
@@ -34,21 +34,21 @@ use crate::runtime::resident::{Moved, VERSIONS_PER_STEP, Waiting};
 use crate::snapshot::records::{self, RecoverError};
 use crate::storage::{Storage, StorageError};
 
-/// Maximum messages with new places that wait for the apply thread.
+/// Maximum messages with new locations that are in flight to the apply thread.
 const MOVED_WAITING_MAX: usize = 4;
-/// While so many wait, this thread checks again after this time.
+/// Poll interval while that limit is reached.
 const MOVED_POLL: Duration = Duration::from_millis(1);
 /// A turn frees space for this long. The next one continues, so that deltas need not wait.
 const FREEING_MAX: Duration = Duration::from_millis(100);
-/// A pause lasts this many times as long as the step before it, so that a hundredth of the writes meet a step.
+/// Ratio of a pause to the preceding step, so that only 1% of the writes coincide with a step.
 const PAUSE_FACTOR: u32 = 100;
 /// Limit of a pause. Clients also count as writing for this time after their last write.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Decides when the next step of freeing is due.
+/// Paces the truncation of retired files.
 #[derive(Default)]
 pub(super) struct ReclaimPacer {
-    /// Whether a client has asked for the space, with a defragmentation.
+    /// Whether the space is needed now, for a defragmentation or a snapshot from the leader.
     pub(super) is_urgent: bool,
     /// The last commit index that was seen, and since when.
     committed: Option<(u64, Instant)>,
@@ -56,12 +56,12 @@ pub(super) struct ReclaimPacer {
 }
 
 impl ReclaimPacer {
-    /// Frees without pauses.
+    /// Creates a pacer that never pauses.
     pub(super) fn urgent() -> ReclaimPacer {
         ReclaimPacer { is_urgent: true, ..ReclaimPacer::default() }
     }
 
-    /// Whether the commit index has changed lately.
+    /// Records the commit index, and returns whether it has changed within [`PAUSE_MAX`].
     fn has_writes(&mut self, committed: u64, now: Instant) -> bool {
         let changed_at = match self.committed {
             Some((seen, since)) if seen == committed => since,
@@ -71,8 +71,8 @@ impl ReclaimPacer {
         now < changed_at + PAUSE_MAX
     }
 
-    /// Frees space of `file` until `until`. With `is_throttled`, does one step, or none during a pause. Returns
-    /// whether more is left.
+    /// Truncates `file` in steps until the deadline `until`. If `is_throttled`, does one step, or none during a
+    /// pause. Returns whether data is left.
     fn free(&mut self, file: &File, is_throttled: bool, until: Instant) -> io::Result<bool> {
         let began = Instant::now();
         if is_throttled && self.paused_until.is_some_and(|until| began < until) {
@@ -88,7 +88,7 @@ impl ReclaimPacer {
 }
 
 impl CheckpointThread {
-    /// Uses another checkpoint from now on.
+    /// Replaces the open store with `next`, and retires the old version file.
     pub(super) fn replace_storage(&mut self, next: Box<dyn Storage>) {
         let old = self.storage.replace(next);
         self.retired.extend(old.and_then(|old| old.kv_file()).or(self.closed_file.take()));
@@ -104,6 +104,7 @@ impl CheckpointThread {
         let waiting = Arc::new(AtomicUsize::new(0));
         let mut versions = Vec::new();
         let mut is_first = true;
+        // Sends a batch, with backpressure from the apply thread. Breaks if the member stops.
         let mut send = |versions: Vec<_>| {
             let moved = Moved { versions, is_first, waiting: Waiting::new(&waiting) };
             is_first = false;
@@ -148,7 +149,8 @@ impl CheckpointThread {
             return false;
         }
         let now = Instant::now();
-        // With pauses this takes minutes. Neither the next rewrite nor other programs must lack space then.
+        // Throttled truncation takes minutes, so it is used only if the disk has enough space for the next rewrite
+        // and for other programs meanwhile.
         let held_bytes: u64 = self.retired.iter().flat_map(|file| file.file().size_bytes()).sum();
         let is_throttled = pacer.has_writes(self.shared.published.committed(), now)
             && !pacer.is_urgent
@@ -162,16 +164,17 @@ impl CheckpointThread {
             if Arc::strong_count(file) > 1 {
                 return true;
             }
-            // After an error, closing the file frees its space.
             let Some(file) = file.file().on_disk() else {
                 // A simulated file is emptied too, so that a reader that was overlooked fails.
                 let _ = file.file().set_len(0);
                 return false;
             };
+            // A file that is still linked, or cannot be truncated, is just closed.
             let is_unlinked = file.metadata().is_ok_and(|metadata| metadata.nlink() == 0);
             is_unlinked && pacer.free(file, is_throttled, now + FREEING_MAX).unwrap_or(false)
         });
-        // An open file may have kept its directory. The end of a rewrite removes that too.
+        // An open file may have prevented the removal of its directory, so retry. During a rewrite, `discard` would
+        // delete the new checkpoint; the end of the rewrite cleans up instead.
         if self.retired.len() < count_before && self.rewrite.is_none() {
             self.generations.discard();
         }

@@ -1,8 +1,11 @@
 //! Rewrites the checkpoint without compacted data: decides when, and writes the whole state to the
 //! next checkpoint. The old one stays in use until the new one is complete and durable.
 //!
-//! Much data takes minutes, and its changes meanwhile would not fit into memory. So it is written in
+//! A large rewrite takes minutes, and the changes of that time would not fit into memory. So the rewrite runs in
 //! steps. Between them, deltas go to the old checkpoint as usual, and the new one catches up at the end.
+//!
+//! In the version file, versions below the compact revision are sorted by key, in runs of [`RUN_BYTES`]. A rewrite
+//! yields the processor often and pauses ([`Throttle`]), to keep the latency of requests low.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -18,8 +21,8 @@ use crate::state::Delta;
 use crate::storage::{Storage, StorageError};
 use crate::values::RUN_BYTES;
 
-/// Maximum steps per delta for counting the needed data: a million changes to be removed, about a
-/// tenth of a second. If there are more, the checkpoint is rewritten later.
+/// Limits the scan that measures the live data for each delta, to a million compacted changes or about 100 ms. If
+/// there are more, the checkpoint is rewritten later.
 const KEPT_STEPS_MAX: usize = 256;
 /// A rewrite pauses after this many bytes of records.
 const PACE_BYTES: usize = 512 << 10;
@@ -32,14 +35,16 @@ const STEP_DIVISOR: u64 = 8;
 
 /// The caller of a defragmentation.
 type Caller = oneshot::Sender<Result<(), Error>>;
-/// A fatal error, or else whether the rewrite was possible.
+/// The outer error is fatal. The inner error means too little disk space, and is returned to clients.
 type RewriteResult = Result<Result<(), Error>, StorageError>;
 
 /// A rewrite in progress.
 pub(crate) struct Rewrite {
+    /// The new checkpoint.
     next: Box<dyn Storage>,
+    /// The versions that remain to be copied.
     records: Records,
-    /// The state without its records, as of the last of `records`.
+    /// Everything but the versions (head, leases and so on), as of the last record of `records`.
     metadata: Delta,
     written_bytes: u64,
     /// The size of the deltas since the last step.
@@ -71,9 +76,9 @@ impl CheckpointThread {
         Ok(())
     }
 
-    /// Writes the whole state to a new checkpoint, switches to it, and deletes the old one. Refused
-    /// if it would leave the log without space. Then, and after an error, the old checkpoint stays
-    /// in use.
+    /// Runs a rewrite to completion: writes the whole state to a new checkpoint, switches to it, and deletes the
+    /// old one. The rewrite is rejected if it would leave the log without space. After a rejection or an error, the
+    /// old checkpoint stays in use.
     pub(super) fn try_rewrite_now(&mut self) -> RewriteResult {
         if let Err(refused) = self.begin_rewrite()? {
             return Ok(Err(refused));
@@ -85,8 +90,8 @@ impl CheckpointThread {
         }
     }
 
-    /// Rewrites little data at once. For more, begins a rewrite that the next turns continue. Does
-    /// nothing without space. Returns whether the checkpoint was rewritten.
+    /// Rewrites a small checkpoint synchronously. For a large one, begins a rewrite that later turns continue. Does
+    /// nothing without disk space. Returns whether the rewrite is complete.
     pub(super) fn rewrite_now_or_begin(&mut self) -> Result<bool, StorageError> {
         let kept_bytes = records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX);
         if kept_bytes > space::rewrite_floor_bytes(None) {
@@ -95,9 +100,9 @@ impl CheckpointThread {
         Ok(self.try_rewrite_now()?.is_ok())
     }
 
-    /// Rewrites the checkpoint, and answers the callers then.
+    /// Starts a rewrite or joins the one in progress. The callers get their response when it ends.
     pub(super) fn defragment(&mut self, mut callers: Vec<Caller>) -> Result<(), StorageError> {
-        // A late rewrite would not free the space of the last compaction.
+        // Restart a rewrite that would not free the space of the last compaction.
         if self.rewrite.as_ref().is_some_and(|rewrite| self.predates_compaction(rewrite)) {
             callers.extend(self.cancel_rewrite());
         }
@@ -127,6 +132,7 @@ impl CheckpointThread {
         callers
     }
 
+    /// Sends the result of a rewrite to the clients that requested a defragmentation.
     fn respond(&self, callers: Vec<Caller>, took: Duration, result: &Result<(), Error>) {
         if !callers.is_empty() {
             self.shared.metrics.disk_defrag_inflight.set(0);
@@ -174,7 +180,7 @@ impl CheckpointThread {
         Ok(Ok(()))
     }
 
-    /// Does a step of the rewrite in progress. Returns its result if that was the last one.
+    /// Runs one step of the rewrite in progress. Returns the result if the rewrite has ended.
     pub(super) fn continue_rewrite(&mut self) -> Result<Option<Result<(), Error>>, StorageError> {
         let Some(mut rewrite) = self.rewrite.take() else { return Ok(None) };
         let result = match self.write_step(&mut rewrite) {
@@ -193,7 +199,7 @@ impl CheckpointThread {
                 self.sorts = true;
                 Ok(())
             }
-            // The version that cannot be read may be compacted by now.
+            // The unreadable version may have been compacted since the rewrite began, so start over.
             Err(StorageError::Read(_)) if self.predates_compaction(&rewrite) => {
                 drop((rewrite.next, rewrite.records));
                 self.generations.discard();
@@ -213,7 +219,7 @@ impl CheckpointThread {
         Ok(Some(result))
     }
 
-    /// Removes the new checkpoint if it filled the disk. Other errors are fatal.
+    /// Cleans up after a failed rewrite. A full disk only rejects the rewrite; other errors are fatal.
     fn abort_rewrite(&mut self, error: StorageError, needed_bytes: u64) -> RewriteResult {
         if !error.is_full() {
             // A repair would keep the incomplete checkpoint as a damaged one.
@@ -232,16 +238,17 @@ impl CheckpointThread {
         Ok(Err(no_space(needed_bytes)))
     }
 
-    /// The space for the records of a new checkpoint. How well they compress is not known, so this
-    /// assumes that they take no more than now. Each step checks the space again.
+    /// Estimates the disk space for the records of a new checkpoint. The compression ratio is unknown, so the
+    /// estimate is capped at their current size on disk, plus unwritten changes. Each step checks the space again.
     fn rewritten_bytes(&self, kept_bytes: u64) -> Result<u64, StorageError> {
         let bytes = space::rewritten_bytes(kept_bytes);
         let Some(storage) = &self.storage else { return Ok(bytes) };
         Ok(bytes.min(storage.size_compressed()?.saturating_add(self.shared.shortage.owed_bytes())))
     }
 
-    /// Whether the checkpoint would take much more space than needed after adding a delta of
-    /// `delta_bytes`. If that `overflows`, a small checkpoint counts too: a rewrite can keep its versions in sled.
+    /// Whether the checkpoint would take much more space than needed after adding a delta of `delta_bytes`. If the
+    /// delta `overflows` the sled limit, no minimum size applies, because a rewrite may let the versions stay in
+    /// sled.
     pub(super) fn is_worth_rewriting(
         &self,
         delta_bytes: u64,
@@ -294,6 +301,7 @@ impl CheckpointThread {
         if self.current_sled_limit().is_exceeded(next.usage(), *grown_bytes) {
             next.overflow();
         }
+        // Copy faster than the deltas add data, so that the rewrite ends under any load.
         let step_bytes =
             space::rewrite_floor_bytes(None) / STEP_DIVISOR + 2 * std::mem::take(grown_bytes);
         let end_bytes = *written_bytes + step_bytes;
@@ -305,6 +313,7 @@ impl CheckpointThread {
         let skips_pause =
             || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
 
+        // First, the versions below the compact revision, in runs that are sorted by key.
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
         let mut runs_left = (step_bytes as usize / run_bytes).max(1);
         let mut has_more_runs = self.sorts;
@@ -317,10 +326,11 @@ impl CheckpointThread {
                 })?;
         }
         if has_more_runs {
-            // The next step writes what did not fill a run.
+            // Carry the unused budget over to the next step, which doubles `grown_bytes`.
             *grown_bytes = end_bytes.saturating_sub(*written_bytes) / 2;
         }
 
+        // After the last run, the remaining versions in revision order.
         let mut is_complete = false;
         let mut step = std::iter::from_fn(|| {
             while !has_more_runs && *written_bytes <= end_bytes && !is_complete {
@@ -372,8 +382,8 @@ fn no_space(needed_bytes: u64) -> Error {
     ))
 }
 
-/// Makes a rewrite pause for as long as it works, so that client requests have the disk and a
-/// processor to themselves half of the time. It does not pause while a delta is late, because the backlog would grow.
+/// Limits a rewrite to a duty cycle of 50%, so that client requests have the disk and a processor to themselves
+/// half of the time. Pauses are skipped while a delta is late, because the backlog would grow.
 struct Throttle {
     bytes: usize,
     since: Instant,
@@ -386,11 +396,12 @@ impl Throttle {
         Throttle { bytes: 0, since: Instant::now(), yielded }
     }
 
+    /// Counts written bytes. After every [`PACE_BYTES`], sleeps for as long as writing them took.
     fn add_and_pause(&mut self, bytes: usize, yielded: Duration, skips_pause: impl Fn() -> bool) {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {
             if !skips_pause() {
-                // Yields are not work, and they are a part of the pause already.
+                // Yielded time is subtracted twice: it was not work, and it already counts as a pause.
                 let paused = yielded.saturating_sub(self.yielded);
                 thread::sleep(self.since.elapsed().saturating_sub(2 * paused).min(PAUSE_MAX));
             }

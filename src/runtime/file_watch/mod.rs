@@ -1,15 +1,15 @@
 //! Stops a member whose files another program removes, replaces or truncates.
 //!
-//! Writes to an open file succeed even if it has lost its name, so the member would go on acknowledging
-//! writes that the next start does not find. A thread therefore checks the files every `INTERVAL`, and
-//! once more when the member stops. After a loss it does this:
+//! Writes to an open file succeed even after it is unlinked, so the member would keep acknowledging writes that the
+//! next start cannot find. A thread therefore checks the files every second, and once more when the member stops.
+//! After a loss, the steps are:
 //!
 //! ```text
 //! stop the raft, log and apply threads ─▶ save the data (see `save`) ─▶ report the fatal error
 //! ```
 //!
-//! The data of a member without fsync is disposable. It is not saved, and a loss does not matter once the
-//! member has stopped.
+//! The data of a member without fsync is disposable: nothing is saved, and the next start is empty
+//! (`startup::disposable`). A loss does not matter once such a member has stopped.
 //!
 //! The thread takes no lock that a write needs for long. `check` says which files it looks at, and how it
 //! tells the member's own changes from those of others.
@@ -38,7 +38,7 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum checks in a row that find different losses, as while a directory is being removed.
 const CONFIRMATIONS_MAX: usize = 10;
 
-/// See the module documentation.
+/// The thread that checks a member's files.
 pub(crate) struct FileWatch {
     files: Files,
     shared: MemberHandles,
@@ -47,7 +47,7 @@ pub(crate) struct FileWatch {
 }
 
 impl FileWatch {
-    /// Notes the files as they are now. The member's threads must not run yet. Blocks.
+    /// Records the current state of the files as the baseline. The member's threads must not run yet. Blocks.
     pub(crate) fn new(
         member_dir: &Path,
         segments: OpenSegments,
@@ -61,8 +61,9 @@ impl FileWatch {
         watch
     }
 
-    /// Runs until `running` is disconnected, which means that the raft, log and apply threads have ended.
-    /// `is_dropped`: nobody waits for the member's end, so its owner may be removing the files.
+    /// Runs until a file is lost or `running` is disconnected, which means that the raft, log and apply threads
+    /// have ended. If `is_dropped` is set, losses are ignored: the owner does not wait for the member to stop, and
+    /// may be removing the files.
     pub(crate) fn run(mut self, running: &Receiver<()>, is_dropped: &AtomicBool) {
         loop {
             let has_ended = running.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
@@ -88,6 +89,7 @@ impl FileWatch {
         self.files.check(&|| state.outline().revision, shortage.is_present())
     }
 
+    /// Returns a loss that two consecutive checks have found.
     fn confirmed_loss(&mut self) -> Option<Loss> {
         let mut before = self.check();
         for _ in 0..CONFIRMATIONS_MAX {
@@ -104,6 +106,7 @@ impl FileWatch {
         None
     }
 
+    /// Stops the member's threads, saves the data unless it is disposable, and raises the fatal error.
     fn stop(mut self, loss: &Loss, running: &Receiver<()>) {
         // An error means that the raft thread has ended.
         let _ = self.raft.send(RaftInput::Stop);
@@ -114,7 +117,7 @@ impl FileWatch {
             "The data was not saved, because --unsafe-no-fsync is set".to_owned()
         } else {
             let mut losses = self.check();
-            // A rewrite of the checkpoint can have hidden this loss meanwhile. It still decides what is saved.
+            // A checkpoint rewrite may have hidden the original loss, but `save` must still take it into account.
             if !losses.contains(loss) {
                 losses.push(loss.clone());
             }

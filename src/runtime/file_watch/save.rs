@@ -14,7 +14,7 @@ use crate::log::OpenSegment;
 use crate::runtime::shared::MemberHandles;
 use crate::snapshot::save::Save;
 
-/// The name of a snapshot file begins with this. The member's ID follows, and then `INFIX`.
+/// Prefix of a snapshot file's name. The member ID and `INFIX` follow.
 const PREFIX: &str = "kvorum-";
 const INFIX: &str = "-revision-";
 
@@ -26,7 +26,8 @@ pub(crate) fn saved_in(dir: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Returns the sentences that say what was saved, and what the operator does next. Blocks.
+/// Restores the removed log segments, or else writes a snapshot file. Returns a message for the operator with the
+/// result and the next step. Blocks.
 pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> String {
     let segments = files.segments.lock().clone();
     let is_removed = |segment: &&OpenSegment| losses.contains(&Loss::Removed(segment.path.clone()));
@@ -54,7 +55,8 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> St
     }
 }
 
-/// Writes the snapshot file into the first directory that takes it. Returns the first error if none does.
+/// Tries to write the snapshot file to the data directory, its parent, the log directory and the temporary
+/// directory, until one write succeeds. Returns the first error if all fail.
 fn save_anywhere(files: &Files, shared: &MemberHandles) -> io::Result<PathBuf> {
     let revision = shared.state.blocking_read().store().revision();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -1,8 +1,8 @@
 //! The deadlines of one term, which can be reached only while this member leads in that term.
 //!
-//! Between two terms of this member, another leader may have renewed a lease, or committed a shorter
-//! remaining TTL for it. The old deadlines know neither. The lease task replaces them, but it may still
-//! wait for a request of the old term when the new one begins. So each access compares the terms.
+//! Between two terms in which this member leads, another leader may have renewed a lease or committed a shorter
+//! remaining TTL, so the old deadlines are stale. The lease task replaces them, but may still be waiting for a
+//! request of the old term when the new term begins. So each access compares the terms.
 
 use std::sync::Arc;
 
@@ -18,10 +18,10 @@ pub(super) struct Deadlines {
     pub(super) is_complete: bool,
 }
 
-/// Access to [`Deadlines`]. It is held briefly, and never across an `await`.
+/// A lock guard for [`Deadlines`]. Hold it briefly, and never across an `await`.
 pub(super) type Guard<'a> = MappedMutexGuard<'a, Deadlines>;
 
-/// See the module documentation.
+/// Guards the deadlines against access in any other term than their own.
 pub(super) struct TermDeadlines {
     published: Arc<Published>,
     /// The deadlines of the last term in which this member has taken over, with that term.
@@ -33,7 +33,7 @@ impl TermDeadlines {
         TermDeadlines { published, latest: Mutex::new(None) }
     }
 
-    /// Begins the deadlines of `term`, without any lease.
+    /// Replaces the deadlines with an empty set for `term`.
     pub(super) fn begin(&self, term: u64, expiry: Expiry) {
         let old = self.latest.lock().replace((term, Deadlines { expiry, is_complete: false }));
         // Freeing many deadlines takes a while, so it happens without the lock.
@@ -53,8 +53,8 @@ impl TermDeadlines {
         Some((term, self.of_term(term)?))
     }
 
-    /// The deadlines of `term`, if this member still leads in it. Work that has waited for something
-    /// continues with this function.
+    /// The deadlines of `term`, if this member still leads in that term. Use this function to resume work after an
+    /// `await`, because the term may have changed.
     pub(super) fn of_term(&self, term: u64) -> Option<Guard<'_>> {
         let is_leading = self.published.leading_term() == Some(term);
         let deadlines = MutexGuard::try_map(self.latest.lock(), |latest| {

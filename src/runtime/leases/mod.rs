@@ -1,13 +1,14 @@
 //! Lease deadlines, kept by the leader.
 //!
-//! Deadlines exist only in the leader's memory, and belong to one term ([`deadlines`]). Keepalives extend
-//! them without writing to the log, and are answered after a confirmation of that term ([`unconfirmed`]).
-//! When a lease expires, the leader proposes to revoke it, and only the applied proposal ends the
-//! lease. Before it proposes that, the leader confirms that it still leads: it may have been
+//! Leases are replicated, but their deadlines exist only in the leader's memory, and belong to one term
+//! ([`deadlines`]). A keepalive extends a deadline without writing to the log, and gets its response after a quorum
+//! has confirmed that term ([`unconfirmed`]). When a lease expires, the leader proposes to revoke it, and only the
+//! applied proposal ends the lease. Before proposing, the leader confirms that it still leads: it may have been
 //! suspended for minutes without noticing (etcd #15247).
 //!
-//! The remaining time of leases that nobody renews is committed from time to time, and before the
-//! leader stops normally. So leases expire even if no leader stays for as long as their TTL.
+//! The remaining TTL of leases that are not renewed is committed periodically, and before the leader stops
+//! gracefully. As in etcd, this is called a *lease checkpoint*. So leases expire even if no leader lasts as long as
+//! their TTL.
 
 mod deadlines;
 mod unconfirmed;
@@ -32,13 +33,12 @@ use crate::pb::kvorumpb::{LeaseRemainders, command::Request};
 use crate::snapshot::state_lock::StateLock;
 use crate::state::{LeaseChange, StateMachine};
 
-/// Maximum time between log entries with the remaining time of a lease that nobody renews; etcd's
-/// value.
+/// Maximum interval between the checkpoints of a lease that is not renewed; etcd's value.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
-/// Maximum leases per such log entry; etcd's value.
+/// Maximum lease checkpoints per log entry; etcd's value.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
-/// How long a leader that stops normally may commit remaining times. Leases that it does not reach
-/// restart with the next leader from their full TTL or from the last committed remaining time.
+/// Timeout for the lease checkpoints before a leader transfer or a graceful stop. Under the next leader, the
+/// remaining leases restart from their last checkpoint or their full TTL.
 const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum leases that get a deadline per hold of the lock when this member becomes leader.
 const SCHEDULED_PER_STEP: usize = 10_000;
@@ -64,15 +64,15 @@ thread_local! {
 /// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
 pub(crate) struct LeaseClock {
     began: Instant,
-    /// Has the clock. If a test has paused it, other threads would read another time.
+    /// The runtime whose clock is used on all threads. If a test has paused that clock, threads outside the runtime
+    /// would otherwise read a different time.
     runtime: OnceLock<Weak<Handle>>,
     /// How far a test has advanced the clock, in microseconds.
     advanced_micros: AtomicU64,
     deadlines: TermDeadlines,
     /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over.
     changed: watch::Sender<()>,
-    /// Held while remaining times are being committed, so that a keepalive that resets one is
-    /// committed after them.
+    /// Held while lease checkpoints are in flight, so that a keepalive's reset is committed after them.
     checkpoint_lock: AsyncMutex<()>,
     published: Arc<Published>,
 }
@@ -91,14 +91,15 @@ impl LeaseClock {
         }
     }
 
-    /// Reads the clock of the current runtime, until the result is dropped. A handle keeps descriptors open, so
-    /// a stopped server must have none.
+    /// Uses the current runtime's clock until the returned handle is dropped. Only a weak reference is stored,
+    /// because a handle keeps file descriptors open, which a stopped server must not do.
     pub(super) fn use_this_runtime(&self) -> Arc<Handle> {
         let runtime = Arc::new(Handle::current());
         self.runtime.get_or_init(|| Arc::downgrade(&runtime));
         runtime
     }
 
+    /// The time since this clock was created. Deadlines are measured on this scale.
     pub(super) fn now(&self) -> Duration {
         let advanced = Duration::from_micros(self.advanced_micros.load(Ordering::Relaxed));
         let runtime = self.runtime.get().and_then(Weak::upgrade);
@@ -121,8 +122,8 @@ impl LeaseClock {
         self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.expiry.has_due(self.now()))
     }
 
-    /// Records granted and revoked leases. Called by the apply thread before it reports the
-    /// changes.
+    /// Sets the deadlines of granted leases and removes those of revoked leases, if this member leads. Called by
+    /// the apply thread before it reports the changes.
     pub(crate) fn take_note(&self, changes: &[LeaseChange], lessor: &Lessor) {
         if changes.is_empty() {
             return;
@@ -160,7 +161,7 @@ impl LeaseClock {
     pub(super) async fn take_over(&self, term: u64, state: &StateLock, extend: Duration) {
         self.deadlines.begin(term, Expiry::new(CHECKPOINT_INTERVAL));
         let mut after = None;
-        // Returns whether there is nothing more to do.
+        // Returns `true` when all leases are scheduled, or leadership is lost.
         let mut schedule_batch = |state: &StateMachine| {
             let Some(mut deadlines) = self.deadlines.of_term(term) else { return true };
             let now = self.now();
@@ -184,11 +185,11 @@ impl LeaseClock {
         self.deadlines.clear();
     }
 
-    /// The usual case of [`LeaseClock::keep_alive`], which need not wait: a confirmed leader renews a lease that
-    /// exists. After `None`, call that function.
+    /// The fast path of [`LeaseClock::keep_alive`]: a recently confirmed leader renews an existing lease without
+    /// waiting. After `None`, the caller must fall back to `keep_alive`.
     pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
-        // Without a confirmation, that function would renew the lease a second time. That would hide the
-        // interval of the client's keepalives.
+        // Check before renewing. Otherwise the fallback would renew the lease a second time, and distort the
+        // measured interval of the client's keepalives.
         if !proposer.is_confirmed_in(self.published.leading_term()?) {
             return None;
         }
@@ -209,8 +210,8 @@ impl LeaseClock {
     /// are gone while others can still read them.
     ///
     /// # Errors
-    /// [`Error::NotLeader`] when this member does not lead, [`Error::NoLeader`] when it stops
-    /// leading during the call; [`Error::Timeout`], [`Error::Stopped`].
+    /// [`Error::NoLeader`] if this member does not lead, or stops leading before the renewal; [`Error::NotLeader`]
+    /// if it stops leading between the renewal and the confirmation; [`Error::Timeout`], [`Error::Stopped`].
     pub(crate) async fn keep_alive(&self, id: i64, proposer: &Proposer) -> Result<i64, Error> {
         self.renew(id, proposer).await?.confirm(proposer).await
     }
@@ -228,6 +229,7 @@ impl LeaseClock {
                     return Ok(Unconfirmed::not_found(term));
                 }
                 Some((_, Renewal::NotFound)) => {
+                    // The grant may be committed but not yet applied here: catch up (ReadIndex), and retry.
                     proposer.read_barrier().await?;
                     is_up_to_date = true;
                 }
@@ -235,8 +237,8 @@ impl LeaseClock {
                     self.reset_remaining_ttl(term, id, token, proposer).await?;
                 }
                 Some((_, Renewal::Expired)) | None => match &mut subscription {
-                    // Most keepalives do not wait. One that does subscribes first and then checks
-                    // once more, so that it misses no change.
+                    // Subscribe lazily, because most keepalives never wait. Retry once after subscribing, so that
+                    // no change is missed.
                     None => subscription = Some(self.subscribe(proposer)),
                     Some(subscription) => self.wait_for_change(subscription).await?,
                 },
@@ -255,8 +257,8 @@ impl LeaseClock {
         Some((term, renewal))
     }
 
-    /// The log says, or is about to say, that the lease has little time left. A later leader must not use that
-    /// value after a keepalive is acknowledged, so this commits the whole TTL.
+    /// Commits a checkpoint that resets a lease to its full TTL. An earlier checkpoint, committed or in flight,
+    /// gives the lease less time, and a later leader must not use that value after a keepalive is acknowledged.
     async fn reset_remaining_ttl(
         &self,
         term: u64,
@@ -264,6 +266,7 @@ impl LeaseClock {
         token: u64,
         proposer: &Proposer,
     ) -> Result<(), Error> {
+        // Wait for checkpoints in flight, so that the reset follows them in the log.
         drop(self.checkpoint_lock.lock().await);
         let full_ttl = LeaseCheckpoint { id, remaining_ttl: 0 };
         let request = LeaseCheckpointRequest { checkpoints: vec![full_ttl] };
@@ -274,14 +277,14 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Commits the remaining time of leases that nobody renews, before this member transfers
-    /// leadership or stops, if it leads. [`FINAL_CHECKPOINT_TIMEOUT`] limits its time.
+    /// Checkpoints the leases that are not being renewed, before this leader transfers leadership or stops. Does
+    /// nothing on a follower. Gives up after [`FINAL_CHECKPOINT_TIMEOUT`].
     pub(crate) async fn checkpoint_before_transfer(&self, proposer: &Proposer) {
         if !proposer.policies.checkpoint_lease_ttls {
             return;
         }
-        // After a timeout, the last proposal may still be committed. That is harmless: a keepalive
-        // that resets the value is proposed later, and this proposal is not repeated.
+        // After a timeout, the last proposal may still be committed. That is harmless: a keepalive's reset is
+        // proposed later, and this proposal is not retried.
         let limit = proposer.timeouts().exchange(FINAL_CHECKPOINT_TIMEOUT);
         match tokio::time::timeout(limit, self.commit_final_checkpoints(proposer)).await {
             Ok(Ok(())) => {}
@@ -315,7 +318,7 @@ impl LeaseClock {
         ids.retain(|id| deadlines.expiry.is_due(*id, now));
     }
 
-    /// Commits the remaining time of leases for which that is due. Returns whether there were any.
+    /// Commits one batch of the lease checkpoints that are due. Returns whether any were due.
     pub(super) async fn commit_due_remainders(&self, term: u64, proposer: &Proposer) -> bool {
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let due = match self.deadlines.of_term(term) {
@@ -336,6 +339,7 @@ impl LeaseClock {
         true
     }
 
+    /// Checkpoints all leases that are not being renewed, in batches, while this member leads.
     async fn commit_final_checkpoints(&self, proposer: &Proposer) -> Result<(), Error> {
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let Some(term) = self.published.leading_term() else { return Ok(()) };
@@ -353,7 +357,7 @@ impl LeaseClock {
         }
     }
 
-    /// Commits the remaining seconds of leases, as known to the leader of `term`.
+    /// Commits pairs of lease ID and remaining TTL in seconds, as measured by the leader of `term`.
     async fn commit_checkpoints(
         &self,
         term: u64,
@@ -392,7 +396,7 @@ impl LeaseClock {
         Ok(())
     }
 
-    /// Subscribes to changes, for at most the duration of a request.
+    /// Subscribes to changes of the deadlines, until the request timeout.
     fn subscribe(&self, proposer: &Proposer) -> Subscription {
         let deadline = tokio::time::Instant::now() + proposer.request_timeout();
         Subscription { changed: self.changed.subscribe(), deadline }

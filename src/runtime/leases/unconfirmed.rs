@@ -1,20 +1,20 @@
-//! The answer to a keepalive, which a client may get only after the leader has confirmed its term.
+//! The response to a keepalive, which is withheld until a quorum has confirmed the leader's term.
 //!
-//! A leader that was paused or partitioned may not know that another one was elected. That one never
-//! learns of the renewal. It adds an election timeout to each lease instead, which covers the renewals
-//! of a leader that a majority has confirmed within half of that time.
+//! A paused or partitioned leader may not know that it was deposed, and the new leader never learns of its
+//! renewals. Instead, a new leader extends each lease by an election timeout. That covers the renewals of a leader
+//! that a quorum had confirmed within the last half of an election timeout.
 //!
-//! The confirmation follows the renewal, because the member can be paused at any point. It is for the
-//! term of the renewal, because the member can also lose and regain leadership meanwhile.
+//! The confirmation must follow the renewal, because the member can be paused at any point. Both must be in the
+//! same term, because the member can lose and regain leadership in between.
 
 use crate::error::Error;
 use crate::runtime::proposer::Proposer;
 
-/// See the module documentation.
+/// The result of a keepalive, which is only accessible through a confirmation of leadership.
 #[derive(Debug)]
 #[must_use = "only a confirmed answer may reach the client"]
 pub(crate) struct Unconfirmed {
-    /// The term whose deadlines gave the answer.
+    /// The term in which the keepalive was handled.
     term: u64,
     /// `None` if the lease does not exist.
     ttl_secs: Option<i64>,
@@ -29,11 +29,11 @@ impl Unconfirmed {
         Unconfirmed { term, ttl_secs: None }
     }
 
-    /// Returns the TTL in seconds, or 0 if the lease does not exist. It asks the other members, unless
-    /// they have confirmed this leader a moment ago.
+    /// Confirms leadership with a quorum, unless a recent confirmation still holds. Returns the TTL in seconds, or
+    /// 0 if the lease does not exist.
     ///
     /// # Errors
-    /// Those of [`Proposer::confirm_leadership`].
+    /// The errors of [`Proposer::confirm_leadership`].
     pub(crate) async fn confirm(self, proposer: &Proposer) -> Result<i64, Error> {
         if !proposer.policies.confirm_lease_renewals
             && let Some(ttl_secs) = self.ttl_secs
@@ -51,7 +51,7 @@ impl Unconfirmed {
         Ok(self.ttl_secs.unwrap_or(0))
     }
 
-    /// The TTL of a renewed lease, if the other members need not be asked.
+    /// The TTL of a renewed lease, if a recent confirmation of leadership still holds.
     pub(super) fn confirm_at_once(self, proposer: &Proposer) -> Option<i64> {
         if proposer.is_confirmed_in(self.term) { self.ttl_secs } else { None }
     }

@@ -1,8 +1,9 @@
 //! Progress notifications that a Kubernetes API server would otherwise wait for.
 //!
-//! For a consistent read, it waits until its cache of the resource has the store's revision. If only other resources
-//! were written, it asks for progress: at once, but then not again for 100 ms. So after such a request, the caches of the
-//! stream are told of each new revision for that time. This works whichever member answers the read.
+//! For a consistent read, the API server waits until its watch cache of the resource reaches the store's revision.
+//! If only other resources were written, it sends a progress request at once, but then no other for 100 ms. So for
+//! a short window after a request, the hub notifies the stream's watch caches of each new revision. This works
+//! whichever member serves the read.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,23 +12,25 @@ use tokio::time::Instant;
 
 use crate::mvcc::watch::{Outbox, StreamId, Watchers};
 
-/// How long after a request this lasts.
+/// How long a stream gets early notifications after a progress request.
 pub(super) const WINDOW: Duration = Duration::from_millis(150);
-/// The most notifications of a watcher for one request, so that they cost a busy store little.
+/// Maximum notifications per watcher and request, which bounds the cost on a busy store.
 pub(super) const NOTIFICATIONS_MAX: u32 = 100;
 
 /// The streams that have just asked for progress.
 #[derive(Default)]
 pub(super) struct EarlyProgress(BTreeMap<StreamId, LastRequest>);
 
+/// A stream's last progress request.
 struct LastRequest {
     received_at: Instant,
-    /// The stream knows this revision, or will get it as the answer to its request.
+    /// The latest revision that the stream was sent, or will get in the response to its request.
     revision: i64,
     sent: u32,
 }
 
 impl EarlyProgress {
+    /// Starts a new window for a stream that has requested progress at `revision`.
     pub(super) fn on_request(&mut self, stream: StreamId, revision: i64) {
         self.0.insert(stream, LastRequest { received_at: Instant::now(), revision, sent: 0 });
     }
@@ -36,7 +39,8 @@ impl EarlyProgress {
         self.0.remove(&stream);
     }
 
-    /// Call this after the events up to the position of `watchers` were sent.
+    /// Notifies the streams of a new revision, and drops streams whose window has ended or that have no watch
+    /// cache. The events up to the position of `watchers` must have been sent.
     pub(super) fn send(&mut self, watchers: &Watchers<impl Outbox>) {
         self.0.retain(|stream, request| {
             if request.received_at.elapsed() >= WINDOW || request.sent == NOTIFICATIONS_MAX {

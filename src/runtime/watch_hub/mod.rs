@@ -16,7 +16,7 @@
 //! * The hub does not wait for clients. A stream whose queue is full gets nothing more until its
 //!   reader has emptied half of it, which wakes the hub; the stream's watchers then read the
 //!   history. The hub handles a stream's requests only while its queue has space, so there is
-//!   always space for an answer, after the events that were sent before it.
+//!   always space for a response, after the events that were sent before it.
 //! * There is no polling. The hub sleeps until it has work, or until the next periodic progress
 //!   notification. While no stream is open, writes do not wake it.
 //!
@@ -25,8 +25,11 @@
 //! turn. Turns that read the history or the disk, or deliver a large write, run on a thread that may
 //! block.
 //!
-//! Watches are served from this member's own state, like serializable reads: a member that is
-//! behind sends its events later.
+//! A slow client delays no other client. It loses no event, unless a compaction removes events that it has yet to
+//! read: then its watch is cancelled, as in etcd.
+//!
+//! Watches are served from this member's own state, like serializable reads: a member that is behind sends its
+//! events later.
 
 // etcd #20067 (the watcher count is decremented twice when a cancel and a close coincide) cannot
 // occur here: the count is the size of the registry.
@@ -87,9 +90,8 @@ pub(crate) const STREAM_RESPONSES: usize = 4096;
 /// behind. The last response may exceed it.
 pub(crate) const STREAM_BYTES: usize = 2 << 20;
 
-/// For a remote client, the queue also counts as full when responses of so many revisions were added
-/// since the last read. Filling the rest for a client that has stopped reading would only cost memory and
-/// time. etcd queues 128 responses.
+/// A remote client's queue also counts as full when responses for this many revisions were queued since its last
+/// read. Queueing more for a stalled client would only cost memory and time. etcd queues 128 responses.
 pub(crate) const UNREAD_REVISIONS: usize = 128;
 
 /// Approximate size of a queued response in addition to its events, in bytes.
@@ -140,7 +142,7 @@ pub(crate) struct WatchStats {
     pub feed_dropped_total: AtomicU64,
 }
 
-/// A message from the apply thread to the hub.
+/// The changes that led from revision `previous` to `revision`, sent by the apply thread to the hub.
 struct FeedMessage {
     previous: i64,
     revision: i64,
@@ -245,6 +247,7 @@ impl HubHandle {
         self.control.is_closed()
     }
 
+    /// Creates the client's end and the hub's end of a stream.
     fn new_stream(&self, check: Option<Check>) -> (WatchStream, HubEnd) {
         let gate = Arc::new(Gate {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
@@ -320,7 +323,7 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// Applies [`UNREAD_REVISIONS`]. A remote client also has the buffers of its connection.
+    /// Enables the limit [`UNREAD_REVISIONS`], for a remote client, whose connection has buffers of its own.
     pub(crate) fn set_remote(&self) {
         self.gate.unread_max.store(UNREAD_REVISIONS, Ordering::SeqCst);
     }
@@ -353,6 +356,7 @@ impl Stream for Responses {
 impl Drop for Responses {
     fn drop(&mut self) {
         self.queue.close();
+        // Drain the queue, so that its events are subtracted from `pending_events`.
         while self.try_recv().is_some() {}
         let _ = self.gate.control.send(Control::Close(self.gate.stream));
         self.gate.shared.wake.notify_one();
@@ -363,11 +367,11 @@ impl Drop for Responses {
 #[derive(Debug)]
 struct Queued {
     response: WatchResponse,
-    /// Its approximate size, in bytes.
+    /// The approximate size of the response.
     bytes: usize,
 }
 
-/// Counts the responses queued for a stream's reader, and wakes the hub when there is space again.
+/// Flow control for one stream: counts the queued responses, and wakes the hub when there is space again.
 #[derive(Debug)]
 struct Gate {
     stream: StreamId,
@@ -375,7 +379,7 @@ struct Gate {
     bytes: AtomicUsize,
     /// The revision of the last response.
     revision: AtomicI64,
-    /// How often that has changed since the reader last took a response.
+    /// How often `revision` has changed since the reader last took a response.
     unread: AtomicUsize,
     unread_max: AtomicUsize,
     /// The hub found the queue full and waits for space.
@@ -387,7 +391,7 @@ struct Gate {
 }
 
 impl Gate {
-    /// Whether less than one `divisor`th of the limits is in use.
+    /// Whether the queue is below `1 / divisor` of its count and size limits, and below `unread_max`.
     fn is_below(&self, divisor: usize) -> bool {
         let Limits { responses, bytes } = self.shared.limits;
         self.responses.load(Ordering::SeqCst) < responses.div_ceil(divisor)
@@ -440,6 +444,7 @@ impl Outbox for StreamOutbox {
         if self.gate.is_below(1) {
             return true;
         }
+        // Request a wake-up, then check again: the reader may have drained the queue before the flag was set.
         self.gate.blocked.store(true, Ordering::SeqCst);
         self.gate.is_half_empty()
     }
@@ -477,6 +482,7 @@ struct HubEnd {
 /// queue, so the number of streams limits the queue.
 enum Control {
     Open(HubEnd),
+    /// The stream has new requests, or its response queue has space again.
     Serve(StreamId),
     Close(StreamId),
 }
@@ -513,7 +519,7 @@ pub(crate) struct WatchHub<H> {
 /// A history that reads only from the page cache.
 struct PageCacheOnly<'a, H> {
     history: &'a H,
-    /// Whether records were not read.
+    /// Whether the last `load` failed, because it needed the disk or was too large.
     has_missed: Cell<bool>,
 }
 
@@ -585,19 +591,21 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 .await
             {
                 Ok(done) => Some(done),
-                // Without a panic, the runtime stops.
+                // Propagate a panic. Any other error means that the runtime is shutting down.
                 Err(error) => std::panic::resume_unwind(error.try_into_panic().ok()?),
             }
         })
         .await;
     }
 
-    /// Like [`WatchHub::run`], in a fixed order: the task also does the turns that may block.
+    /// Like [`WatchHub::run`], but deterministic: blocking turns run in the task too.
     #[cfg(test)]
     pub(crate) async fn run_without_threads(self) {
         self.run_with(|hub| async { Some(hub.blocking_turns()) }).await;
     }
 
+    /// The hub's main loop. `blocking_turns` takes the hub to a thread that may block, and returns it with a flag
+    /// for more work, or `None` if the runtime is shutting down.
     async fn run_with<F>(mut self, blocking_turns: impl Fn(Self) -> F)
     where
         F: Future<Output = Option<(Self, bool)>>,
@@ -623,7 +631,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
         }
     }
 
-    /// Does turns while watchers catch up, and at least one. Returns whether there may be more work.
+    /// Runs one turn that may block, and more while watchers catch up. Returns the hub, and whether there may be
+    /// more work.
     fn blocking_turns(mut self) -> (Self, bool) {
         loop {
             let more = self.turn(true);
@@ -655,7 +664,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
         more
     }
 
-    /// Opens and closes streams, and serves those that have requests or free space.
+    /// Opens and closes streams, and serves streams that have requests or free space. Returns whether more messages
+    /// may be queued.
     fn handle_control_messages(&mut self) -> bool {
         for _ in 0..TURN_STREAMS {
             match self.control.try_recv() {
@@ -687,13 +697,13 @@ impl<H: History + Send + 'static> WatchHub<H> {
         true
     }
 
-    /// Asks the feed for changes again, and skips those that it has left out. No watcher existed to need them.
+    /// Re-enables the feed when the first stream opens. Skips the revisions in between, which no watcher needed.
     fn resume_feed(&mut self) {
         self.shared.has_streams.store(true, Ordering::SeqCst);
         self.watchers.skip_to(self.shared.latest.load(Ordering::SeqCst));
     }
 
-    /// Handles a stream's requests while there is space for the answers.
+    /// Handles a stream's requests while there is space for the responses.
     fn serve(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         // Clear this first, so that later requests notify the hub again.
@@ -734,10 +744,12 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 None => {}
             }
         }
+        // The stream has used up its share of requests, so requeue it behind the other streams.
         stream.outbox.gate.notify_hub();
     }
 
-    /// Delivers the changes published by the apply thread, and reads missing ones from the history.
+    /// Delivers the changes published by the apply thread, and reads missing ones from the history. Returns whether
+    /// there may be more work.
     fn drain_feed(&mut self, may_block: bool) -> bool {
         // The history has the changes up to this revision that are not in the queue.
         let latest = self.shared.latest.load(Ordering::SeqCst);
@@ -781,8 +793,9 @@ impl<H: History + Send + 'static> WatchHub<H> {
         may_block && self.watchers.advance(&self.history)
     }
 
-    /// Reads replaced versions into memory, if a watcher may want them. Watchers that do not get them
-    /// here read the history. Returns `None` if these changes need a turn that may block.
+    /// Loads the previous values of `changes` into memory, if a watcher wants `prev_kv`. Watchers whose values
+    /// cannot be loaded fall back to the history. Returns `None` if the changes need a blocking turn, because they
+    /// are many or need the disk.
     fn load_prev_kvs(&self, changes: &Arc<[Change]>, may_block: bool) -> Option<Arc<[Change]>> {
         if changes.len() > TASK_CHANGES_MAX && !may_block {
             return None;
@@ -820,7 +833,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     }
 }
 
-/// The time until the next progress notifications.
+/// The interval until the next progress notifications, with a jitter of ±10%.
 fn interval(config: &WatchConfig, random: &mut Rng) -> Duration {
     let per_mille = 900 + u32::try_from(random.next() % 201).unwrap_or(0);
     config.progress_interval.max(MIN_PROGRESS_INTERVAL) / 1000 * per_mille

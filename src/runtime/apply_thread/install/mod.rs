@@ -51,10 +51,11 @@ impl ApplyThread {
         // start.
         progress.compaction = None;
         progress.compact_at = Some(tokio::time::Instant::now() + self.pace.pause);
+        // A message without changes makes the hub read the missed events from the history.
         self.feed.publish(revision, revision, Arc::default());
         self.shared.waiters.fail_all(&Error::Timeout);
-        // The log thread reports this to raft, because raft does not accept an entry as applied
-        // before it is persisted.
+        // The log thread, not this one, reports the installation to raft, because raft does not accept the
+        // snapshot's index as applied before it is persisted.
         let _ = done.send(());
         // Dropping the old state takes a while, so it happens last and without a lock.
         drop(old);

@@ -6,17 +6,17 @@
 //! | segments of the log | they grow, and leave the [list](OpenSegments) before they are recycled |
 //! | `CURRENT` | it names a later checkpoint before the old one is removed |
 //! | the checkpoint's `conf` and `synced` | they do not get shorter |
-//! | the checkpoint's `db` | sled cuts off free segments, but never the first one. If it has the versions, they are checked then |
-//! | the checkpoint's version file | it grows. What a crash or a full disk left at its end is cut off |
+//! | the checkpoint's `db` | sled trims free segments, but never the first one. Versions in sled are then verified |
+//! | the checkpoint's version file | it grows. The tail that a crash or a full disk has left is trimmed |
 //!
 //! A start needs no other file, so none is checked.
 //!
-//! A write after a truncation gives a file its length again, with zeros in between. So a check also reads
-//! a few bytes that were not zero before.
+//! A write after a truncation restores a file's length, and leaves a hole of zeros. So a check also reads a
+//! *probe*: a few bytes that were not all zero before.
 //!
-//! File numbers are compared only for files that the member has open: FUSE may renumber the others. Link
-//! counts are not used, because FUSE and NFS rename an open file instead of removing it. An I/O error
-//! other than a missing file proves no loss, and is ignored.
+//! Inode numbers are compared only for files that the member has open: FUSE may renumber the others. Link counts
+//! are not used, because FUSE and NFS rename an open file instead of removing it. An I/O error other than a missing
+//! file proves no loss, and is ignored.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
@@ -34,7 +34,7 @@ const EMPTY_INDEX_BYTES_MAX: u64 = 32;
 /// sled's file may get shorter, but not shorter than this, which is less than its first segment.
 const SLED_BYTES_KEPT: u64 = 1 << 20;
 
-/// What another program did to a file or directory.
+/// A destructive change that another program made to a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Loss {
     #[error("{} was removed or moved", .0.display())]
@@ -45,10 +45,10 @@ pub(super) enum Loss {
     Truncated(PathBuf),
 }
 
-/// What a file must be at the next check.
+/// The properties that a file must have at the next check.
 #[derive(Debug, Clone, Copy, Default)]
 struct ExpectedFile {
-    /// The numbers of the device and the file.
+    /// The device and inode numbers.
     id: Option<(u64, u64)>,
     bytes_min: u64,
     /// The offset of bytes that are not all zero.
@@ -62,8 +62,9 @@ pub(super) struct Files {
     /// The content of `CURRENT`; empty before the first check.
     current: String,
     expected: BTreeMap<PathBuf, ExpectedFile>,
-    /// The revision and the size of the version file at the start or on a full disk, until the member writes to that
-    /// file. Its first write cuts off what a crash or a failed write has left.
+    /// The store's revision and the version file's size, recorded at startup or on a full disk, and cleared once
+    /// the member has written to that file. The first write trims the tail that a crash or a failed write has left,
+    /// so the file may shrink legitimately.
     untrimmed_version_file: Option<(i64, u64)>,
     /// The length of sled's file, and its number of blocks.
     sled_size: (u64, u64),
@@ -87,8 +88,8 @@ impl Files {
         Some(self.segments.lock().first()?.path.parent()?.to_owned())
     }
 
-    /// Returns all losses, directories first. A change that the member makes meanwhile can look like one.
-    /// `is_disk_full`: the checkpoint may be closed and written again, because its disk is full.
+    /// Returns all losses, directories first. A concurrent change by the member itself can cause a false positive.
+    /// `is_disk_full` relaxes the checks, because the member may then close and reopen the checkpoint.
     pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_disk_full: bool) -> Vec<Loss> {
         let mut before = std::mem::take(&mut self.expected);
         let mut losses = Vec::new();
@@ -96,6 +97,7 @@ impl Files {
         let current = self.check_current();
         let log_dir = self.log_dir();
         let Files { member_dir, segments, expected, untrimmed_version_file, sled_size, .. } = self;
+        // Runs the check of one path, collects its loss, and stores the expectation for the next call.
         let mut check = |path: &Path, check: &mut dyn FnMut(&mut ExpectedFile) -> CheckResult| {
             let mut of_file = before.remove(path).unwrap_or_default();
             losses.extend(loss_of(path, check(&mut of_file)));
@@ -108,12 +110,14 @@ impl Files {
         for segment in &segments {
             check(&segment.path, &mut |expected| expected.check_segment(segment));
         }
+        // The files of the current checkpoint. A file may shrink as long as it keeps `bytes_max`.
         let dir = member_dir.join(self.current.lines().next().unwrap_or_default());
         for (name, bytes_max) in [("db", SLED_BYTES_KEPT), ("synced", u64::MAX), ("conf", u64::MAX)]
         {
             let path = dir.join(name);
             check(&path, &mut |expected| {
                 let (file, metadata) = open(&path)?;
+                // The inode number is stable only while the member keeps the file open.
                 if is_disk_full || name == "conf" {
                     expected.id = None;
                 }
@@ -130,6 +134,7 @@ impl Files {
                 }
             });
         }
+        // The version file.
         let path = dir.join("frozen");
         check(&path, &mut |expected| {
             // The file is created for the first version, before the index has a record.
@@ -156,7 +161,7 @@ impl Files {
         losses
     }
 
-    /// Follows `CURRENT` to a later checkpoint.
+    /// Follows `CURRENT` to a later checkpoint. Any other change of that file is a loss.
     fn check_current(&mut self) -> CheckResult {
         let text = fs::read(DiskGenerations::current(&self.member_dir))?;
         let text = String::from_utf8_lossy(&text);
@@ -176,7 +181,9 @@ type CheckResult = Result<(), Failure>;
 
 /// Why the check of a file did not succeed.
 enum Failure {
+    /// The file is lost. Holds the constructor of the [`Loss`].
     Lost(fn(PathBuf) -> Loss),
+    /// An I/O error that proves no loss.
     Unknown,
 }
 
@@ -189,8 +196,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// Checks the content of sled's file if that has become smaller. A write after a truncation restores its length, but
-/// not its blocks.
+/// Verifies the content of sled's file if the file has shrunk. Allocated blocks are compared too, because a write
+/// after a truncation restores only the length.
 fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> CheckResult {
     let has_shrunk = file.len() < *bytes || file.blocks() < *blocks;
     if has_shrunk && SledStorage::has_lost_data(dir) {
@@ -213,12 +220,14 @@ fn open(path: &Path) -> io::Result<(File, Metadata)> {
 }
 
 impl ExpectedFile {
+    /// Checks that the inode is unchanged. The first call records it.
     fn check_id(&mut self, metadata: &Metadata) -> CheckResult {
         let id = (metadata.dev(), metadata.ino());
         if *self.id.get_or_insert(id) == id { Ok(()) } else { Err(Failure::Lost(Loss::Replaced)) }
     }
 
-    /// Checks a file that has at least `bytes`. The next check expects them, and reads at `probe`.
+    /// Checks that a file of length `bytes` has not shrunk, and that the last probe still finds data. Then records
+    /// `bytes` and the offset `probe` for the next check.
     fn check_content(&mut self, file: &File, bytes: u64, probe: u64) -> CheckResult {
         let has_data = |offset| -> io::Result<bool> {
             let mut read = [0; PROBE_BYTES as usize];
@@ -259,8 +268,10 @@ impl ExpectedFile {
             && revision() > old_revision
             && old_bytes != bytes
         {
+            // The member has written to the file, so the next check is strict again.
             *untrimmed = None;
         }
+        // The tail may be gone, so only check the beginning of the file.
         self.bytes_min = self.bytes_min.min(1);
         if self.probe.is_some() {
             self.probe = Some(0);
@@ -268,7 +279,8 @@ impl ExpectedFile {
         self.check_content(file, bytes.min(1), 0)
     }
 
-    /// The content is checked first, so a segment that counts as removed is still complete.
+    /// Checks a log segment. The content is checked before the path, so a segment that is reported as removed is
+    /// still complete, and can be restored from the open file.
     fn check_segment(&mut self, segment: &OpenSegment) -> CheckResult {
         // FUSE may not tell the size of a file that was removed.
         if let Ok(open) = segment.file.metadata() {
