@@ -131,10 +131,10 @@ pub(crate) fn assemble(
     let unread = start.unread.iter().map(|span| (span.last, span.bytes));
     let read = start.entries.iter();
     let read = read.map(|entry| (LogId { index: entry.index, term: entry.term }, entry.data.len()));
-    let applied_entries = unread.chain(read).filter(|(mark, _)| mark.index <= applied.index);
+    let applied_entries = unread.chain(read).filter(|(log_id, _)| log_id.index <= applied.index);
     let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
     let large_log = large_log_id(applied_entries);
-    let snapshots = places_to_truncate(&start, applied, settings.catch_up_entries, large_log);
+    let snapshots = truncation_points(&start, applied, settings.catch_up_entries, large_log);
     // The index of the last snapshot is not stored, but the log was truncated after it, so its
     // start is used instead. If the count started at the current index, a member that restarts
     // often would never take a snapshot.
@@ -235,7 +235,7 @@ pub(crate) fn assemble(
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
             snapshots,
-            large_log_index: large_log.map_or(0, |mark| mark.index),
+            large_log_index: large_log.map_or(0, |log_id| log_id.index),
             retired: Vec::new(),
             closed_file: None,
             rewrite: None,
@@ -287,7 +287,7 @@ fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
 /// The entries at which the next snapshots may truncate the log of a starting member: the entry
 /// `catch_up_entries` before the checkpoint, `large_log`, and the checkpoint itself. The log is
 /// truncated there only after the next snapshot is durable.
-fn places_to_truncate(
+fn truncation_points(
     start: &Start,
     applied: LogId,
     catch_up_entries: u64,
@@ -297,7 +297,7 @@ fn places_to_truncate(
     let term = log::term_at(&start.unread, &start.entries, behind);
     let behind = term.map(|term| LogId { index: behind, term });
     let checkpoint = (applied.index > start.start.index).then_some(applied);
-    let mut places: Vec<LogId> = [behind, large_log, checkpoint].into_iter().flatten().collect();
-    places.sort_by_key(|mark| mark.index);
-    places.into()
+    let mut points: Vec<LogId> = [behind, large_log, checkpoint].into_iter().flatten().collect();
+    points.sort_by_key(|log_id| log_id.index);
+    points.into()
 }

@@ -42,14 +42,14 @@ pub(crate) struct Schedule {
     /// Periodic mode: sampled revisions, oldest first.
     samples: VecDeque<i64>,
     /// Time of the last successful compaction or, before the first, the start time.
-    last: Duration,
+    last_compacted_at: Duration,
     compacted: i64,
 }
 
 impl Schedule {
     /// Starts the schedule at `now`.
     pub(crate) fn new(retention: Retention, now: Duration) -> Schedule {
-        Schedule { retention, samples: VecDeque::new(), last: now, compacted: 0 }
+        Schedule { retention, samples: VecDeque::new(), last_compacted_at: now, compacted: 0 }
     }
 
     /// How often to call [`Schedule::step`].
@@ -76,7 +76,8 @@ impl Schedule {
                 }
                 let pause =
                     if self.compacted == 0 { period } else { period.min(PERIODIC_INTERVAL_MAX) };
-                if now.saturating_sub(self.last) < pause || self.samples.len() <= kept {
+                if now.saturating_sub(self.last_compacted_at) < pause || self.samples.len() <= kept
+                {
                     return None;
                 }
                 *self.samples.front()?
@@ -87,7 +88,7 @@ impl Schedule {
 
     /// Records a successful compaction to `revision` at `now`.
     pub(crate) fn compacted(&mut self, now: Duration, revision: i64) {
-        self.last = now;
+        self.last_compacted_at = now;
         self.compacted = revision;
     }
 }

@@ -34,7 +34,7 @@ pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     // A member that starts serves no clients before it has a leader. The sender lives as long as `published`.
     let _ = role.wait_for(|role| role.leader != 0).await;
     while role.wait_for(|role| role.leader == 0).await.is_ok() {
-        let mut recovery = std::pin::pin!(recover(&published, &delivery_barrier));
+        let mut recovery = std::pin::pin!(wait_for_working_leader(&published, &delivery_barrier));
         match tokio::time::timeout(after, &mut recovery).await {
             Ok(Ok(())) => continue,
             Ok(Err(_stopped)) => return,
@@ -55,7 +55,7 @@ pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
 }
 
 /// Waits until the member has a leader and has received what that has committed. Fails only if the member stops.
-async fn recover<Barrier: Future<Output = Result<(), Error>>>(
+async fn wait_for_working_leader<Barrier: Future<Output = Result<(), Error>>>(
     published: &Published,
     delivery_barrier: impl Fn() -> Barrier,
 ) -> Result<(), Error> {
@@ -65,7 +65,7 @@ async fn recover<Barrier: Future<Output = Result<(), Error>>>(
         let _ = role.wait_for(|role| role.leader != 0).await;
         match delivery_barrier().await {
             Err(Error::Timeout | Error::LeaderChanged) => {}
-            ended => return ended,
+            result => return result,
         }
     }
 }
@@ -135,7 +135,7 @@ impl RefusableCall {
             biased;
             // A call that has proposed a command does not match, and goes on waiting.
             CallState::Refused = refusal => Err(Error::NoLeader),
-            ended = wait => ended,
+            result = wait => result,
         }
     }
 

@@ -29,12 +29,12 @@ pub(crate) struct Gauges {
     pub directories: Vec<PathBuf>,
     /// Series that have to be set to zero when the counted object is gone. The lock also ensures
     /// that only one scrape at a time updates the metrics.
-    pub seen: Mutex<Seen>,
+    pub seen: Mutex<SeenLabels>,
 }
 
 /// The members and alarms of earlier scrapes. Limited by the number of members that ever existed.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct SeenLabels {
     members: BTreeSet<u64>,
     alarms: BTreeSet<(u64, i32)>,
 }
@@ -58,22 +58,23 @@ impl Gauges {
         metrics.debugging_auth_revision.set(state.auth.revision() as i64);
         metrics.set_cluster_version(&state.cluster_version);
         let members = state.members.records();
-        let learner =
-            members.iter().any(|one| one.id == self.shared.identity.member_id && one.is_learner);
-        metrics.server_is_learner.set(i64::from(learner));
+        let is_learner = members
+            .iter()
+            .any(|member| member.id == self.shared.identity.member_id && member.is_learner);
+        metrics.server_is_learner.set(i64::from(is_learner));
         let members = members.iter().map(|member| member.id).collect();
         self.set_members(&mut seen, &members);
         self.set_alarms(&mut seen, &state.alarms);
         metrics.mvcc_db_open_read_transactions.set(self.shared.pins.readers() as i64);
 
         let watches = self.hub.stats();
-        let now = |gauge: &std::sync::atomic::AtomicUsize| {
+        let load = |gauge: &std::sync::atomic::AtomicUsize| {
             i64::try_from(gauge.load(Ordering::Relaxed)).unwrap_or(i64::MAX)
         };
-        metrics.debugging_mvcc_watcher_total.set(now(&watches.watchers));
-        metrics.debugging_mvcc_watch_stream_total.set(now(&watches.streams));
-        metrics.debugging_mvcc_slow_watcher_total.set(now(&watches.slow_watchers));
-        metrics.debugging_mvcc_pending_events_total.set(now(&watches.pending_events));
+        metrics.debugging_mvcc_watcher_total.set(load(&watches.watchers));
+        metrics.debugging_mvcc_watch_stream_total.set(load(&watches.streams));
+        metrics.debugging_mvcc_slow_watcher_total.set(load(&watches.slow_watchers));
+        metrics.debugging_mvcc_pending_events_total.set(load(&watches.pending_events));
         let events = &metrics.debugging_mvcc_events_total;
         let sent = watches.events_total.load(Ordering::Relaxed);
         events.inc_by(sent.saturating_sub(events.get()));
@@ -90,7 +91,7 @@ impl Gauges {
         self.directories.iter().map(measure).sum()
     }
 
-    fn set_members(&self, seen: &mut Seen, members: &BTreeSet<u64>) {
+    fn set_members(&self, seen: &mut SeenLabels, members: &BTreeSet<u64>) {
         seen.members.extend(members);
         for member in &seen.members {
             let labels = [format!("{:x}", self.shared.identity.member_id), format!("{member:x}")];
@@ -99,7 +100,7 @@ impl Gauges {
         }
     }
 
-    fn set_alarms(&self, seen: &mut Seen, alarms: &[AlarmMember]) {
+    fn set_alarms(&self, seen: &mut SeenLabels, alarms: &[AlarmMember]) {
         seen.alarms.extend(alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)));
         for &(member_id, alarm) in &seen.alarms {
             let active = alarms.contains(&AlarmMember { member_id, alarm });

@@ -12,26 +12,27 @@ const WARNED_LAG_MIN: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// The longest lag is reported for so long, because a scrape would miss a member that pauses often.
 const PEAK_KEPT_FOR: Duration = Duration::from_secs(10);
-/// Limit of [`Follower::lacks`]. Only the first one matters while a member stays behind.
-const MARKS_MAX: usize = 4096;
+/// Limit of [`Follower::missing`]. Only the first one matters while a member stays behind.
+const MISSING_INDEXES_MAX: usize = 4096;
 
 #[derive(Default)]
 struct Follower {
     /// Indexes that it has not reached, with the time at which another member had.
-    lacks: VecDeque<(u64, Instant)>,
+    missing: VecDeque<(u64, Instant)>,
     peak: Option<(Duration, Instant)>,
-    warned: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 impl Follower {
     /// Returns for how long it has lacked an entry. It has `matched`, and the fastest member has `last`.
-    fn note(&mut self, matched: u64, last: u64, now: Instant) -> Duration {
-        if self.lacks.len() < MARKS_MAX && self.lacks.back().is_none_or(|(index, _)| *index < last)
+    fn update_lag(&mut self, matched: u64, last: u64, now: Instant) -> Duration {
+        if self.missing.len() < MISSING_INDEXES_MAX
+            && self.missing.back().is_none_or(|(index, _)| *index < last)
         {
-            self.lacks.push_back((last, now));
+            self.missing.push_back((last, now));
         }
-        self.lacks.drain(..self.lacks.partition_point(|(index, _)| *index <= matched));
-        let lag = self.lacks.front().map_or(Duration::ZERO, |(_, since)| now - *since);
+        self.missing.drain(..self.missing.partition_point(|(index, _)| *index <= matched));
+        let lag = self.missing.front().map_or(Duration::ZERO, |(_, since)| now - *since);
         if self.peak.is_none_or(|(peak, at)| lag >= peak || now - at > PEAK_KEPT_FOR) {
             self.peak = Some((lag, now));
         }
@@ -49,29 +50,29 @@ pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
     while ticks.changed().await.is_ok() {
         let (progress, now) = (ticks.borrow_and_update().clone(), Instant::now());
         followers.retain(|id, _| {
-            let stays = progress.iter().any(|member| member.id == *id);
-            if !stays {
+            let is_member = progress.iter().any(|member| member.id == *id);
+            if !is_member {
                 // Both series exist.
                 let label = [format!("{id:x}")];
                 let _ = entries_gauge.remove_label_values(&label);
                 let _ = seconds_gauge.remove_label_values(&label);
             }
-            stays
+            is_member
         });
         let last = progress.iter().map(|member| member.matched).max().unwrap_or_default();
         let others = progress.iter().filter(|member| member.id != identity.member_id);
         let lags = others.map(|member| {
             let follower = followers.entry(member.id).or_default();
-            let lag = follower.note(member.matched, last, now);
+            let lag = follower.update_lag(member.matched, last, now);
             let entries = last.saturating_sub(member.presumed);
             let seconds = follower.peak.map_or(0.0, |(peak, _)| peak.as_secs_f64());
             let id = format!("{:x}", member.id);
             entries_gauge.with_label_values(&[&id]).set(i64::try_from(entries).unwrap_or(i64::MAX));
             seconds_gauge.with_label_values(&[&id]).set(seconds);
             if lag >= WARNED_LAG_MIN.max(election_timeout / 2)
-                && follower.warned.is_none_or(|at| now - at >= WARNING_INTERVAL)
+                && follower.warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL)
             {
-                follower.warned = Some(now);
+                follower.warned_at = Some(now);
                 tracing::warn!(
                     "remote-peer-id" = id,
                     lag_ms = lag.as_millis() as u64,
@@ -104,7 +105,7 @@ mod tests {
             (15, 9, 9, 0, 4),
             (25, 9, 9, 0, 0),
         ] {
-            let found = follower.note(matched, last, began + Duration::from_secs(at));
+            let found = follower.update_lag(matched, last, began + Duration::from_secs(at));
             assert_eq!(
                 (found.as_secs(), follower.peak.unwrap().0.as_secs()),
                 (lag, peak),

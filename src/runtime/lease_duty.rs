@@ -15,7 +15,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXPIRED_PER_ENTRY: usize = 500;
 /// Pause between two log entries with remaining times. Leases that become due during the pause
 /// wait, and the longest overdue are written first.
-const CHECKPOINT_PAUSE: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 thread_local! {
@@ -42,19 +42,19 @@ impl LeaseDuty {
         let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut next_checkpoint = Duration::ZERO;
-        let mut role = self.shared.published.role.subscribe();
+        let mut role_changes = self.shared.published.role.subscribe();
         loop {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {}
-                changed = role.changed() => if changed.is_err() { return },
+                changed = role_changes.changed() => if changed.is_err() { return },
             }
-            let now = *role.borrow_and_update();
-            if led_term.is_some_and(|term| term != now.term || !now.is_leader) {
+            let role = *role_changes.borrow_and_update();
+            if led_term.is_some_and(|term| term != role.term || !role.is_leader) {
                 self.shared.leases.free_deadlines();
                 led_term = None;
             }
-            if !now.is_leader {
+            if !role.is_leader {
                 continue;
             }
             if led_term.is_none() {
@@ -64,16 +64,16 @@ impl LeaseDuty {
                     continue;
                 }
                 let MemberHandles { leases, state, .. } = &self.shared;
-                leases.take_over(now.term, state, self.election_timeout).await;
-                led_term = Some(now.term);
+                leases.take_over(role.term, state, self.election_timeout).await;
+                led_term = Some(role.term);
             }
-            self.expire(now.term).await;
+            self.expire(role.term).await;
             let leases = &self.shared.leases;
             if leases.now() >= next_checkpoint
                 && self.proposer.policies.checkpoint_lease_ttls
-                && leases.commit_due_remainders(now.term, &self.proposer).await
+                && leases.commit_due_remainders(role.term, &self.proposer).await
             {
-                next_checkpoint = leases.now().saturating_add(CHECKPOINT_PAUSE);
+                next_checkpoint = leases.now().saturating_add(CHECKPOINT_INTERVAL);
             }
         }
     }
@@ -88,7 +88,7 @@ impl LeaseDuty {
             let count = ids.len();
             // After an error nothing has happened to these leases, and the next check reports them
             // again.
-            if let Err(error) = self.end(term, ids).await {
+            if let Err(error) = self.revoke(term, ids).await {
                 tracing::warn!(
                     %error,
                     count,
@@ -104,12 +104,12 @@ impl LeaseDuty {
     }
 
     /// Revokes these leases, if this member still leads.
-    async fn end(&self, term: u64, mut ids: Vec<i64>) -> Result<(), Error> {
+    async fn revoke(&self, term: u64, mut ids: Vec<i64>) -> Result<(), Error> {
         #[cfg(test)]
-        let unasked = EXPIRES_UNASKED.get();
+        let skips_read_barrier = EXPIRES_UNASKED.get();
         #[cfg(not(test))]
-        let unasked = false;
-        if !unasked {
+        let skips_read_barrier = false;
+        if !skips_read_barrier {
             self.proposer.read_barrier().await?;
         }
         // In the meantime, a client may have revoked a lease and granted a new one with the same

@@ -35,19 +35,19 @@ impl LeaseKeys {
 
     /// Follows the changes that led to `state`.
     pub(super) fn note(&self, state: &StateMachine, effects: &Effects) {
-        let is_kept = self.0.lock().is_some();
-        if is_kept != state.auth().is_enabled() {
+        let is_tracking = self.0.lock().is_some();
+        if is_tracking != state.auth().is_enabled() {
             return self.replace(state);
         }
-        if !is_kept {
+        if !is_tracking {
             return;
         }
         let puts = effects.changes.iter().filter(|change| !change.deleted);
         let ids = puts.map(|change| change.lease).filter(|id| *id != 0);
-        let others = effects.leases.iter().map(|change| match *change {
+        let granted_or_revoked = effects.leases.iter().map(|change| match *change {
             LeaseChange::Granted(id) | LeaseChange::Revoked(id) => id,
         });
-        for id in ids.chain(others).collect::<BTreeSet<_>>() {
+        for id in ids.chain(granted_or_revoked).collect::<BTreeSet<_>>() {
             let ranges = state.lessor().get(id).map(ranges);
             if let Some(leases) = &mut *self.0.lock() {
                 match ranges {
@@ -62,10 +62,14 @@ impl LeaseKeys {
     pub(crate) fn may_write(&self, outline: &Outline, identity: &Identity, id: i64) -> bool {
         let ranges = self.0.lock().as_ref().map(|leases| leases.get(&id).cloned());
         let Some(ranges) = ranges else { return false };
-        let may = |access: Access<'_>| outline.authorize(Some(identity), access).is_ok();
-        may(Access::User)
+        let is_authorized = |access: Access<'_>| outline.authorize(Some(identity), access).is_ok();
+        is_authorized(Access::User)
             && ranges.into_iter().flatten().all(|(key, range_end)| {
-                may(Access::DeleteRange(&DeleteRangeRequest { key, range_end, prev_kv: false }))
+                is_authorized(Access::DeleteRange(&DeleteRangeRequest {
+                    key,
+                    range_end,
+                    prev_kv: false,
+                }))
             })
     }
 }

@@ -47,9 +47,9 @@ impl LogThread {
 
     fn run_until_stopped(&self) -> Result<(), LogError> {
         loop {
-            let patience = self.writer.lock().attest_if_idle(Instant::now())?;
-            let first = match patience {
-                Some(patience) => self.tasks.recv_timeout(patience),
+            let timeout = self.writer.lock().attest_if_idle(Instant::now())?;
+            let first = match timeout {
+                Some(timeout) => self.tasks.recv_timeout(timeout),
                 None => self.tasks.recv().map_err(RecvTimeoutError::from),
             };
             let flow = match first {
@@ -82,11 +82,11 @@ impl LogThread {
                 }
                 LogTask::Written => writer.check()?,
                 LogTask::Truncate(to) => truncate = Some(to),
-                LogTask::KeepAfter(mark) => {
-                    writer.kept_after = mark;
+                LogTask::KeepAfter(kept_after) => {
+                    writer.kept_after = kept_after;
                     let due = writer
                         .postponed
-                        .filter(|to| mark.is_none_or(|kept| kept.index >= to.index));
+                        .filter(|to| kept_after.is_none_or(|kept| kept.index >= to.index));
                     truncate = truncate.or(due);
                 }
                 LogTask::Read(read) => reads.push(read),
@@ -116,7 +116,7 @@ impl LogThread {
             // The state was replaced earlier, but raft accepts an entry as applied only after it is
             // persisted.
             let _ = self.raft.send(RaftInput::Applied(start.index));
-            self.tell_first_index(start);
+            self.set_first_index_metric(start);
             tracing::info!(
                 index = start.index,
                 term = start.term,
@@ -165,12 +165,12 @@ impl LogThread {
         writer.change(|log| log.truncate_prefix(to))?;
         drop(writer);
         self.metrics.kvorum_raft_log_truncations_total.inc();
-        self.tell_first_index(to);
+        self.set_first_index_metric(to);
         tracing::info!(index = to.index, term = to.term, "compacted Raft logs");
         Ok(())
     }
 
-    fn tell_first_index(&self, start: LogId) {
+    fn set_first_index_metric(&self, start: LogId) {
         self.metrics.kvorum_raft_log_first_index.set(start.index as i64 + 1);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct LogWriter {
     /// Stays set if a change panics. The other thread must not write then.
     is_changing: bool,
     /// When the last write ended; `None` if there is proof of it.
-    unproven_since: Option<Instant>,
+    unattested_since: Option<Instant>,
     /// Whether the log is in memory. Even without fsync, the kernel can make a write wait for a disk.
     pub(crate) is_quick: bool,
     /// A member may need the entries after this one.
@@ -51,13 +51,13 @@ impl LogWriter {
         has_peers: Box<dyn Fn() -> bool + Send>,
         metrics: Arc<Metrics>,
     ) -> SharedLogWriter {
-        let unproven_since = Some(Instant::now());
+        let unattested_since = Some(Instant::now());
         let writer = LogWriter {
             is_quick: log.is_quick(),
             log,
             failure: None,
             is_changing: false,
-            unproven_since,
+            unattested_since,
             kept_after: None,
             postponed: None,
             sync_times,
@@ -77,8 +77,8 @@ impl LogWriter {
     }
 
     /// Whether no call of [`LogWriter::attest_if_idle`] is needed until the next write.
-    pub(super) fn is_proven(&self) -> bool {
-        self.unproven_since.is_none()
+    pub(super) fn is_attested(&self) -> bool {
+        self.unattested_since.is_none()
     }
 
     /// Changes the log, unless an earlier change has failed.
@@ -91,7 +91,7 @@ impl LogWriter {
         let result = change(self.log.as_mut());
         self.is_changing = false;
         self.failure = result.as_ref().err().cloned();
-        self.unproven_since = Some(Instant::now());
+        self.unattested_since = Some(Instant::now());
         result
     }
 
@@ -137,13 +137,13 @@ impl LogWriter {
 
     /// Writes the proof of the last write if it is due. If it is due later, returns the time until then.
     pub(super) fn attest_if_idle(&mut self, now: Instant) -> Result<Option<Duration>, LogError> {
-        let Some(since) = self.unproven_since else { return Ok(None) };
+        let Some(since) = self.unattested_since else { return Ok(None) };
         let wait = (since + ATTEST_AFTER).saturating_duration_since(now);
         if !wait.is_zero() {
             return Ok(Some(wait));
         }
         self.change(|log| log.attest())?;
-        self.unproven_since = None;
+        self.unattested_since = None;
         Ok(None)
     }
 }

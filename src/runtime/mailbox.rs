@@ -60,18 +60,18 @@ struct MailboxState<T> {
     queue: Mutex<Queue<T>>,
     changed: Condvar,
     /// `None` while the thread is awake. Locked during a quick turn.
-    asleep: Mutex<Option<Asleep<T>>>,
+    asleep: Mutex<Option<ParkedWorker<T>>>,
 }
 
 struct Queue<T> {
     /// The senders limit them.
     inputs: VecDeque<T>,
     /// Whether the thread must wake up although there is no input.
-    is_needed: bool,
+    must_wake: bool,
     is_closed: bool,
 }
 
-struct Asleep<T> {
+struct ParkedWorker<T> {
     worker: Box<dyn Worker<T>>,
     /// When the thread wakes up by itself.
     until: Option<Instant>,
@@ -81,7 +81,7 @@ struct Asleep<T> {
 
 /// Creates both ends of a mailbox.
 pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
-    let queue = Mutex::new(Queue { inputs: VecDeque::new(), is_needed: false, is_closed: false });
+    let queue = Mutex::new(Queue { inputs: VecDeque::new(), must_wake: false, is_closed: false });
     let shared =
         Arc::new(MailboxState { queue, changed: Condvar::new(), asleep: Mutex::new(None) });
     (Mailbox(Arc::clone(&shared)), Inbox(shared))
@@ -99,7 +99,7 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// The thread has ended.
     pub(crate) fn send(&self, input: T) -> Result<(), SendError<()>> {
-        self.0.change(|queue| queue.inputs.push_back(input))
+        self.0.update_queue(|queue| queue.inputs.push_back(input))
     }
 
     /// Handles the inputs at once if the thread sleeps and that is quick. Otherwise queues them. The caller
@@ -109,21 +109,21 @@ impl<T> Mailbox<T> {
     /// The thread has ended.
     pub(crate) fn handle(&self, inputs: Vec<T>) -> Result<(), SendError<()>> {
         let Some(inputs) = self.try_quick_turn(inputs) else { return Ok(()) };
-        self.0.change(|queue| queue.inputs.extend(inputs))
+        self.0.update_queue(|queue| queue.inputs.extend(inputs))
     }
 
     /// Returns the inputs unless they are handled.
     fn try_quick_turn(&self, inputs: Vec<T>) -> Option<Vec<T>> {
         let mut asleep = self.0.asleep.try_lock();
-        let Some(Some(Asleep { worker, until, flow: flow @ Ok(Flow::Continue) })) =
+        let Some(Some(ParkedWorker { worker, until, flow: flow @ Ok(Flow::Continue) })) =
             asleep.as_deref_mut()
         else {
             return Some(inputs);
         };
-        let is_first = self.0.queue.lock().inputs.is_empty();
+        let is_queue_empty = self.0.queue.lock().inputs.is_empty();
         #[cfg(test)]
-        let is_first = is_first || OVERTAKES.get();
-        if inputs.len() > QUICK_ITEMS_MAX || !is_first {
+        let is_queue_empty = is_queue_empty || OVERTAKES.get();
+        if inputs.len() > QUICK_ITEMS_MAX || !is_queue_empty {
             return Some(inputs);
         }
         let turn = || crate::invariant::without_hook(|| worker.quick_turn(inputs));
@@ -136,7 +136,7 @@ impl<T> Mailbox<T> {
         if !matches!(flow, Ok(Flow::Continue)) || worker.due_at().is_some_and(is_sooner) {
             drop(asleep);
             // An error means that the thread has ended meanwhile.
-            let _ = self.0.change(|queue| queue.is_needed = true);
+            let _ = self.0.update_queue(|queue| queue.must_wake = true);
         }
         None
     }
@@ -144,15 +144,15 @@ impl<T> Mailbox<T> {
     /// Lets senders use the worker of the thread. Returns when the thread must wake up by itself.
     pub(crate) fn fall_asleep(&self, worker: Box<dyn Worker<T>>) -> Option<Instant> {
         let until = worker.due_at();
-        *self.0.asleep.lock() = Some(Asleep { worker, until, flow: Ok(Flow::Continue) });
+        *self.0.asleep.lock() = Some(ParkedWorker { worker, until, flow: Ok(Flow::Continue) });
         until
     }
 
     /// Takes the worker back, unless a quick turn has stopped it. Continues the panic of a quick turn.
     pub(crate) fn wake_up(&self) -> Option<Box<dyn Worker<T>>> {
-        let Asleep { worker, flow, .. } = self.0.asleep.lock().take()?;
+        let ParkedWorker { worker, flow, .. } = self.0.asleep.lock().take()?;
         // The next turn does what is due.
-        self.0.queue.lock().is_needed = false;
+        self.0.queue.lock().must_wake = false;
         (flow.unwrap_or_else(|panic| panic::resume_unwind(panic)) == Flow::Continue)
             .then_some(worker)
     }
@@ -172,17 +172,17 @@ impl<T> Mailbox<T> {
 
 impl<T> Queue<T> {
     fn is_idle(&self) -> bool {
-        self.inputs.is_empty() && !self.is_needed
+        self.inputs.is_empty() && !self.must_wake
     }
 }
 
 impl<T> MailboxState<T> {
-    fn change(&self, change: impl FnOnce(&mut Queue<T>)) -> Result<(), SendError<()>> {
+    fn update_queue(&self, update: impl FnOnce(&mut Queue<T>)) -> Result<(), SendError<()>> {
         let mut queue = self.queue.lock();
         if queue.is_closed {
             return Err(SendError(()));
         }
-        change(&mut queue);
+        update(&mut queue);
         drop(queue);
         self.changed.notify_one();
         Ok(())
@@ -205,8 +205,8 @@ impl<T> Inbox<T> {
     }
 
     /// The next input, if one arrives in time. Blocks.
-    pub(crate) fn next_within(&self, patience: Duration) -> Option<T> {
-        self.0.wait(Instant::now().checked_add(patience));
+    pub(crate) fn next_within(&self, timeout: Duration) -> Option<T> {
+        self.0.wait(Instant::now().checked_add(timeout));
         self.next()
     }
 

@@ -14,10 +14,10 @@ use crate::peer::Peers;
 /// A removed member stops after this time (etcd's value), or after an election timeout if that is
 /// longer. Other members may have yet to learn of the removal from this member, and the last voter
 /// may have to campaign for that.
-const FAREWELL: Duration = Duration::from_secs(1);
+const REMOVAL_STOP_DELAY: Duration = Duration::from_secs(1);
 
 /// How often a member that reaches no leader asks its peers for their members.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 pub(crate) struct MembershipWatch {
@@ -55,9 +55,9 @@ impl MembershipWatch {
         loop {
             changes.mark_unchanged();
             self.connect(&mut newer);
-            let now = self.shared.state.outline().members.records();
-            self.log_changes(&before, &now);
-            for name in replacements.note(&before, &now) {
+            let current = self.shared.state.outline().members.records();
+            self.log_changes(&before, &current);
+            for name in replacements.note(&before, &current) {
                 self.shared.metrics.kvorum_server_members_replaced_total.inc();
                 tracing::warn!(
                     name,
@@ -65,29 +65,30 @@ impl MembershipWatch {
                      node keeps its --data-dir across restarts"
                 );
             }
-            before = now;
+            before = current;
             if self.is_removed() {
-                tokio::time::sleep(FAREWELL.max(self.election_timeout)).await;
+                tokio::time::sleep(REMOVAL_STOP_DELAY.max(self.election_timeout)).await;
                 self.shared.fatal.raise_removal();
                 return;
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
-                answer = self.ask() => newer = answer.or(newer),
+                response = self.poll_peers() => newer = response.or(newer),
             }
         }
     }
 
     /// Waits, and returns the members that the peers know if this member then reaches no leader.
-    async fn ask(&self) -> Option<MembersResponse> {
-        tokio::time::sleep(ASK_INTERVAL).await;
+    async fn poll_peers(&self) -> Option<MembersResponse> {
+        tokio::time::sleep(POLL_INTERVAL).await;
         let role = *self.shared.published.role.borrow();
         if role.is_leader || self.peers.active_since(role.leader).is_some() {
             return None;
         }
-        let (mut answers, own) = (self.peers.ask_members().await, self.shared.identity.member_id);
-        answers.retain(|answer| answer.members.iter().any(|member| member.id == own));
-        answers.into_iter().max_by_key(|answer| answer.applied_index)
+        let (mut responses, own_id) =
+            (self.peers.ask_members().await, self.shared.identity.member_id);
+        responses.retain(|response| response.members.iter().any(|member| member.id == own_id));
+        responses.into_iter().max_by_key(|response| response.applied_index)
     }
 
     /// Connects to the members of [`to_connect`].
@@ -97,14 +98,14 @@ impl MembershipWatch {
     }
 
     /// The texts and fields are etcd's, because scripts look for them.
-    fn log_changes(&self, before: &[MemberRecord], now: &[MemberRecord]) {
+    fn log_changes(&self, before: &[MemberRecord], current: &[MemberRecord]) {
         let hex = |id: u64| format!("{id:x}");
-        let (cluster, own) = (self.shared.identity.cluster_id, self.shared.identity.member_id);
-        for member in now {
+        let (cluster, own_id) = (self.shared.identity.cluster_id, self.shared.identity.member_id);
+        for member in current {
             let Some(old) = before.iter().find(|old| old.id == member.id) else {
                 tracing::info!(
                     "cluster-id" = hex(cluster),
-                    "local-member-id" = hex(own),
+                    "local-member-id" = hex(own_id),
                     "added-peer-id" = hex(member.id),
                     "added-peer-peer-urls" = member.peer_urls.join(","),
                     "added-peer-is-learner" = member.is_learner,
@@ -115,7 +116,7 @@ impl MembershipWatch {
             if old.is_learner && !member.is_learner {
                 tracing::info!(
                     "cluster-id" = hex(cluster),
-                    "local-member-id" = hex(own),
+                    "local-member-id" = hex(own_id),
                     "promoted-member-id" = hex(member.id),
                     "promote member"
                 );
@@ -123,17 +124,17 @@ impl MembershipWatch {
             if old.peer_urls != member.peer_urls {
                 tracing::info!(
                     "cluster-id" = hex(cluster),
-                    "local-member-id" = hex(own),
+                    "local-member-id" = hex(own_id),
                     "updated-remote-peer-id" = hex(member.id),
                     "updated-remote-peer-urls" = member.peer_urls.join(","),
                     "updated member"
                 );
             }
         }
-        for old in before.iter().filter(|old| now.iter().all(|member| member.id != old.id)) {
+        for old in before.iter().filter(|old| current.iter().all(|member| member.id != old.id)) {
             tracing::info!(
                 "cluster-id" = hex(cluster),
-                "local-member-id" = hex(own),
+                "local-member-id" = hex(own_id),
                 "removed-remote-peer-id" = hex(old.id),
                 "removed-remote-peer-urls" = old.peer_urls.join(","),
                 "removed member"

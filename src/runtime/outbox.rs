@@ -26,11 +26,11 @@ use crate::snapshot::transfer::{Kept, OutgoingSnapshots, RESUME_MAX, Source};
 
 /// After a receiver had no room, the next attempt waits this many times as long as the last one took. So
 /// transfers that are refused late take a small part of the network.
-const REFUSED_PAUSE_TIMES: u32 = 10;
+const NO_SPACE_BACKOFF_FACTOR: u32 = 10;
 /// The shortest such pause.
-const REFUSED_PAUSE_MIN: Duration = Duration::from_secs(1);
+const NO_SPACE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The longest such pause.
-const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(30);
+const NO_SPACE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Sends messages to the other members.
 pub(crate) struct PeerOutbox {
@@ -81,12 +81,12 @@ impl Outbox for PeerOutbox {
             Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
             Kind::Repeated => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
-            Kind::Snapshot(mark) => {
+            Kind::Snapshot(log_id) => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(task::boxed(async move {
-                    let is_in_force = shared.send_snapshot(to, mark, bytes).await;
+                    let is_in_force = shared.send_snapshot(to, log_id, bytes).await;
                     // The send fails only when raft has stopped. Then the result does not matter.
-                    let index = mark.index;
+                    let index = log_id.index;
                     let _ = shared.raft.send(RaftInput::SnapshotSent { to, index, is_in_force });
                 }));
                 true
@@ -99,7 +99,7 @@ impl Outbox for PeerOutbox {
         let made = sources.made.get(&to).map(|made| &made.source);
         if let Some(made) = made.filter(|made| made.index() >= first_index) {
             // Raft has forgotten this source, or its first notice is still on the way.
-            let _ = self.shared.raft.send(made_for(to, made));
+            let _ = self.shared.raft.send(snapshot_made_input(to, made));
             return;
         }
         if !sources.making.insert(to) {
@@ -108,18 +108,20 @@ impl Outbox for PeerOutbox {
         sources.made.remove(&to);
         drop(sources);
         let shared = Arc::clone(&self.shared);
-        self.shared.runtime.spawn(task::boxed(async move { shared.make(to, first_index).await }));
+        self.shared
+            .runtime
+            .spawn(task::boxed(async move { shared.create_source(to, first_index).await }));
     }
 }
 
 /// The notice to raft that a source is ready.
-fn made_for(to: u64, source: &Source) -> RaftInput {
-    let mark = LogId { index: source.index(), term: source.term() };
-    RaftInput::SnapshotMade { to, mark, configuration: source.configuration() }
+fn snapshot_made_input(to: u64, source: &Source) -> RaftInput {
+    let log_id = LogId { index: source.index(), term: source.term() };
+    RaftInput::SnapshotMade { to, mark: log_id, configuration: source.configuration() }
 }
 
 impl OutboxState {
-    async fn make(self: Arc<Self>, to: u64, first_index: u64) {
+    async fn create_source(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
         let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
         let made = made.map_err(|error| error.to_string());
@@ -136,27 +138,27 @@ impl OutboxState {
                 return;
             }
         };
-        let told = made_for(to, &source);
+        let notification = snapshot_made_input(to, &source);
         {
             let mut sources = self.sources.lock();
             sources.making.remove(&to);
             sources.made.insert(to, Kept::new(source));
         }
-        let _ = self.raft.send(told);
+        let _ = self.raft.send(notification);
         tokio::time::sleep(RESUME_MAX).await;
         self.sources.lock().made.retain(|_, made| !made.is_old());
     }
 
-    /// Sends the snapshot that ends at `mark`; returns whether the receiver installed it.
-    async fn send_snapshot(&self, to: u64, mark: LogId, message: Bytes) -> bool {
+    /// Sends the snapshot that ends at `log_id`; returns whether the receiver installed it.
+    async fn send_snapshot(&self, to: u64, log_id: LogId, message: Bytes) -> bool {
         let made = self.sources.lock().made.remove(&to);
         let Some(Kept { mut source, .. }) = made else { return false };
-        if source.index() != mark.index {
+        if source.index() != log_id.index {
             return false;
         }
         let Some(client) = self.peers.client(to) else { return false };
         let member = format!("{to:x}");
-        tracing::info!(target: "kvorum::audit", member, index = mark.index, "sending snapshot");
+        tracing::info!(target: "kvorum::audit", member, index = log_id.index, "sending snapshot");
         let metrics = self.peers.metrics(to);
         let began = Instant::now();
         metrics.snapshot_send_inflights.inc();
@@ -166,7 +168,7 @@ impl OutboxState {
             Ok(()) => {
                 metrics.snapshot_send_success.inc();
                 metrics.snapshot_send_seconds.observe(began.elapsed().as_secs_f64());
-                tracing::info!(member, index = mark.index, "member installed the snapshot");
+                tracing::info!(member, index = log_id.index, "member installed the snapshot");
             }
             Err(error) => {
                 metrics.snapshot_send_failures.inc();
@@ -181,8 +183,8 @@ impl OutboxState {
         let is_in_force = sent.is_ok();
         self.snapshots.ended(to, source, &sent);
         if sent.is_err_and(|error| error.is_lack_of_room()) {
-            let pause = began.elapsed() * REFUSED_PAUSE_TIMES;
-            tokio::time::sleep(pause.clamp(REFUSED_PAUSE_MIN, REFUSED_PAUSE_MAX)).await;
+            let backoff = began.elapsed() * NO_SPACE_BACKOFF_FACTOR;
+            tokio::time::sleep(backoff.clamp(NO_SPACE_BACKOFF_MIN, NO_SPACE_BACKOFF_MAX)).await;
         }
         is_in_force
     }

@@ -37,10 +37,10 @@ use crate::version::ProtocolVersion;
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// Pause before a refused command is proposed again, unless the leader changes earlier.
-const REFUSED_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a command waits until all members have its level. A member that has just started, or was just
 /// updated, is connected within this time.
-const PROTOCOL_WAIT: Duration = Duration::from_secs(2);
+const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A health check does not wait for a write that has lasted this long.
 const LONG_WRITE: Duration = Duration::from_millis(10);
 /// A write that has lasted this long counts as stuck, and fails health checks.
@@ -132,20 +132,20 @@ impl Proposer {
     ) -> Result<Response, Error> {
         consume_budget().await;
         let (op, began) = (Op::from(&request), Instant::now());
-        let pending = Pending::begin(&self.metrics);
-        let applied = self.propose_untimed(origin, identity, trace, request).await;
+        let pending = PendingGuard::begin(&self.metrics);
+        let applied = self.propose_with_retries(origin, identity, trace, request).await;
         pending.end(applied.as_ref().err());
         if let (Some(trace), Err(error)) = (trace, &applied) {
             trace.exception(error);
         }
-        let answered = applied.and_then(|outcome| outcome);
+        let response = applied.and_then(|outcome| outcome);
         let durations = &self.metrics.server_request_duration_seconds;
-        durations.observe(op, answered.is_ok(), began.elapsed());
-        answered
+        durations.observe(op, response.is_ok(), began.elapsed());
+        response
     }
 
     /// Returns the result of the command, or an error if it was not applied here.
-    async fn propose_untimed(
+    async fn propose_with_retries(
         &self,
         origin: Origin<'_>,
         identity: Option<Identity>,
@@ -162,38 +162,41 @@ impl Proposer {
         let change = change_of(&request);
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
-        let mut asked_in = None;
+        let mut first_term = None;
         loop {
-            let queue = trace.map(|trace| trace.stage("queue"));
+            let queue_span = trace.map(|trace| trace.stage("queue"));
             let role = match self.admit(origin, deadline).await {
-                Err(Error::Timeout) if asked_in.is_some() => return Err(Error::Timeout),
+                Err(Error::Timeout) if first_term.is_some() => return Err(Error::Timeout),
                 // Without a leader, etcd's raft accepts no proposal, and etcd reports that its own
                 // deadline has passed.
                 Err(Error::Timeout) => return Err(Error::DeadlineExceeded),
                 role => role?,
             };
-            let asked_in = *asked_in.get_or_insert(role.term);
+            let first_term = *first_term.get_or_insert(role.term);
             let header = self.waiters.next_header();
             let sequence = header.sequence;
             command.header = Some(header);
             let data = command.encode_to_vec();
-            let (own, etcds) = identity_bytes;
-            if data.len() - header.encoded_len() - own + etcd_header_len(header.member) + etcds
+            let (identity_len, etcd_identity_len) = identity_bytes;
+            if data.len() - header.encoded_len() - identity_len
+                + etcd_header_len(header.member)
+                + etcd_identity_len
                 > self.max_request_bytes
                 || data.len() > PENDING_BYTES_MAX
             {
                 return Err(Error::RequestTooLarge);
             }
             // Covers what the leader does: its spans are children of this one.
-            let forward = trace.filter(|_| !role.is_leader).map(|trace| trace.stage("forward"));
-            let parent = forward.as_deref().or(trace);
+            let forward_span =
+                trace.filter(|_| !role.is_leader).map(|trace| trace.stage("forward"));
+            let parent = forward_span.as_deref().or(trace);
             let size = data.len();
             let answer =
                 self.waiters.register(&header, size, role.term, deadline, parent.cloned())?;
             if let Some(trace) = trace {
                 trace.event("Send raft proposal");
             }
-            let traced = parent.cloned().zip(queue);
+            let traced = parent.cloned().zip(queue_span);
             let traced = traced.map(|(trace, queue)| Traced { trace, queue });
             let proposal = Proposal { command: data.into(), change, sequence, traced };
             if !role.is_leader {
@@ -209,7 +212,7 @@ impl Proposer {
             let answer = match tokio::time::timeout_at(deadline, answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(_)) => return Err(Error::Stopped),
-                Err(_) => return Err(self.timeout_error(asked_in)),
+                Err(_) => return Err(self.timeout_error(first_term)),
             };
             match answer {
                 Answer::Applied(outcome) => {
@@ -220,20 +223,20 @@ impl Proposer {
                 }
                 Answer::Lost(error) => return Err(error),
                 Answer::Refused(Refused::Full) => return Err(Error::TooManyRequests),
-                Answer::Refused(Refused::Busy) => self.pause(deadline, |_| false).await?,
+                Answer::Refused(Refused::Busy) => self.back_off(deadline, |_| false).await?,
                 Answer::Refused(Refused::NotLeader) => {
                     if self.retries_after_leader_change(origin) {
-                        self.pause(deadline, |now| *now != role).await?;
+                        self.back_off(deadline, |now| *now != role).await?;
                     } else if role.is_leader && *self.published.role.borrow() == role {
                         // A leader refuses proposals while it transfers its leadership.
                         return Err(Error::ProposalDropped);
                     } else {
-                        return Err(self.wait_for_timeout(deadline, asked_in).await);
+                        return Err(self.wait_for_timeout(deadline, first_term).await);
                     }
                 }
                 Answer::Overtaken => {
                     if !self.retries_after_leader_change(origin) {
-                        return Err(self.wait_for_timeout(deadline, asked_in).await);
+                        return Err(self.wait_for_timeout(deadline, first_term).await);
                     }
                 }
             }
@@ -267,25 +270,25 @@ impl Proposer {
         }
     }
 
-    /// Waits for a limited time ([`PROTOCOL_WAIT`]) until all members can apply a command of this level.
+    /// Waits for a limited time ([`PROTOCOL_TIMEOUT`]) until all members can apply a command of this level.
     async fn wait_for_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
-        let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_WAIT);
+        let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_TIMEOUT);
         loop {
             let checked = self.forwarder.check_protocol(protocol);
             if checked.is_ok() || Instant::now() >= deadline {
                 return checked;
             }
-            tokio::time::sleep(REFUSED_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Pauses before the next attempt; ends early when the role meets the condition.
-    async fn pause(
+    async fn back_off(
         &self,
         deadline: Instant,
         until: impl FnMut(&Role) -> bool,
     ) -> Result<(), Error> {
-        let wake = deadline.min(Instant::now() + REFUSED_PAUSE);
+        let wake = deadline.min(Instant::now() + RETRY_BACKOFF);
         match self.wait_for(&self.published.role, until, wake).await {
             Err(Error::Timeout) if Instant::now() >= deadline => Err(Error::Timeout),
             Err(Error::Timeout) => Ok(()),
@@ -342,7 +345,7 @@ impl Proposer {
         let index = self.read_index(deadline).await?;
         // Nobody can wait for the commit index, because it changes with each write.
         while self.published.committed() < index {
-            self.pause(deadline, |_| false).await?;
+            self.back_off(deadline, |_| false).await?;
         }
         Ok(())
     }
@@ -352,17 +355,17 @@ impl Proposer {
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let (reply, confirmed) = oneshot::channel();
-        let before = if self.policies.retry_reads_after_leader_change {
+        let role_before = if self.policies.retry_reads_after_leader_change {
             None
         } else {
             Some(*self.published.role.borrow())
         };
         self.mailbox.handle(vec![RaftInput::ReadIndex(reply)]).map_err(|_| Error::Stopped)?;
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
-        if let Some(before) = before {
+        if let Some(role_before) = role_before {
             // etcd gives up the reads that wait when it learns of a new leader.
             let now = *self.published.role.borrow();
-            if now.leader != 0 && (now.leader, now.term) != (before.leader, before.term) {
+            if now.leader != 0 && (now.leader, now.term) != (role_before.leader, role_before.term) {
                 return Err(Error::LeaderChanged);
             }
         }
@@ -394,9 +397,9 @@ impl Proposer {
 
     /// Whether [`Proposer::confirm_leadership`] need not ask the others.
     pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
-        let moment = self.election_timeout / 2;
+        let confirmation_age_max = self.election_timeout / 2;
         let is_confirmed = self.published.is_lone_leader()
-            || self.published.confirmed_ago().is_some_and(|ago| ago < moment);
+            || self.published.confirmed_ago().is_some_and(|ago| ago < confirmation_age_max);
         // The term is read last, so that the confirmation cannot be that of a later term.
         is_confirmed && self.published.leading_term() == Some(term)
     }
@@ -424,8 +427,8 @@ impl Proposer {
         }
         let deadline = Instant::now() + self.election_timeout;
         if self.mailbox.send(RaftInput::TransferLeadership).is_ok() {
-            let other = |now: &Role| now.leader != 0 && now.leader != role.leader;
-            let moved = self.wait_for(&self.published.role, other, deadline).await;
+            let has_new_leader = |now: &Role| now.leader != 0 && now.leader != role.leader;
+            let moved = self.wait_for(&self.published.role, has_new_leader, deadline).await;
             tracing::info!(moved = moved.is_ok(), "tried to transfer leadership before stopping");
         }
     }
@@ -504,15 +507,15 @@ fn identity_lens(identity: &Identity) -> (usize, usize) {
 
 /// Counts a proposal as pending until it ends. If this is dropped before, the client has given up, which counts
 /// as a failure, as in etcd.
-struct Pending<'a> {
+struct PendingGuard<'a> {
     metrics: &'a Metrics,
     has_failed: bool,
 }
 
-impl Pending<'_> {
-    fn begin(metrics: &Metrics) -> Pending<'_> {
+impl PendingGuard<'_> {
+    fn begin(metrics: &Metrics) -> PendingGuard<'_> {
         metrics.server_proposals_pending.inc();
-        Pending { metrics, has_failed: true }
+        PendingGuard { metrics, has_failed: true }
     }
 
     /// etcd counts neither a stop nor the requests that it refuses before they reach raft.
@@ -530,7 +533,7 @@ impl Pending<'_> {
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.metrics.server_proposals_pending.dec();
         if self.has_failed {

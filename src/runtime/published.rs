@@ -144,14 +144,17 @@ impl Published {
     }
 
     /// About how much disk space a snapshot of the state takes: the part of the checkpoint that is not
-    /// compacted. `at_least` assumes that the compacted part is not compressed, instead of like the rest.
-    pub(crate) fn snapshot_stored_bytes(&self, at_least: bool) -> u64 {
+    /// compacted. `is_lower_bound` assumes that the compacted part is not compressed, instead of like the rest.
+    pub(crate) fn snapshot_stored_bytes(&self, is_lower_bound: bool) -> u64 {
         let all_bytes = u128::from(*self.checkpoint_bytes.borrow()).max(1);
         let stored_bytes = u128::from(self.checkpoint_stored_bytes.load(Ordering::Relaxed));
         let compacted_bytes = all_bytes.saturating_sub(self.size_bytes().into());
-        let less =
-            if at_least { compacted_bytes } else { stored_bytes * compacted_bytes / all_bytes };
-        stored_bytes.saturating_sub(less) as u64
+        let compacted_stored_bytes = if is_lower_bound {
+            compacted_bytes
+        } else {
+            stored_bytes * compacted_bytes / all_bytes
+        };
+        stored_bytes.saturating_sub(compacted_stored_bytes) as u64
     }
 
     /// Sets the size of the checkpoint without compression, and on disk.

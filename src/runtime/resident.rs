@@ -96,17 +96,17 @@ impl Resident {
         if !self.is_over() {
             return;
         }
-        let mut freed = Vec::new();
+        let mut evicted = Vec::new();
         while self.is_over()
-            && freed.len() < budget
+            && evicted.len() < budget
             && let Some(version) = self.versions.pop_front()
         {
             self.bytes -= size_bytes(&version);
-            freed.push(version);
+            evicted.push(version);
         }
         let mut state = state.write();
         state.move_to(
-            freed
+            evicted
                 .iter()
                 .map(|Written { revision, kv, place }| (key_of(kv), *revision, place.clone())),
         );

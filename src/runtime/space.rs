@@ -100,14 +100,14 @@ pub(crate) struct Shortage {
     room_bytes: AtomicU64,
     /// The disk with the least available space at the last check; `None` if no disk reports its
     /// size.
-    seen: Mutex<Option<Seen>>,
+    sample: Mutex<Option<DiskSample>>,
     dirty_bytes: AtomicUsize,
     delta_bytes: AtomicUsize,
 }
 
 /// A disk, and how much of its space is not available to new writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct DiskSample {
     directory: PathBuf,
     free_bytes: u64,
     kept_bytes: u64,
@@ -121,7 +121,7 @@ impl Default for Shortage {
             log_bytes_max: AtomicUsize::new(usize::MAX),
             checkpoint_waits: AtomicBool::default(),
             room_bytes: AtomicU64::new(u64::MAX),
-            seen: Mutex::default(),
+            sample: Mutex::default(),
             dirty_bytes: AtomicUsize::default(),
             delta_bytes: AtomicUsize::default(),
         }
@@ -140,7 +140,7 @@ impl Shortage {
     }
 
     /// The space of a disk, or none of it if a test says so.
-    pub(super) fn as_seen(&self, space: Option<DiskSpace>) -> Option<DiskSpace> {
+    pub(super) fn apply_simulation(&self, space: Option<DiskSpace>) -> Option<DiskSpace> {
         if !self.is_simulated.load(Ordering::Relaxed) {
             return space;
         }
@@ -151,8 +151,8 @@ impl Shortage {
     /// Why writes that need space are refused: which disk is full, and what to do. Used in errors
     /// and in the status.
     pub(crate) fn reason(&self) -> String {
-        let seen = self.seen.lock().clone();
-        let Some(seen) = seen.filter(|_| self.disk_is_low.load(Ordering::Acquire)) else {
+        let sample = self.sample.lock().clone();
+        let Some(sample) = sample.filter(|_| self.disk_is_low.load(Ordering::Acquire)) else {
             return "the checkpoint has no space left on its disk. Free space there, or raise the \
                     file system's quota or number of inodes: writes are then accepted again"
                 .to_owned();
@@ -161,9 +161,9 @@ impl Shortage {
             "the disk of {} is almost full: {} are free, and {} must stay free for the raft log and for \
              what is written already. Free space there or make the disk larger: writes are then \
              accepted again",
-            seen.directory.display(),
-            mebibytes(seen.free_bytes),
-            mebibytes(seen.kept_bytes),
+            sample.directory.display(),
+            mebibytes(sample.free_bytes),
+            mebibytes(sample.kept_bytes),
         )
     }
 
@@ -171,25 +171,25 @@ impl Shortage {
     /// next check.
     pub(crate) fn admit(&self, bytes: u64) -> bool {
         let needed_bytes = on_disk_bytes(bytes);
-        let take = |room: u64| match room {
+        let deduct = |room: u64| match room {
             u64::MAX => Some(u64::MAX),
             room => room.checked_sub(needed_bytes),
         };
-        self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, deduct).is_ok()
     }
 
     /// If a write of this size is too large for the space found by the last check, but small writes
     /// still fit, returns the reason for refusing it.
     pub(crate) fn refusal_of_large(&self, bytes: u64) -> Option<String> {
-        let seen = self.seen.lock().clone()?;
+        let sample = self.sample.lock().clone()?;
         let needed_bytes = on_disk_bytes(bytes);
-        let room_bytes = seen.free_bytes.saturating_sub(seen.kept_bytes);
+        let room_bytes = sample.free_bytes.saturating_sub(sample.kept_bytes);
         let only_large = (on_disk_bytes(SMALL_WRITE_BYTES)..needed_bytes).contains(&room_bytes);
         only_large.then(|| {
             format!(
                 "the disk of {} is almost full: the request may take {}, and {} are free for new data. \
                  Free space there or make the disk larger",
-                seen.directory.display(),
+                sample.directory.display(),
                 mebibytes(needed_bytes),
                 mebibytes(room_bytes),
             )
@@ -200,9 +200,9 @@ impl Shortage {
     /// are refused, until a check finds more space.
     pub(crate) fn run_short(&self) {
         // The raft thread takes this lock, so it is not held while a message is logged.
-        let seen = self.seen.lock().clone();
+        let sample = self.sample.lock().clone();
         if !self.disk_is_low.swap(true, Ordering::AcqRel)
-            && let Some(Seen { directory, free_bytes, kept_bytes }) = seen
+            && let Some(DiskSample { directory, free_bytes, kept_bytes }) = sample
         {
             tracing::error!(
                 directory = %directory.display(),
@@ -222,9 +222,14 @@ impl Shortage {
     /// The limit for entries that stay on disk for members that are behind. They leave as much space for
     /// new writes as they take, and are given up before the disk [is tight](Shortage::is_tight).
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
-        let room =
-            |seen: &Seen| seen.free_bytes.saturating_sub(seen.kept_bytes + RESERVE_BYTES_MAX);
-        self.seen.lock().as_ref().map_or(u64::MAX, room).min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
+        let room = |sample: &DiskSample| {
+            sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX)
+        };
+        self.sample
+            .lock()
+            .as_ref()
+            .map_or(u64::MAX, room)
+            .min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
     }
 
     /// Whether the log should be truncated after this many bytes of records.
@@ -382,18 +387,18 @@ pub(crate) fn rewritten_bytes(records_bytes: u64) -> u64 {
 
 impl Shortage {
     /// Records the disk with the least available space, if any disk reports its size.
-    pub(super) fn note(
+    pub(super) fn record_check(
         &self,
-        shortest: Option<(DiskSpace, &PathBuf)>,
+        fullest_disk: Option<(DiskSpace, &PathBuf)>,
         data_bytes: u64,
         owed_bytes: u64,
-        under_way_bytes: u64,
+        in_flight_bytes: u64,
     ) {
         let was_low = self.disk_is_low.load(Ordering::Acquire);
-        let Some((space, directory)) = shortest else {
+        let Some((space, directory)) = fullest_disk else {
             self.room_bytes.store(u64::MAX, Ordering::Relaxed);
             self.log_bytes_max.store(usize::MAX, Ordering::Relaxed);
-            *self.seen.lock() = None;
+            *self.sample.lock() = None;
             self.disk_is_low.store(false, Ordering::Release);
             return;
         };
@@ -407,10 +412,11 @@ impl Shortage {
         // every write.
         let is_low =
             if was_low { room_bytes <= kept_bytes / 4 } else { free_bytes <= reserve_bytes };
-        *self.seen.lock() = Some(Seen { directory: directory.clone(), free_bytes, kept_bytes });
+        *self.sample.lock() =
+            Some(DiskSample { directory: directory.clone(), free_bytes, kept_bytes });
         // Writes in progress make others wait, but do not count as a shortage, because they may
         // still be refused.
-        let left_bytes = if is_low { 0 } else { room_bytes.saturating_sub(under_way_bytes) };
+        let left_bytes = if is_low { 0 } else { room_bytes.saturating_sub(in_flight_bytes) };
         self.room_bytes.store(left_bytes, Ordering::Relaxed);
         let log_bytes_max = if room_bytes < reserve_bytes {
             usize::try_from(reserve_bytes / LOG_PART_OF_RESERVE).unwrap_or(usize::MAX)
@@ -489,7 +495,7 @@ mod tests {
     fn note(shortage: &Shortage, free_mib: u64, owed_mib: u64) {
         let space = DiskSpace { total_bytes: 64 * MIB, free_bytes: free_mib * MIB };
         let directory = PathBuf::from("/var/lib/etcd");
-        shortage.note(Some((space, &directory)), 0, owed_mib * MIB, 0);
+        shortage.record_check(Some((space, &directory)), 0, owed_mib * MIB, 0);
     }
 
     #[test]
@@ -514,12 +520,12 @@ mod tests {
         note(&shortage, 12, 2);
         assert!(shortage.admit(MIB) && !shortage.admit(2 * MIB));
         let space = DiskSpace { total_bytes: 64 * MIB, free_bytes: 12 * MIB };
-        shortage.note(Some((space, &PathBuf::new())), 0, 2 * MIB, 6 * MIB);
+        shortage.record_check(Some((space, &PathBuf::new())), 0, 2 * MIB, 6 * MIB);
         assert!(!shortage.admit(1) && !shortage.is_present(), "all of it is under way");
         note(&shortage, 12, 20);
         assert!(!shortage.admit(1) && !shortage.is_present(), "a checkpoint is about to make room");
         assert!(shortage.is_log_too_long(MIB as usize), "and the log is made shorter after it");
-        shortage.note(None, 0, 0, 0);
+        shortage.record_check(None, 0, 0, 0);
         assert!(shortage.admit(u64::MAX), "an unknown size is not a full disk");
     }
 
@@ -551,7 +557,7 @@ mod tests {
             reason.contains("/var/lib/etcd") && reason.contains("4.0 MiB are free"),
             "{reason}"
         );
-        shortage.note(None, 0, 0, 0);
+        shortage.record_check(None, 0, 0, 0);
         assert!(!shortage.is_present());
     }
 }

@@ -15,27 +15,27 @@ pub(crate) async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
         ticks.tick().await;
         let (directories, shared) = (directories.clone(), shared.clone());
         // An error means that the runtime stops.
-        let _ = task::spawn_blocking(move || look(&directories, &shared)).await;
+        let _ = task::spawn_blocking(move || check_disks(&directories, &shared)).await;
     }
 }
 
-fn look(directories: &[PathBuf], shared: &MemberHandles) {
+fn check_disks(directories: &[PathBuf], shared: &MemberHandles) {
     // Read the writes in progress first, then the applied ones: a write applied in between is
     // counted twice rather than missed.
-    let under_way_bytes = on_disk_bytes(shared.waiters.bytes() as u64);
+    let in_flight_bytes = on_disk_bytes(shared.waiters.bytes() as u64);
     let owed_bytes = shared.shortage.owed_bytes();
     let data_bytes = shared.published.size_bytes();
     let disks = directories.iter().filter_map(|directory| {
-        let space = shared.shortage.as_seen(DiskSpace::of(directory))?;
+        let space = shared.shortage.apply_simulation(DiskSpace::of(directory))?;
         let name = directory.display().to_string();
         let free = i64::try_from(space.free_bytes).unwrap_or(i64::MAX);
         shared.metrics.kvorum_disk_free_bytes.with_label_values(&[&name]).set(free);
         Some((space, directory))
     });
-    let shortest = disks.min_by_key(|(space, _)| {
+    let fullest_disk = disks.min_by_key(|(space, _)| {
         space.free_bytes.saturating_sub(reserve_bytes(space.total_bytes, data_bytes))
     });
-    shared.shortage.note(shortest, data_bytes, owed_bytes, under_way_bytes);
+    shared.shortage.record_check(fullest_disk, data_bytes, owed_bytes, in_flight_bytes);
     let is_refused = shared.shortage.is_present();
     shared.metrics.kvorum_disk_writes_refused.set(is_refused.into());
 }

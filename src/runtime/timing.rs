@@ -53,39 +53,40 @@ const WINDOW_SYNCS: usize = 64;
 /// maintenance.
 const SLOW_SYNCS: usize = 3;
 /// Minimum time between warnings.
-const TELL_EVERY: Duration = Duration::from_secs(600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The durations of the log's last syncs, to decide whether to warn the operator.
 #[derive(Debug)]
 pub(crate) struct SyncTimes {
     heartbeat: Duration,
     election_timeout: Duration,
-    last: VecDeque<Duration>,
-    told_at: Option<Instant>,
+    recent: VecDeque<Duration>,
+    warned_at: Option<Instant>,
 }
 
 impl SyncTimes {
     /// Uses these values of `--heartbeat-interval` and `--election-timeout`.
     pub(crate) fn new(heartbeat: Duration, election_timeout: Duration) -> SyncTimes {
-        SyncTimes { heartbeat, election_timeout, last: VecDeque::new(), told_at: None }
+        SyncTimes { heartbeat, election_timeout, recent: VecDeque::new(), warned_at: None }
     }
 
     /// Records a sync that took `fsync` and ended at `now`. Returns the warning if one is due.
     pub(crate) fn note(&mut self, fsync: Duration, now: Instant) -> Option<String> {
-        if self.last.len() >= WINDOW_SYNCS {
-            self.last.pop_front();
+        if self.recent.len() >= WINDOW_SYNCS {
+            self.recent.pop_front();
         }
-        self.last.push_back(fsync);
-        let was_told = self.told_at.is_some_and(|at| now.duration_since(at) < TELL_EVERY);
+        self.recent.push_back(fsync);
+        let has_warned_recently =
+            self.warned_at.is_some_and(|at| now.duration_since(at) < WARNING_INTERVAL);
         // Most syncs are fast and end here.
-        if was_told || advice(fsync, self.heartbeat, self.election_timeout).is_none() {
+        if has_warned_recently || advice(fsync, self.heartbeat, self.election_timeout).is_none() {
             return None;
         }
-        let mut slowest: Vec<Duration> = self.last.iter().copied().collect();
+        let mut slowest: Vec<Duration> = self.recent.iter().copied().collect();
         slowest.sort_unstable_by(|one, other| other.cmp(one));
-        let usual_slow = *slowest.get(SLOW_SYNCS - 1)?;
-        let text = advice(usual_slow, self.heartbeat, self.election_timeout)?;
-        self.told_at = Some(now);
+        let nth_slowest = *slowest.get(SLOW_SYNCS - 1)?;
+        let text = advice(nth_slowest, self.heartbeat, self.election_timeout)?;
+        self.warned_at = Some(now);
         Some(text)
     }
 }
@@ -121,13 +122,13 @@ mod tests {
         let text = note(ms(200), ms(1)).expect("the third one");
         assert!(text.contains("took 200ms"), "{text}");
         assert_eq!(note(ms(500), ms(1)), None, "it was told");
-        assert_eq!(note(ms(5), TELL_EVERY), None, "it is fast now");
+        assert_eq!(note(ms(5), WARNING_INTERVAL), None, "it is fast now");
         let text = note(ms(350), ms(1)).expect("slow again");
         assert!(text.contains("took 350ms"), "{text}");
         for _ in 0..WINDOW_SYNCS {
             assert_eq!(note(ms(5), ms(1)), None);
         }
-        assert_eq!(note(ms(300), TELL_EVERY), None, "what was slow is long ago");
+        assert_eq!(note(ms(300), WARNING_INTERVAL), None, "what was slow is long ago");
     }
 
     #[test]

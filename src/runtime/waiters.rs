@@ -62,15 +62,15 @@ pub(crate) struct Waiters {
     /// callers of this run.
     boot: u64,
     sequence: AtomicU64,
-    waiting: Mutex<Waiting>,
+    in_flight: Mutex<InFlight>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct InFlight {
     waiters: BTreeMap<u64, Waiter>,
     bytes: usize,
     /// Commands registered before this sequence number may be lost.
-    doubtful_below: u64,
+    maybe_lost_below: u64,
     /// The highest term with an applied entry.
     applied_term: u64,
 }
@@ -81,23 +81,23 @@ pub(crate) struct Waiter {
     /// The trace of its command, if it is sampled.
     pub(super) trace: Option<Trace>,
     /// The caller's deadline.
-    until: Instant,
+    deadline: Instant,
     bytes: usize,
     /// The term for which the command is proposed.
     term: u64,
 }
 
-impl Waiting {
+impl InFlight {
     fn has_room(&self, bytes: usize) -> bool {
         self.waiters.len() < PENDING_MAX && self.bytes + bytes <= PENDING_BYTES_MAX
     }
 
     /// Removes the oldest entries while they may be lost and their deadlines have passed.
-    fn forget_lost(&mut self) {
+    fn evict_lost(&mut self) {
         let now = Instant::now();
         while let Some((&sequence, oldest)) = self.waiters.first_key_value()
-            && sequence < self.doubtful_below
-            && oldest.until <= now
+            && sequence < self.maybe_lost_below
+            && oldest.deadline <= now
         {
             self.remove(sequence);
         }
@@ -120,7 +120,7 @@ impl Waiter {
 impl Waiters {
     /// Starts without waiting callers. `boot` must be different for every start.
     pub(crate) fn new(member: u64, boot: u64) -> Waiters {
-        Waiters { member, boot, sequence: AtomicU64::new(1), waiting: Mutex::default() }
+        Waiters { member, boot, sequence: AtomicU64::new(1), in_flight: Mutex::default() }
     }
 
     /// A header for the next command of this member.
@@ -136,11 +136,11 @@ impl Waiters {
 
     /// The total size of the commands in progress, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.waiting.lock().bytes
+        self.in_flight.lock().bytes
     }
 
     /// Registers a command of `bytes` bytes that will be proposed for `term`, with the caller's
-    /// deadline `until`, and its trace if it is sampled. Returns the receiver for its answer.
+    /// deadline `deadline`, and its trace if it is sampled. Returns the receiver for its answer.
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] when too much is in progress already.
@@ -149,23 +149,23 @@ impl Waiters {
         header: &CommandHeader,
         bytes: usize,
         term: u64,
-        until: Instant,
+        deadline: Instant,
         trace: Option<Trace>,
     ) -> Result<oneshot::Receiver<Answer>, Error> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.waiting.lock();
-        if !waiting.has_room(bytes) {
-            waiting.forget_lost();
+        let mut in_flight = self.in_flight.lock();
+        if !in_flight.has_room(bytes) {
+            in_flight.evict_lost();
         }
-        if !waiting.has_room(bytes) {
+        if !in_flight.has_room(bytes) {
             return Err(Error::TooManyRequests);
         }
-        if term < waiting.applied_term {
+        if term < in_flight.applied_term {
             let _ = sender.send(Answer::Overtaken);
             return Ok(receiver);
         }
-        waiting.bytes += bytes;
-        waiting.waiters.insert(header.sequence, Waiter { sender, trace, until, bytes, term });
+        in_flight.bytes += bytes;
+        in_flight.waiters.insert(header.sequence, Waiter { sender, trace, deadline, bytes, term });
         Ok(receiver)
     }
 
@@ -174,18 +174,18 @@ impl Waiters {
         if header.member != self.member || header.boot != self.boot {
             return None;
         }
-        self.waiting.lock().remove(header.sequence)
+        self.in_flight.lock().remove(header.sequence)
     }
 
     /// Notes that a connection to another member broke, so that commands may have been lost with
     /// it.
     pub(crate) fn connection_broke(&self) {
-        self.waiting.lock().doubtful_below = self.sequence.load(Ordering::Relaxed);
+        self.in_flight.lock().maybe_lost_below = self.sequence.load(Ordering::Relaxed);
     }
 
     /// Reports that the proposal was refused and will never be carried out.
     pub(crate) fn refuse(&self, sequence: u64, refused: Refused) {
-        let waiter = self.waiting.lock().remove(sequence);
+        let waiter = self.in_flight.lock().remove(sequence);
         if let Some(waiter) = waiter {
             waiter.answer(Answer::Refused(refused));
         }
@@ -194,19 +194,19 @@ impl Waiters {
     /// An entry of this term is applied, and so is everything before it. Commands proposed for
     /// earlier terms that are still waiting are overtaken.
     pub(crate) fn overtake(&self, term: u64) {
-        let mut waiting = self.waiting.lock();
-        if term <= waiting.applied_term {
+        let mut in_flight = self.in_flight.lock();
+        if term <= in_flight.applied_term {
             return;
         }
-        waiting.applied_term = term;
-        let overtaken: Vec<u64> = waiting
+        in_flight.applied_term = term;
+        let overtaken: Vec<u64> = in_flight
             .waiters
             .iter()
             .filter(|(_, waiter)| waiter.term < term)
             .map(|(sequence, _)| *sequence)
             .collect();
         for sequence in overtaken {
-            if let Some(waiter) = waiting.remove(sequence) {
+            if let Some(waiter) = in_flight.remove(sequence) {
                 waiter.answer(Answer::Overtaken);
             }
         }
@@ -215,10 +215,10 @@ impl Waiters {
     /// Answers all callers with `error`, because the member stops, or has skipped the entries that
     /// they wait for.
     pub(crate) fn fail_all(&self, error: &Error) {
-        let mut waiting = self.waiting.lock();
-        waiting.bytes = 0;
-        let waiters = std::mem::take(&mut waiting.waiters);
-        drop(waiting);
+        let mut in_flight = self.in_flight.lock();
+        in_flight.bytes = 0;
+        let waiters = std::mem::take(&mut in_flight.waiters);
+        drop(in_flight);
         for waiter in waiters.into_values() {
             waiter.answer(Answer::Lost(error.clone()));
         }
@@ -236,8 +236,8 @@ mod tests {
     /// Registers commands until the limit is reached.
     fn fill(waiters: &Waiters) -> Vec<oneshot::Receiver<Answer>> {
         let register = || {
-            let (header, until) = (waiters.next_header(), Instant::now() + TIMEOUT);
-            waiters.register(&header, PENDING_BYTES_MAX / 4, 1, until, None).ok()
+            let (header, deadline) = (waiters.next_header(), Instant::now() + TIMEOUT);
+            waiters.register(&header, PENDING_BYTES_MAX / 4, 1, deadline, None).ok()
         };
         std::iter::from_fn(register).collect()
     }

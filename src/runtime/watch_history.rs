@@ -13,16 +13,16 @@ use crate::values::{Kv, ReadError, read_all, read_into};
 pub(crate) struct StateHistory {
     state: Arc<StateLock>,
     /// Called when a version cannot be read from disk. The member must stop then.
-    failed: Box<dyn Fn(ReadError) + Send>,
+    on_read_error: Box<dyn Fn(ReadError) + Send>,
 }
 
 impl StateHistory {
-    /// The history of `state`. `failed` is called when a version cannot be read from disk.
+    /// The history of `state`. `on_read_error` is called when a version cannot be read from disk.
     pub(crate) fn new(
         state: &Arc<StateLock>,
-        failed: impl Fn(ReadError) + Send + 'static,
+        on_read_error: impl Fn(ReadError) + Send + 'static,
     ) -> StateHistory {
-        StateHistory { state: Arc::clone(state), failed: Box::new(failed) }
+        StateHistory { state: Arc::clone(state), on_read_error: Box::new(on_read_error) }
     }
 }
 
@@ -41,7 +41,7 @@ impl History for StateHistory {
 
     fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
         let wanted = on_disk.iter().map(|kv| Kv::clone(kv)).collect();
-        let Ok(found) = read_all(wanted).map_err(&self.failed) else { return false };
+        let Ok(found) = read_all(wanted).map_err(&self.on_read_error) else { return false };
         on_disk.into_iter().zip(found).for_each(|(kv, found)| *kv = Kv::Memory(found));
         true
     }
@@ -53,6 +53,6 @@ impl History for StateHistory {
     }
 
     fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
-        read_into(buffer, parts, None).map_err(&self.failed).is_ok()
+        read_into(buffer, parts, None).map_err(&self.on_read_error).is_ok()
     }
 }

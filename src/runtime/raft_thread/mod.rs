@@ -110,13 +110,13 @@ pub(crate) struct RaftParts {
 /// When dropped, tells the other threads that this thread has ended, even if the raft crate panics,
 /// as it does when it finds an inconsistency. Otherwise they would wait forever, and reads would
 /// continue as if this member were still the leader.
-struct End {
+struct StopGuard {
     log: Sender<LogTask>,
     apply: Mailbox<ApplyTask>,
     shared: MemberHandles,
 }
 
-impl Drop for End {
+impl Drop for StopGuard {
     fn drop(&mut self) {
         self.shared.published.set_stopped();
         let _ = self.log.send(LogTask::Stop);
@@ -187,27 +187,27 @@ impl RaftThread {
 
     /// Runs until told to stop. If this member is the only voter, it campaigns at once.
     pub(crate) fn run(self) {
-        // Variables are dropped in reverse order: first the thread with its mailbox, then `_end`,
+        // Variables are dropped in reverse order: first the thread with its mailbox, then `_stop_guard`,
         // which notifies the other threads once no new requests can arrive.
-        let _end = End {
+        let _stop_guard = StopGuard {
             log: self.parts.log.clone(),
             apply: self.parts.apply.clone(),
             shared: self.parts.shared.clone(),
         };
         let mut thread = self;
         // The replay can already truncate the log.
-        thread.keep_log();
+        thread.update_log_retention();
         let begun = thread.replay().and_then(|flow| match flow {
             Flow::Continue => thread.begin(Instant::now()).map(|()| flow),
             Flow::Stop => Ok(flow),
         });
-        if thread.or_stop(begun) == Flow::Continue {
+        if thread.stop_on_error(begun) == Flow::Continue {
             mailbox::run(&thread.parts.mailbox.mailbox(), Box::new(thread));
         }
     }
 
     /// Stops the member after a failure.
-    fn or_stop(&self, turn: Result<Flow, RaftFailure>) -> Flow {
+    fn stop_on_error(&self, turn: Result<Flow, RaftFailure>) -> Flow {
         turn.unwrap_or_else(|error| {
             let shared = &self.parts.shared;
             if let RaftFailure::Peer(Malformed::Diverged { .. }) = error {
@@ -237,7 +237,7 @@ impl RaftThread {
         if self.parts.node.is_only_voter() {
             self.parts.node.campaign()?;
         }
-        self.carry_out(now)
+        self.process_effects(now)
     }
 
     /// Handles the waiting messages, advances the clock to `now`, and carries out the effects.
@@ -245,7 +245,7 @@ impl RaftThread {
         for _ in 0..INPUTS_PER_TURN {
             match self.parts.mailbox.next() {
                 Some(RaftInput::Stop) => return Ok(Flow::Stop),
-                Some(input) => self.take(input, now)?,
+                Some(input) => self.handle_input(input, now)?,
                 None => break,
             }
         }
@@ -261,9 +261,9 @@ impl RaftThread {
         if now < self.busy_until || !self.is_quick(&inputs) {
             return Err(inputs);
         }
-        let taken = inputs.into_iter().try_for_each(|input| self.take(input, now));
-        let turn = taken.and_then(|()| self.end_turn(now));
-        Ok(self.or_stop(turn))
+        let handled = inputs.into_iter().try_for_each(|input| self.handle_input(input, now));
+        let turn = handled.and_then(|()| self.end_turn(now));
+        Ok(self.stop_on_error(turn))
     }
 
     /// Whether a turn with these inputs is short, and does not wait for the disk. The answer of a member
@@ -287,13 +287,13 @@ impl RaftThread {
     }
 
     fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
-        self.pass_time(now);
+        self.tick_if_due(now);
         let node = &self.parts.node;
         if node.last_index().saturating_sub(node.committed()) > 1 || self.reads.queue.len() > 1 {
             self.busy_until = now + BUSY_FOR;
         }
         self.start_read_round(now);
-        self.carry_out(now)?;
+        self.process_effects(now)?;
         for read in self.parts.node.take_log_reads() {
             let _ = self.parts.log.send(LogTask::Read(read));
         }
@@ -303,12 +303,12 @@ impl RaftThread {
     /// Starts a ReadIndex round for the reads that wait, unless one is in progress.
     fn start_read_round(&mut self, now: Instant) {
         let RaftParts { node, shared, .. } = &mut self.parts;
-        if self.reads.ask(node, now, shared.published.boot_clock()) {
+        if self.reads.start_round(node, now, shared.published.boot_clock()) {
             shared.metrics.server_slow_read_indexes_total.inc();
         }
     }
 
-    fn pass_time(&mut self, now: Instant) {
+    fn tick_if_due(&mut self, now: Instant) {
         if self.next_tick > now {
             return;
         }
@@ -342,10 +342,11 @@ impl RaftThread {
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
             // With that policy, a leader whose disk hangs also resumes its heartbeats.
-            let is_fit = self.is_fit_to_lead(if keeps_leader { Duration::ZERO } else { hangs_for });
+            let may_tick =
+                self.check_blocked_disk(if keeps_leader { Duration::ZERO } else { hangs_for });
             if keeps_leader {
                 self.parts.node.tick_and_keep_leader();
-            } else if is_fit {
+            } else if may_tick {
                 self.parts.node.tick();
             }
             self.next_tick += self.parts.tick;
@@ -355,11 +356,11 @@ impl RaftThread {
             self.next_tick = now + self.parts.tick;
         }
         self.parts.shared.published.progress.send_replace(self.parts.node.progress());
-        self.keep_log();
+        self.update_log_retention();
     }
 
     /// Tells the log thread which entries the members that are behind need, as far as the disk has space.
-    fn keep_log(&mut self) {
+    fn update_log_retention(&mut self) {
         let RaftParts { node, shared, log, .. } = &mut self.parts;
         node.keep_on_disk_at_most(
             shared.shortage.kept_log_bytes_max(shared.published.size_bytes()),
@@ -371,7 +372,7 @@ impl RaftThread {
     }
 
     /// Whether to tick a leader whose oldest write has waited for this long.
-    fn is_fit_to_lead(&mut self, hangs_for: Duration) -> bool {
+    fn check_blocked_disk(&mut self, hangs_for: Duration) -> bool {
         let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
         let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
         if !leads || hangs_for < *election_timeout {
@@ -392,7 +393,7 @@ impl RaftThread {
         !self.is_silent
     }
 
-    fn take(&mut self, input: RaftInput, now: Instant) -> Result<(), RaftFailure> {
+    fn handle_input(&mut self, input: RaftInput, now: Instant) -> Result<(), RaftFailure> {
         let node = &mut self.parts.node;
         match input {
             RaftInput::Propose { proposal, term } => {
@@ -430,11 +431,11 @@ impl RaftThread {
             RaftInput::Changed { index, is_accepted } => {
                 node.change_applied(index, is_accepted)?;
                 // Must happen before a newly added member receives any message.
-                self.leads_alone(index.saturating_sub(1));
+                self.update_lone_leader(index.saturating_sub(1));
             }
             RaftInput::Applied(index) => {
                 node.applied(index);
-                self.leads_alone(index);
+                self.update_lone_leader(index);
             }
             RaftInput::Transfer(to) => node.transfer_leadership_to(to),
             RaftInput::TransferLeadership => {
@@ -471,13 +472,13 @@ impl RaftThread {
     /// caused by two snapshots in a short time).
     fn receive_snapshot(&mut self, arrived: Arrived, now: Instant) -> Result<(), RaftFailure> {
         let message = arrived.begin.message.clone();
-        let seen = self.parts.node.step_snapshot(&message);
-        if !ignore_malformed(seen, false)? {
+        let stepped = self.parts.node.step_snapshot(&message);
+        if !ignore_malformed(stepped, false)? {
             // Dropping `arrived` tells the sender to retry.
             return Ok(());
         }
         self.arrived = Some(arrived);
-        self.carry_out(now)?;
+        self.process_effects(now)?;
         // If raft does not need the snapshot because this member is ahead of it, report success.
         // Otherwise the sender has to retry.
         if let Some(unused) = self.arrived.take()
@@ -504,14 +505,14 @@ impl RaftThread {
         let Outgoing { to, kind, .. } = message;
         // Read and append messages would prevent the others from electing a leader, as heartbeats
         // do.
-        let is_kept_back = self.is_silent;
-        if is_kept_back || !outbox.send(message) {
+        let is_suppressed = self.is_silent;
+        if is_suppressed || !outbox.send(message) {
             if let Kind::Snapshot(mark) = kind {
                 // Raft sends nothing else to that member until it learns the result of the
                 // snapshot.
                 node.report_snapshot(to, mark.index, false);
             }
-            if !is_kept_back {
+            if !is_suppressed {
                 node.report_unreachable(to);
             }
         }
@@ -519,14 +520,14 @@ impl RaftThread {
 
     /// Carries out effects until there are none. The other threads end after this one, so a message
     /// to them is lost only if they failed. In that case the error is already reported.
-    fn carry_out(&mut self, now: Instant) -> Result<(), RaftFailure> {
+    fn process_effects(&mut self, now: Instant) -> Result<(), RaftFailure> {
         while let Some(effects) = self.parts.node.effects()? {
             let Effects { role, messages, snapshots_wanted, install, mut append, committed, reads } =
                 effects;
             if let Some(role) = role {
                 self.publish_role(role, now);
                 self.reads.role_changed();
-                self.traces.lost();
+                self.traces.role_changed();
             }
             self.parts.shared.published.set_last_removed(self.parts.node.last_removed());
             for message in messages {
@@ -534,7 +535,7 @@ impl RaftThread {
             }
             for to in snapshots_wanted {
                 // Must reach the log thread before any truncation beyond the snapshot.
-                self.keep_log();
+                self.update_log_retention();
                 self.parts.outbox.make_snapshot(to, self.parts.node.log_start());
             }
             if let Some(install) = install {
@@ -565,8 +566,8 @@ impl RaftThread {
                 }
             }
             for read in reads {
-                if let Some(asked_at) = self.reads.confirm(read.context, read.index, now) {
-                    self.parts.shared.published.set_confirmed(Some(asked_at));
+                if let Some(started_at) = self.reads.confirm(read.context, read.index, now) {
+                    self.parts.shared.published.set_confirmed(Some(started_at));
                     // Reads that have arrived during the round would otherwise wait for the next turn, which
                     // may be that of the next tick.
                     self.start_read_round(now);
@@ -574,17 +575,17 @@ impl RaftThread {
             }
             // Comes last, so that the other effects do not wait for the disk.
             if let Some(append) = append {
-                self.write(&append, now);
+                self.write_log(&append, now);
             }
         }
         Ok(())
     }
 
     /// Makes an append durable on this thread. Blocks.
-    fn write(&mut self, append: &Append, now: Instant) {
+    fn write_log(&mut self, append: &Append, now: Instant) {
         let _traced = self.traces.take_writing();
         let mut writer = self.parts.writer.lock();
-        let is_log_thread_idle = writer.is_proven();
+        let is_log_thread_idle = writer.is_attested();
         let is_durable = writer.append(append).and_then(|()| writer.sync()).is_ok();
         drop(writer);
         if is_durable {
@@ -602,21 +603,21 @@ impl RaftThread {
     /// asking others once it has applied everything committed before its term, and everything that
     /// others heard of before they were removed. A learner does not vote, but it applies the
     /// entries it receives, perhaps before the leader does, and answers its clients.
-    fn leads_alone(&mut self, applied: u64) {
+    fn update_lone_leader(&mut self, applied: u64) {
         let RaftParts { node, shared: MemberHandles { published, .. }, .. } = &self.parts;
         let leads = published.role.borrow().is_leader;
         let has_applied = |index: Option<u64>| index.is_some_and(|index| index <= applied);
-        let is_certain = leads && node.is_only_voter() && has_applied(self.reads.term_index);
+        let is_own_quorum = leads && node.is_only_voter() && has_applied(self.reads.term_index);
         if leads && node.is_only_member() {
             self.reads.alone_index.get_or_insert(node.committed());
         } else {
             self.reads.alone_index = None;
         }
-        let is_alone = is_certain && has_applied(self.reads.alone_index);
+        let is_alone = is_own_quorum && has_applied(self.reads.alone_index);
         if published.is_lone_leader() != is_alone {
             published.set_lone_leader(is_alone);
         }
-        if is_certain {
+        if is_own_quorum {
             published.set_confirmed(Some(published.boot_clock().now()));
         }
     }
@@ -679,7 +680,7 @@ impl RaftThread {
 impl Worker<RaftInput> for RaftThread {
     fn turn(&mut self) -> Flow {
         let turn = self.take_turn(Instant::now());
-        self.or_stop(turn)
+        self.stop_on_error(turn)
     }
 
     fn quick_turn(&mut self, inputs: Vec<RaftInput>) -> Result<Flow, Vec<RaftInput>> {
@@ -692,8 +693,8 @@ impl Worker<RaftInput> for RaftThread {
 }
 
 /// Ignores an invalid message, unless this member cannot continue after it.
-fn ignore_malformed<T>(seen: Result<T, Malformed>, instead: T) -> Result<T, RaftFailure> {
-    match seen {
+fn ignore_malformed<T>(stepped: Result<T, Malformed>, fallback: T) -> Result<T, RaftFailure> {
+    match stepped {
         Err(malformed) if malformed.is_fatal() => Err(malformed.into()),
         Err(malformed) => {
             tracing::warn!(
@@ -701,9 +702,9 @@ fn ignore_malformed<T>(seen: Result<T, Malformed>, instead: T) -> Result<T, Raft
                 "ignored invalid message from another member; check that all members run \
                  compatible versions"
             );
-            Ok(instead)
+            Ok(fallback)
         }
-        Ok(seen) => Ok(seen),
+        Ok(stepped) => Ok(stepped),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::raft::Node;
 /// drops requests that arrive before its first commit, and reads need not wait half a second for
 /// that. Where members are far apart an answer takes longer, so each failed round doubles the
 /// pause, up to an election timeout. The rounds of a new leader begin with the first pause again.
-const READ_INDEX_RETRY: Duration = Duration::from_millis(100);
+const READ_INDEX_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 thread_local! {
@@ -30,9 +30,9 @@ thread_local! {
 struct Round {
     context: [u8; 24],
     waiting: Vec<oneshot::Sender<u64>>,
-    since: Instant,
+    started_at: Instant,
     /// The same time on the clock that keeps running while the machine is suspended.
-    since_boot: Duration,
+    started_at_boot_clock: Duration,
 }
 
 /// Reads that wait for an index, and the indexes from which on reads need not wait.
@@ -49,26 +49,26 @@ pub(crate) struct Reads {
     member: u64,
     boot: u64,
     /// A round that takes longer is repeated.
-    patience: Duration,
-    first_patience: Duration,
-    patience_max: Duration,
+    timeout: Duration,
+    initial_timeout: Duration,
+    timeout_max: Duration,
     /// Number of rounds so far. Together with member and boot it makes a context that is never
     /// reused.
     rounds: u64,
 }
 
 impl Reads {
-    pub(super) fn new(member: u64, boot: u64, patience_max: Duration) -> Reads {
+    pub(super) fn new(member: u64, boot: u64, timeout_max: Duration) -> Reads {
         // Until a round was measured, it gets the time for two round trips on a tuned network.
-        let first_patience = READ_INDEX_RETRY + Timeouts::of(patience_max).extra / 2;
+        let initial_timeout = READ_INDEX_TIMEOUT_MIN + Timeouts::of(timeout_max).extra / 2;
         Reads {
             term_index: None,
             alone_index: None,
             queue: Vec::new(),
             round: None,
-            patience: first_patience,
-            first_patience,
-            patience_max: patience_max.max(READ_INDEX_RETRY),
+            timeout: initial_timeout,
+            initial_timeout,
+            timeout_max: timeout_max.max(READ_INDEX_TIMEOUT_MIN),
             member,
             boot,
             rounds: 0,
@@ -77,39 +77,44 @@ impl Reads {
 
     /// Starts a round for all waiting reads if none is in progress. Returns whether a round was
     /// given up because it took too long.
-    pub(super) fn ask(&mut self, node: &mut Node, now: Instant, boot_clock: &BootClock) -> bool {
-        let is_late = |round: &Round| now - round.since >= self.patience;
-        let gave_up = self.round.as_ref().is_some_and(is_late);
-        if gave_up {
-            self.patience = (2 * self.patience).min(self.patience_max);
-            self.start_over();
+    pub(super) fn start_round(
+        &mut self,
+        node: &mut Node,
+        now: Instant,
+        boot_clock: &BootClock,
+    ) -> bool {
+        let is_late = |round: &Round| now - round.started_at >= self.timeout;
+        let timed_out = self.round.as_ref().is_some_and(is_late);
+        if timed_out {
+            self.timeout = (2 * self.timeout).min(self.timeout_max);
+            self.abort_round();
         }
         if self.round.is_some() {
-            return gave_up;
+            return timed_out;
         }
         self.queue.retain(|reply| !reply.is_closed());
         if self.queue.is_empty() {
-            return gave_up;
+            return timed_out;
         }
         self.rounds += 1;
         let context = context(self.member, self.boot, self.rounds);
-        let since_boot = boot_clock.now();
+        let started_at_boot_clock = boot_clock.now();
         if node.read_index(context) {
             let waiting = std::mem::take(&mut self.queue);
-            self.round = Some(Round { context, waiting, since: now, since_boot });
+            self.round = Some(Round { context, waiting, started_at: now, started_at_boot_clock });
         }
-        gave_up
+        timed_out
     }
 
     /// Forgets all that belongs to the previous leader or term.
     pub(super) fn role_changed(&mut self) {
         self.term_index = None;
-        self.patience = self.first_patience;
-        self.start_over();
+        self.timeout = self.initial_timeout;
+        self.abort_round();
     }
 
     /// Discards the current round, so that a late answer to it is ignored.
-    fn start_over(&mut self) {
+    fn abort_round(&mut self) {
         if let Some(round) = self.round.take() {
             self.queue.extend(round.waiting);
             #[cfg(test)]
@@ -127,12 +132,12 @@ impl Reads {
         now: Instant,
     ) -> Option<Duration> {
         let round = self.round.take_if(|round| round.context == context)?;
-        let took = now.saturating_duration_since(round.since);
-        self.patience = (2 * took).clamp(READ_INDEX_RETRY, self.patience_max);
+        let took = now.saturating_duration_since(round.started_at);
+        self.timeout = (2 * took).clamp(READ_INDEX_TIMEOUT_MIN, self.timeout_max);
         for reply in round.waiting {
             let _ = reply.send(index);
         }
-        Some(round.since_boot)
+        Some(round.started_at_boot_clock)
     }
 }
 

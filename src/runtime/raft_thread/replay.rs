@@ -19,7 +19,7 @@ use crate::runtime::messages::{ApplyTask, Flow, RaftInput};
 use crate::runtime::space::STORE_BYTES_PER_BYTE;
 
 /// A step ends after this many bytes of entries. Less than this is applied without a replay.
-const STEP_BYTES: usize = 4 << 20;
+const BATCH_BYTES: usize = 4 << 20;
 /// The next step waits while more than this is applied but not yet in the checkpoint, in bytes.
 /// The step does not wait if the disk is full.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
@@ -48,7 +48,7 @@ impl Replay {
             start.unread.iter().filter(|span| span.last.index > after).copied().collect();
         let cached =
             start.entries.iter().filter(|entry| entry.index > after && entry.index <= commit);
-        if unread.is_empty() && cached.clone().map(size_bytes).sum::<usize>() < STEP_BYTES {
+        if unread.is_empty() && cached.clone().map(size_bytes).sum::<usize>() < BATCH_BYTES {
             return Replay::default();
         }
         start.applied = commit;
@@ -61,14 +61,14 @@ impl RaftThread {
     pub(super) fn replay(&mut self) -> Result<Flow, RaftFailure> {
         let mut replay = std::mem::take(&mut self.parts.replay);
         let mut connected = BTreeSet::new();
-        let mut step = self.next_step(&mut replay)?;
-        while let Some(last) = step.last().map(|entry| entry.index) {
-            step.iter().try_for_each(|entry| self.parts.node.note_change(entry))?;
+        let mut batch = self.next_batch(&mut replay)?;
+        while let Some(last) = batch.last().map(|entry| entry.index) {
+            batch.iter().try_for_each(|entry| self.parts.node.note_change(entry))?;
             self.parts.shared.published.set_committed(last);
             self.parts.shared.metrics.server_proposals_committed_total.set(last as i64);
-            let _ = self.parts.apply.send(ApplyTask::Entries(step));
-            step = self.next_step(&mut replay)?;
-            if self.wait_for_step(last, &mut connected)? == Flow::Stop {
+            let _ = self.parts.apply.send(ApplyTask::Entries(batch));
+            batch = self.next_batch(&mut replay)?;
+            if self.wait_for_batch(last, &mut connected)? == Flow::Stop {
                 return Ok(Flow::Stop);
             }
             self.next_tick = Instant::now() + self.parts.tick;
@@ -78,9 +78,9 @@ impl RaftThread {
     }
 
     /// The entries of the next step; none after the last step.
-    fn next_step(&self, replay: &mut Replay) -> Result<Vec<Entry>, RaftFailure> {
-        let (mut step, mut bytes) = (Vec::new(), 0);
-        while bytes < STEP_BYTES {
+    fn next_batch(&self, replay: &mut Replay) -> Result<Vec<Entry>, RaftFailure> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES {
             if replay.read.is_empty()
                 && let Some(span) = replay.unread.pop_front()
             {
@@ -92,15 +92,15 @@ impl RaftThread {
             if entry.index > replay.after {
                 replay.after = entry.index;
                 bytes += size_bytes(&entry);
-                step.push(entry);
+                batch.push(entry);
             }
         }
-        Ok(step)
+        Ok(batch)
     }
 
     /// Waits until the entry at `last` is applied and the checkpoint is not behind. Adds the members that
     /// become reachable to `connected`.
-    fn wait_for_step(
+    fn wait_for_batch(
         &mut self,
         last: u64,
         connected: &mut BTreeSet<u64>,
@@ -113,7 +113,7 @@ impl RaftThread {
                 Some(RaftInput::Connected(id)) => drop(connected.insert(id)),
                 // The sender repeats them.
                 Some(RaftInput::Message(_) | RaftInput::Snapshot(_)) | None => {}
-                Some(input) => self.take(input, Instant::now())?,
+                Some(input) => self.handle_input(input, Instant::now())?,
             }
         }
         Ok(Flow::Continue)

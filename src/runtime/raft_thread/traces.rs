@@ -40,7 +40,7 @@ impl Traces {
     }
 
     /// The leader or the term changed. Another leader decides what becomes of these commands.
-    pub(super) fn lost(&mut self) {
+    pub(super) fn role_changed(&mut self) {
         for (_, span) in self.replicating.drain(..) {
             span.fail("the leader changed before a majority had the command");
         }
