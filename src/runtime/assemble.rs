@@ -275,7 +275,8 @@ fn read_for_followers(
 
 /// Response headers of this member.
 fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
-    let (identity, published) = (shared.identity, Arc::clone(&shared.published));
+    let identity = shared.identity;
+    let published = Arc::clone(&shared.published);
     Arc::new(move |revision| ResponseHeader {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
@@ -296,7 +297,7 @@ fn truncation_points(
     let behind = applied.index.saturating_sub(catch_up_entries);
     let term = log::term_at(&start.unread, &start.entries, behind);
     let behind = term.map(|term| LogId { index: behind, term });
-    let checkpoint = (applied.index > start.start.index).then_some(applied);
+    let checkpoint = if applied.index > start.start.index { Some(applied) } else { None };
     let mut points: Vec<LogId> = [behind, large_log, checkpoint].into_iter().flatten().collect();
     points.sort_by_key(|log_id| log_id.index);
     points.into()

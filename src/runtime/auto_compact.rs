@@ -83,7 +83,7 @@ impl Schedule {
                 *self.samples.front()?
             }
         };
-        (target > 0 && target > self.compacted).then_some(target)
+        if target > 0 && target > self.compacted { Some(target) } else { None }
     }
 
     /// Records a successful compaction to `revision` at `now`.

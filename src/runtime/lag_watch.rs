@@ -43,12 +43,13 @@ impl Follower {
 /// Runs at each tick of raft, until the future is dropped.
 pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
     let MemberHandles { published, metrics, identity, .. } = &shared;
-    let (entries_gauge, seconds_gauge) =
-        (&metrics.kvorum_follower_lag_entries, &metrics.kvorum_follower_lag_seconds);
+    let entries_gauge = &metrics.kvorum_follower_lag_entries;
+    let seconds_gauge = &metrics.kvorum_follower_lag_seconds;
     let mut ticks = published.progress.subscribe();
     let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
     while ticks.changed().await.is_ok() {
-        let (progress, now) = (ticks.borrow_and_update().clone(), Instant::now());
+        let progress = ticks.borrow_and_update().clone();
+        let now = Instant::now();
         followers.retain(|id, _| {
             let is_member = progress.iter().any(|member| member.id == *id);
             if !is_member {

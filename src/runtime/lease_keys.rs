@@ -27,8 +27,11 @@ pub(crate) struct LeaseKeys(Mutex<Option<BTreeMap<i64, Ranges>>>);
 impl LeaseKeys {
     /// Reads all leases of a new state.
     pub(super) fn replace(&self, state: &StateMachine) {
-        let all = || state.lessor().iter().map(|lease| (lease.id(), ranges(lease))).collect();
-        let new = state.auth().is_enabled().then(all);
+        let new = if state.auth().is_enabled() {
+            Some(state.lessor().iter().map(|lease| (lease.id(), ranges(lease))).collect())
+        } else {
+            None
+        };
         // The old ones are freed without the lock.
         let _old = std::mem::replace(&mut *self.0.lock(), new);
     }

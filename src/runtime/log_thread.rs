@@ -94,7 +94,8 @@ impl LogThread {
                     // When this returns, the installation and all earlier appends are durable.
                     writer.change(|log| log.install(start, hard_state))?;
                     // An earlier truncation is obsolete: those entries are gone.
-                    (truncate, writer.postponed) = (None, None);
+                    truncate = None;
+                    writer.postponed = None;
                     persisted = Some(number);
                     installed = Some((start, done));
                 }
@@ -107,7 +108,8 @@ impl LogThread {
         if persisted.is_some() {
             writer.sync()?;
         }
-        drop((writer, traced));
+        drop(writer);
+        drop(traced);
         if let Some(number) = persisted {
             // This fails only if the raft thread has stopped. Then nobody waits for it.
             let _ = self.raft.handle(vec![RaftInput::Persisted(number)]);
@@ -156,7 +158,7 @@ impl LogThread {
     fn truncate(&self, wanted: LogId) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
-        writer.postponed = kept.and(Some(wanted));
+        writer.postponed = if kept.is_some() { Some(wanted) } else { None };
         let first_index = self.metrics.kvorum_raft_log_first_index.get();
         if kept.is_some_and(|kept| (kept.index as i64) < first_index) {
             return Ok(());

@@ -102,7 +102,8 @@ impl LogWriter {
 
     /// Reads entries for a member that is behind. Blocks.
     pub(super) fn read_for(&self, read: &LogRead) -> Result<Vec<Entry>, LogError> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         loop {
             for entry in self.log.read_from(read.indexes.start() + entries.len() as u64)? {
                 bytes += size_of::<Entry>() + entry.data.len() + entry.context.len();

@@ -153,8 +153,11 @@ impl<T> Mailbox<T> {
         let ParkedWorker { worker, flow, .. } = self.0.asleep.lock().take()?;
         // The next turn does what is due.
         self.0.queue.lock().must_wake = false;
-        (flow.unwrap_or_else(|panic| panic::resume_unwind(panic)) == Flow::Continue)
-            .then_some(worker)
+        match flow {
+            Ok(Flow::Continue) => Some(worker),
+            Ok(Flow::Stop) => None,
+            Err(panic) => panic::resume_unwind(panic),
+        }
     }
 
     /// Whether the thread would wake up.

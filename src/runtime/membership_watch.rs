@@ -35,7 +35,9 @@ pub(crate) fn to_connect(
     newer: &mut Option<MembersResponse>,
 ) -> Vec<MemberRecord> {
     let outline = shared.state.outline();
-    newer.take_if(|newer| newer.applied_index <= outline.applied.index);
+    if newer.as_ref().is_some_and(|newer| newer.applied_index <= outline.applied.index) {
+        *newer = None;
+    }
     let mut members = outline.members.records();
     let others = newer.iter().flat_map(|newer| &newer.members);
     for other in others.filter(|other| other.id != shared.identity.member_id) {
@@ -85,8 +87,8 @@ impl MembershipWatch {
         if role.is_leader || self.peers.active_since(role.leader).is_some() {
             return None;
         }
-        let (mut responses, own_id) =
-            (self.peers.ask_members().await, self.shared.identity.member_id);
+        let mut responses = self.peers.ask_members().await;
+        let own_id = self.shared.identity.member_id;
         responses.retain(|response| response.members.iter().any(|member| member.id == own_id));
         responses.into_iter().max_by_key(|response| response.applied_index)
     }
@@ -100,7 +102,8 @@ impl MembershipWatch {
     /// The texts and fields are etcd's, because scripts look for them.
     fn log_changes(&self, before: &[MemberRecord], current: &[MemberRecord]) {
         let hex = |id: u64| format!("{id:x}");
-        let (cluster, own_id) = (self.shared.identity.cluster_id, self.shared.identity.member_id);
+        let cluster = self.shared.identity.cluster_id;
+        let own_id = self.shared.identity.member_id;
         for member in current {
             let Some(old) = before.iter().find(|old| old.id == member.id) else {
                 tracing::info!(

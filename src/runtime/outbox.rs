@@ -63,7 +63,8 @@ impl PeerOutbox {
         raft: Mailbox<RaftInput>,
         bytes_per_sec: u64,
     ) -> PeerOutbox {
-        let (runtime, sources) = (Handle::current(), Mutex::default());
+        let runtime = Handle::current();
+        let sources = Mutex::default();
         let shared = OutboxState { peers, snapshots, raft, runtime, bytes_per_sec, sources };
         PeerOutbox { shared: Arc::new(shared) }
     }

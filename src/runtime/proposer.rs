@@ -26,7 +26,7 @@ use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
 use crate::error::Error;
 use crate::metrics::{Metrics, Op};
 use crate::os::paused_clock;
-use crate::pb::kvorumpb::{Command, Identity, command::Request, member_change};
+use crate::pb::kvorumpb::{Command, CommandHeader, Identity, command::Request, member_change};
 use crate::peer::Timeouts;
 use crate::raft::{Change, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
@@ -131,7 +131,8 @@ impl Proposer {
         request: Request,
     ) -> Result<Response, Error> {
         consume_budget().await;
-        let (op, began) = (Op::from(&request), Instant::now());
+        let op = Op::from(&request);
+        let began = Instant::now();
         let pending = PendingGuard::begin(&self.metrics);
         let applied = self.propose_with_retries(origin, identity, trace, request).await;
         pending.end(applied.as_ref().err());
@@ -177,18 +178,16 @@ impl Proposer {
             let sequence = header.sequence;
             command.header = Some(header);
             let data = command.encode_to_vec();
-            let (identity_len, etcd_identity_len) = identity_bytes;
-            if data.len() - header.encoded_len() - identity_len
-                + etcd_header_len(header.member)
-                + etcd_identity_len
-                > self.max_request_bytes
+            if etcd_command_len(data.len(), &header, identity_bytes) > self.max_request_bytes
                 || data.len() > PENDING_BYTES_MAX
             {
                 return Err(Error::RequestTooLarge);
             }
             // Covers what the leader does: its spans are children of this one.
-            let forward_span =
-                trace.filter(|_| !role.is_leader).map(|trace| trace.stage("forward"));
+            let forward_span = match trace {
+                Some(trace) if !role.is_leader => Some(trace.stage("forward")),
+                _ => None,
+            };
             let parent = forward_span.as_deref().or(trace);
             let size = data.len();
             let answer =
@@ -321,7 +320,7 @@ impl Proposer {
         }
         let deadline = Instant::now() + self.request_timeout();
         let index = self.read_index(deadline).await?;
-        let (applied, long) = (&self.published.applied, LONG_WRITE..STUCK_WRITE);
+        let applied = &self.published.applied;
         loop {
             let until = deadline.min(Instant::now() + LONG_WRITE);
             let waited = self.wait_for(applied, |applied| *applied >= index, until).await;
@@ -329,7 +328,7 @@ impl Proposer {
                 return waited;
             }
             if index.saturating_sub(*applied.borrow()) <= HEALTHY_BACKLOG_MAX
-                && state.written_for().is_some_and(|time| long.contains(&time))
+                && state.written_for().is_some_and(|time| (LONG_WRITE..STUCK_WRITE).contains(&time))
             {
                 return Ok(());
             }
@@ -489,6 +488,13 @@ pub(crate) fn change_of(request: &Request) -> Option<Change> {
         member_change::Change::Remove(id) => Some(Change::Remove(*id)),
         member_change::Change::Update(_) => None,
     }
+}
+
+/// The length that a command of `len` bytes would have in etcd's encoding, to which `--max-request-bytes` applies.
+/// `identity_bytes` is the result of [`identity_lens`].
+fn etcd_command_len(len: usize, header: &CommandHeader, identity_bytes: (usize, usize)) -> usize {
+    let (identity_len, etcd_identity_len) = identity_bytes;
+    len - header.encoded_len() - identity_len + etcd_header_len(header.member) + etcd_identity_len
 }
 
 /// The length of the header in etcd's encoding of a command: one number, with the member's ID in

@@ -184,16 +184,17 @@ impl Shortage {
         let sample = self.sample.lock().clone()?;
         let needed_bytes = on_disk_bytes(bytes);
         let room_bytes = sample.free_bytes.saturating_sub(sample.kept_bytes);
-        let only_large = (on_disk_bytes(SMALL_WRITE_BYTES)..needed_bytes).contains(&room_bytes);
-        only_large.then(|| {
-            format!(
-                "the disk of {} is almost full: the request may take {}, and {} are free for new data. \
-                 Free space there or make the disk larger",
-                sample.directory.display(),
-                mebibytes(needed_bytes),
-                mebibytes(room_bytes),
-            )
-        })
+        let fits_small_write = room_bytes >= on_disk_bytes(SMALL_WRITE_BYTES);
+        if !fits_small_write || needed_bytes <= room_bytes {
+            return None;
+        }
+        Some(format!(
+            "the disk of {} is almost full: the request may take {}, and {} are free for new data. \
+             Free space there or make the disk larger",
+            sample.directory.display(),
+            mebibytes(needed_bytes),
+            mebibytes(room_bytes),
+        ))
     }
 
     /// Called when a write was refused for lack of space. From then on all writes that need space
@@ -222,14 +223,11 @@ impl Shortage {
     /// The limit for entries that stay on disk for members that are behind. They leave as much space for
     /// new writes as they take, and are given up before the disk [is tight](Shortage::is_tight).
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
-        let room = |sample: &DiskSample| {
-            sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX)
+        let room_bytes = match &*self.sample.lock() {
+            Some(sample) => sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX),
+            None => u64::MAX,
         };
-        self.sample
-            .lock()
-            .as_ref()
-            .map_or(u64::MAX, room)
-            .min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
+        room_bytes.min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
     }
 
     /// Whether the log should be truncated after this many bytes of records.

@@ -13,7 +13,8 @@ pub(crate) async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (directories, shared) = (directories.clone(), shared.clone());
+        let directories = directories.clone();
+        let shared = shared.clone();
         // An error means that the runtime stops.
         let _ = task::spawn_blocking(move || check_disks(&directories, &shared)).await;
     }

@@ -281,15 +281,21 @@ impl RaftThread {
         let is_near_end = |index| node.last_index().saturating_sub(index) < QUICK_ITEMS_MAX as u64;
         // None of these inputs can make this member a leader that is alone.
         let may_write = shared.published.is_lone_leader();
-        bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX)
-            && node.progress().iter().all(|member| is_near_end(member.matched))
-            && (!may_write || writer.try_lock().is_some_and(|writer| writer.is_quick))
+        let is_small = bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
+        if !is_small {
+            return false;
+        }
+        if !node.progress().iter().all(|member| is_near_end(member.matched)) {
+            return false;
+        }
+        !may_write || writer.try_lock().is_some_and(|writer| writer.is_quick)
     }
 
     fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         self.tick_if_due(now);
         let node = &self.parts.node;
-        if node.last_index().saturating_sub(node.committed()) > 1 || self.reads.queue.len() > 1 {
+        let uncommitted = node.last_index().saturating_sub(node.committed());
+        if uncommitted > 1 || self.reads.queue.len() > 1 {
             self.busy_until = now + BUSY_FOR;
         }
         self.start_read_round(now);
@@ -366,7 +372,8 @@ impl RaftThread {
             shared.shortage.kept_log_bytes_max(shared.published.size_bytes()),
         );
         let after = node.kept_on_disk_after();
-        if std::mem::replace(&mut self.kept_after, after) != after {
+        if self.kept_after != after {
+            self.kept_after = after;
             let _ = log.send(LogTask::KeepAfter(after));
         }
     }
@@ -544,20 +551,24 @@ impl RaftThread {
             // Appends that the log thread still has must reach the log first.
             let writes_here =
                 self.parts.shared.published.is_lone_leader() && self.unsynced.is_empty();
-            if let Some(append) = append.take_if(|_| !writes_here) {
+            if !writes_here && let Some(append) = append.take() {
                 self.unsynced.push_back((append.number, now));
                 let traced = self.traces.take_writing();
                 let _ = self.parts.log.send(LogTask::Append(append, traced));
             }
             self.parts.shared.published.set_logged(self.parts.node.logged());
             if let Some(last) = committed.last() {
-                let (index, term) = (last.index, last.term);
+                let index = last.index;
+                let term = last.term;
                 self.traces.committed(index);
                 self.parts.shared.published.set_committed(index);
                 self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
-                let (apply, task) = (&self.parts.apply, ApplyTask::Entries(committed));
-                let _ =
-                    if now < self.busy_until { apply.send(task) } else { apply.handle(vec![task]) };
+                let task = ApplyTask::Entries(committed);
+                if now < self.busy_until {
+                    let _ = self.parts.apply.send(task);
+                } else {
+                    let _ = self.parts.apply.handle(vec![task]);
+                }
                 let role = *self.parts.shared.published.role.borrow();
                 // A leader knows that all its earlier entries are committed only when an entry of
                 // its own term is committed (raft paper, 5.4.2).
@@ -633,46 +644,49 @@ impl RaftThread {
             metrics.server_leader_changes_seen_total.inc();
         }
         if before.leader != role.leader || before.is_leader != role.is_leader {
-            let member = format!("{:x}", self.parts.shared.identity.member_id);
-            let leader = format!("{:x}", role.leader);
-            // The new leader can also be lost later in the term of its transfer.
-            let is_transfer =
-                role.term > before.term && self.parts.node.began_with_transfer(role.term);
-            if role.is_leader {
-                tracing::info!(
-                    member,
-                    term = role.term,
-                    "{member} became leader at term {}",
-                    role.term
-                );
-            } else if role.leader == 0 && before.is_leader && role.term > before.term {
-                // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
-                let term = role.term;
-                tracing::info!(member, term, "{member} became follower at term {term}");
-            } else if role.leader == 0 && is_transfer {
-                let leader = format!("{:x}", before.leader);
-                tracing::info!(
-                    member,
-                    term = role.term,
-                    leader,
-                    "lost leader, because it transfers its leadership"
-                );
-            } else if role.leader == 0 {
-                let leader = format!("{:x}", before.leader);
-                tracing::warn!(
-                    member,
-                    term = role.term,
-                    leader,
-                    "lost leader, electing another: unless the leader was stopped, check its machine \
+            self.log_leader_change(before, role);
+        }
+    }
+
+    fn log_leader_change(&self, before: Role, role: Role) {
+        let member = format!("{:x}", self.parts.shared.identity.member_id);
+        let leader = format!("{:x}", role.leader);
+        // The new leader can also be lost later in the term of its transfer.
+        let is_transfer = role.term > before.term && self.parts.node.began_with_transfer(role.term);
+        if role.is_leader {
+            tracing::info!(
+                member,
+                term = role.term,
+                "{member} became leader at term {}",
+                role.term
+            );
+        } else if role.leader == 0 && before.is_leader && role.term > before.term {
+            // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
+            let term = role.term;
+            tracing::info!(member, term, "{member} became follower at term {term}");
+        } else if role.leader == 0 && is_transfer {
+            let leader = format!("{:x}", before.leader);
+            tracing::info!(
+                member,
+                term = role.term,
+                leader,
+                "lost leader, because it transfers its leadership"
+            );
+        } else if role.leader == 0 {
+            let leader = format!("{:x}", before.leader);
+            tracing::warn!(
+                member,
+                term = role.term,
+                leader,
+                "lost leader, electing another: unless the leader was stopped, check its machine \
                      and the network"
-                );
-            } else {
-                tracing::info!(member, term = role.term, leader, "following leader");
-            }
-            if role.leader != 0 {
-                // etcd's text, which scripts look for.
-                tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
-            }
+            );
+        } else {
+            tracing::info!(member, term = role.term, leader, "following leader");
+        }
+        if role.leader != 0 {
+            // etcd's text, which scripts look for.
+            tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
         }
     }
 }

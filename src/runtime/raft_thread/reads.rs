@@ -131,7 +131,10 @@ impl Reads {
         index: u64,
         now: Instant,
     ) -> Option<Duration> {
-        let round = self.round.take_if(|round| round.context == context)?;
+        if self.round.as_ref()?.context != context {
+            return None;
+        }
+        let round = self.round.take()?;
         let took = now.saturating_duration_since(round.started_at);
         self.timeout = (2 * took).clamp(READ_INDEX_TIMEOUT_MIN, self.timeout_max);
         for reply in round.waiting {

@@ -43,7 +43,8 @@ impl Replay {
     /// Takes the committed entries that are not applied, unless they are few. `start` then counts them as
     /// applied.
     pub(crate) fn take_from(start: &mut Start) -> Replay {
-        let (after, commit) = (start.applied, start.hard_state.commit);
+        let after = start.applied;
+        let commit = start.hard_state.commit;
         let unread: VecDeque<Span> =
             start.unread.iter().filter(|span| span.last.index > after).copied().collect();
         let cached =
@@ -79,7 +80,8 @@ impl RaftThread {
 
     /// The entries of the next step; none after the last step.
     fn next_batch(&self, replay: &mut Replay) -> Result<Vec<Entry>, RaftFailure> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES {
             if replay.read.is_empty()
                 && let Some(span) = replay.unread.pop_front()
@@ -110,7 +112,9 @@ impl RaftThread {
             match self.parts.mailbox.next_within(CHECKPOINT_POLL) {
                 Some(RaftInput::Stop) => return Ok(Flow::Stop),
                 Some(RaftInput::Applied(index)) => is_applied = index >= last,
-                Some(RaftInput::Connected(id)) => drop(connected.insert(id)),
+                Some(RaftInput::Connected(id)) => {
+                    connected.insert(id);
+                }
                 // The sender repeats them.
                 Some(RaftInput::Message(_) | RaftInput::Snapshot(_)) | None => {}
                 Some(input) => self.handle_input(input, Instant::now())?,
