@@ -53,11 +53,11 @@ pub(crate) struct Settings {
     pub watch: WatchConfig,
     /// `--data-dir`; `None` when the data is in memory.
     pub data_dir: Option<PathBuf>,
-    /// How much may be in sled.
+    /// The size above which versions move from sled to the version file.
     pub sled_limit: SledLimit,
     /// The memory for versions that are also on disk, in bytes.
     pub resident_bytes: usize,
-    /// Pause before a checkpoint whose disk was full is tried again.
+    /// Backoff before a checkpoint write is retried on a full disk.
     pub full_retry: Duration,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Network {
     pub outbox: Box<dyn Outbox>,
     /// Sends commands to the leader.
     pub forwarder: Arc<dyn Forwarder>,
-    /// Whether there are other members.
+    /// Returns whether the cluster has other members.
     pub has_peers: Box<dyn Fn() -> bool + Send>,
     /// Sends messages to the raft thread.
     pub to_raft: Mailbox<RaftInput>,
@@ -103,7 +103,7 @@ pub(crate) struct Assembled {
     pub hub: WatchHub<StateHistory>,
     /// Opens watch streams.
     pub hub_handle: HubHandle,
-    /// Ends leases that expired.
+    /// Revokes expired leases.
     pub leases: LeaseDuty,
     /// Hashes of the last compactions.
     pub hashes: Arc<CompactionHashes>,
@@ -128,6 +128,7 @@ pub(crate) fn assemble(
     let Outline { applied, revision: durable_revision, .. } = *shared.state.outline();
     read_for_followers(&mut start, log.as_ref(), settings.catch_up_entries)
         .map_err(|error| Fatal::new(error.to_string()))?;
+    // Applied entries that are still in the log count towards the next snapshot, as they did before the restart.
     let unread = start.unread.iter().map(|span| (span.last, span.bytes));
     let read = start.entries.iter();
     let read = read.map(|entry| (LogId { index: entry.index, term: entry.term }, entry.data.len()));
@@ -255,7 +256,7 @@ pub(crate) fn assemble(
     })
 }
 
-/// Reads the last entries, for members that are behind. The earlier ones stay on disk until one is needed.
+/// Loads the tail of the log into memory, for lagging followers. Earlier entries stay on disk until they are needed.
 fn read_for_followers(
     start: &mut Start,
     log: &dyn LogStore,
@@ -273,7 +274,7 @@ fn read_for_followers(
     })
 }
 
-/// Response headers of this member.
+/// Returns a function that builds this member's response header for a revision.
 fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
     let identity = shared.identity;
     let published = Arc::clone(&shared.published);

@@ -43,6 +43,7 @@ pub(crate) struct Schedule {
     samples: VecDeque<i64>,
     /// Time of the last successful compaction or, before the first, the start time.
     last_compacted_at: Duration,
+    /// The revision of the last successful compaction; 0 before the first.
     compacted: i64,
 }
 
@@ -67,6 +68,7 @@ impl Schedule {
         let target = match self.retention {
             Retention::Revisions(kept) => revision.saturating_sub(kept),
             Retention::Period(period) => {
+                // Keep the samples of one retention period. The oldest sample is the compaction target.
                 let interval = self.interval();
                 let kept = (period.as_nanos() / interval.as_nanos().max(1)).max(1);
                 let kept = usize::try_from(kept).unwrap_or(usize::MAX);

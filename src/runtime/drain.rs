@@ -8,10 +8,11 @@
 //! ```
 //!
 //! A leader that appears for a moment and delivers no entries does not end the wait. A long apply does not prolong it,
-//! because all members would drain at once.
+//! because all members would otherwise drain at once.
 //!
-//! Invariant: a call is refused only if it has proposed nothing, and a refused call proposes nothing afterwards. So its
-//! client may send it to another member, also if it is a write. `api` and `transport` tell the client that.
+//! Invariant: a call is refused only if it has proposed nothing, and a refused call proposes nothing afterwards. So
+//! the client can safely retry the call on another member, even if it is a write. `src/api/intercept/drain.rs`
+//! selects the calls, and `src/transport/listener/drain.rs` signals the refusal to the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     }
 }
 
-/// Waits until the member has a leader and has received what that has committed. Fails only if the member stops.
+/// Waits until the member has a leader and has received its committed entries. Fails only if the member stops.
 async fn wait_for_working_leader<Barrier: Future<Output = Result<(), Error>>>(
     published: &Published,
     delivery_barrier: impl Fn() -> Barrier,
@@ -79,7 +80,7 @@ pub(crate) async fn drained(mut draining: watch::Receiver<bool>) {
     }
 }
 
-/// One call of a client to a member that has the flag.
+/// A client call that a drain may refuse. Used only with `--drain-after-leader-loss`.
 #[derive(Debug)]
 pub(crate) struct RefusableCall {
     draining: watch::Receiver<bool>,
@@ -119,7 +120,7 @@ impl RefusableCall {
         }
     }
 
-    /// Runs a wait for the cluster that has no effect, unless the call is refused before or meanwhile.
+    /// Awaits `wait`, which must have no side effects. Gives up if the call is refused before or during the wait.
     ///
     /// # Errors
     /// [`Error::NoLeader`] if the call is refused, or the error of `wait`.
@@ -139,7 +140,7 @@ impl RefusableCall {
         }
     }
 
-    /// The first decision is final. Returns it.
+    /// Moves an unprocessed call to the state `wanted`, and returns the call's state. The first decision is final.
     fn decide(&self, wanted: CallState) -> CallState {
         let mut state = self.state.lock();
         if *state == CallState::Unprocessed {

@@ -3,7 +3,7 @@
 //! After a failed fsync, a log that cannot be written or an inconsistent state, the member must not
 //! acknowledge anything. The thread that finds such an error reports it here. The server then
 //! answers all waiting requests and stops. The process keeps running, because kvorum may be
-//! embedded in another program.
+//! embedded in another program. A violated invariant stops the member in the same way ([`FatalCell::guard`]).
 
 use std::sync::{Arc, OnceLock};
 
@@ -21,7 +21,7 @@ pub struct Fatal {
     is_removal: bool,
 }
 
-/// The text, because a `main` that returns an error prints this.
+/// Prints only the text, because a `main` that returns an error prints its `Debug` form.
 impl std::fmt::Debug for Fatal {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(&self.text)
@@ -34,7 +34,7 @@ const REMOVED: &str = "the member has been permanently removed from the cluster,
     `etcdctl member add`, and start it with --initial-cluster-state=existing. A start with --join (in Rust: \
     Config::join) or --initial-cluster-state=auto replaces the last two steps";
 
-/// The message of a member that `--force-new-cluster` on another one has removed.
+/// The message of a member that `--force-new-cluster` on another member has removed.
 const REMOVED_BY_FORCE: &str = "the member has been permanently removed from the cluster, because another \
     member was started with --force-new-cluster. Keep this data directory: it can have writes that the \
     forced member lacks. To join that member, move the directory aside, run `etcdctl member add` there, and \
@@ -63,7 +63,7 @@ impl From<Violation> for Fatal {
 #[derive(Debug, Clone)]
 pub(crate) struct FatalCell {
     first: Arc<OnceLock<Fatal>>,
-    /// Takes the place of `first`: see [`FatalCell::raise_cause`].
+    /// The root cause, which is reported instead of `first`: see [`FatalCell::raise_cause`].
     cause: Arc<OnceLock<Fatal>>,
     raised: watch::Sender<bool>,
 }
@@ -92,7 +92,7 @@ impl FatalCell {
         }
     }
 
-    /// Like [`FatalCell::raise`], for an error that may have caused an earlier one. It takes its place.
+    /// Like [`FatalCell::raise`], for a possible root cause of an earlier error. The cause replaces that error.
     pub(crate) fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
         self.cause.get_or_init(|| Fatal::new(format!("{who}: {error}")));
         self.raise(who, error);

@@ -1,9 +1,9 @@
 //! Forwards commands to the leader.
 //!
 //! A command proposed on a follower goes to the leader on the stream that carries raft's messages.
-//! It is sent once. If the leader refuses it, or it was never sent, its proposer is notified and
-//! proposes it again. If the result is unknown, the proposer waits until the command is applied or
-//! a later term overtakes it ([`Waiters`]).
+//! The forwarder sends a command once. If the leader rejects the command, or it was never sent, the proposer is
+//! notified and retries. If the result is unknown, the proposer waits until the command is applied or a later term
+//! overtakes it ([`Waiters`]).
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::version::ProtocolVersion;
 
 /// See the module documentation.
 pub(crate) struct PeerForwarder {
-    /// The connections that the commands take.
+    /// The connections to the other members.
     pub peers: Peers,
     /// Notified of commands that could not be sent.
     pub waiters: Arc<Waiters>,

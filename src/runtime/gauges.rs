@@ -23,7 +23,7 @@ pub(crate) struct Gauges {
     pub shared: MemberHandles,
     /// Provides the watch statistics.
     pub hub: HubHandle,
-    /// Provides its size.
+    /// The cache whose size is reported.
     pub read_cache: Arc<ReadCache>,
     /// `--data-dir` and `--wal-dir`.
     pub directories: Vec<PathBuf>,
@@ -91,6 +91,7 @@ impl Gauges {
         self.directories.iter().map(measure).sum()
     }
 
+    /// Sets the known-peers gauge to 1 for current members, and to 0 for former ones.
     fn set_members(&self, seen: &mut SeenLabels, members: &BTreeSet<u64>) {
         seen.members.extend(members);
         for member in &seen.members {
@@ -100,6 +101,7 @@ impl Gauges {
         }
     }
 
+    /// Sets the alarm gauge to 1 for active alarms, and to 0 for disarmed ones.
     fn set_alarms(&self, seen: &mut SeenLabels, alarms: &[AlarmMember]) {
         seen.alarms.extend(alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)));
         for &(member_id, alarm) in &seen.alarms {

@@ -1,4 +1,4 @@
-//! On the leader, measures how far each other member is behind, and warns if that is too far.
+//! Measures each follower's replication lag on the leader, and warns if the lag is too long.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -6,25 +6,27 @@ use std::time::{Duration, Instant};
 use super::shared::MemberHandles;
 use crate::pb::kvorumpb::FollowerLag;
 
-/// A longer lag is logged, unless half the election timeout is longer.
+/// The lag that causes a warning. Half the election timeout is used instead if that is longer.
 const WARNED_LAG_MIN: Duration = Duration::from_millis(500);
 /// Time between two warnings about one member.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// The longest lag is reported for so long, because a scrape would miss a member that pauses often.
+/// How long the peak lag is reported. Without a peak, scrapes would miss a member that pauses often.
 const PEAK_KEPT_FOR: Duration = Duration::from_secs(10);
-/// Limit of [`Follower::missing`]. Only the first one matters while a member stays behind.
+/// Maximum length of [`Follower::missing`]. Only the oldest index matters while a member stays behind.
 const MISSING_INDEXES_MAX: usize = 4096;
 
 #[derive(Default)]
 struct Follower {
-    /// Indexes that it has not reached, with the time at which another member had.
+    /// Indexes that the follower has not reached, each with the time at which the fastest member reached it.
     missing: VecDeque<(u64, Instant)>,
+    /// The longest recent lag, and when it was measured.
     peak: Option<(Duration, Instant)>,
     warned_at: Option<Instant>,
 }
 
 impl Follower {
-    /// Returns for how long it has lacked an entry. It has `matched`, and the fastest member has `last`.
+    /// Updates the peak, and returns the age of the oldest entry that the follower lacks. `matched` is the follower's
+    /// match index, and `last` is the highest match index of all members.
     fn update_lag(&mut self, matched: u64, last: u64, now: Instant) -> Duration {
         if self.missing.len() < MISSING_INDEXES_MAX
             && self.missing.back().is_none_or(|(index, _)| *index < last)
@@ -40,7 +42,7 @@ impl Follower {
     }
 }
 
-/// Runs at each tick of raft, until the future is dropped.
+/// Updates the lag metrics at each raft tick, until the future is dropped.
 pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
     let MemberHandles { published, metrics, identity, .. } = &shared;
     let entries_gauge = &metrics.kvorum_follower_lag_entries;
@@ -53,7 +55,7 @@ pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
         followers.retain(|id, _| {
             let is_member = progress.iter().any(|member| member.id == *id);
             if !is_member {
-                // Both series exist.
+                // Both series exist, so their removal cannot fail.
                 let label = [format!("{id:x}")];
                 let _ = entries_gauge.remove_label_values(&label);
                 let _ = seconds_gauge.remove_label_values(&label);

@@ -1,4 +1,4 @@
-//! The leader's lease task: revokes expired leases, and commits the remaining time of leases that
+//! The leader's lease task: revokes expired leases, and commits the remaining TTLs of leases that
 //! nobody renews.
 
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::pb::kvorumpb::{LeaseExpire, command::Request};
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum leases revoked by one log entry. Deleting a lease's keys takes one revision per lease.
 const EXPIRED_PER_ENTRY: usize = 500;
-/// Pause between two log entries with remaining times. Leases that become due during the pause
-/// wait, and the longest overdue are written first.
+/// Minimum interval between two lease checkpoints (log entries with remaining TTLs). Leases that become due in
+/// between wait, and the longest overdue are written first.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ pub(crate) struct LeaseDuty {
     pub shared: MemberHandles,
     /// Proposes the revocations.
     pub proposer: Arc<Proposer>,
-    /// Added to every lease's time when this member becomes leader.
+    /// Added to every lease's deadline when this member becomes leader.
     pub election_timeout: Duration,
 }
 
@@ -50,6 +50,7 @@ impl LeaseDuty {
                 changed = role_changes.changed() => if changed.is_err() { return },
             }
             let role = *role_changes.borrow_and_update();
+            // Deadlines belong to one term of leadership.
             if led_term.is_some_and(|term| term != role.term || !role.is_leader) {
                 self.shared.leases.free_deadlines();
                 led_term = None;
@@ -109,6 +110,7 @@ impl LeaseDuty {
         let skips_read_barrier = EXPIRES_UNASKED.get();
         #[cfg(not(test))]
         let skips_read_barrier = false;
+        // A deposed leader has stale deadlines, so contact a quorum first.
         if !skips_read_barrier {
             self.proposer.read_barrier().await?;
         }

@@ -1,7 +1,7 @@
-//! The keys of each lease in short form, to check the permission for a renewal during a large write.
+//! A summary of each lease's keys, so that a renewal can be authorized while a large write holds the state's lock.
 //!
-//! They are kept only while authentication is enabled. They may include more than the keys of the lease,
-//! so only the state can refuse a renewal.
+//! Summaries are kept only while authentication is enabled. A summary may cover more keys than the lease has, so it
+//! can allow a renewal, but only the state can reject one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::pb::kvorumpb::Identity;
 use crate::snapshot::outline::Outline;
 use crate::state::{Access, Effects, LeaseChange, StateMachine};
 
-/// Of a lease with more keys, the range from the first to the last is kept.
+/// A lease with more keys than this is summarized as one range, from its first key to its last.
 const KEYS_MAX: usize = 16;
 
 /// Keys, each with its range end.
@@ -25,18 +25,18 @@ type Ranges = Vec<(Bytes, Bytes)>;
 pub(crate) struct LeaseKeys(Mutex<Option<BTreeMap<i64, Ranges>>>);
 
 impl LeaseKeys {
-    /// Reads all leases of a new state.
+    /// Rebuilds all summaries from `state`.
     pub(super) fn replace(&self, state: &StateMachine) {
         let new = if state.auth().is_enabled() {
             Some(state.lessor().iter().map(|lease| (lease.id(), ranges(lease))).collect())
         } else {
             None
         };
-        // The old ones are freed without the lock.
+        // The old summaries are freed after the lock is released.
         let _old = std::mem::replace(&mut *self.0.lock(), new);
     }
 
-    /// Follows the changes that led to `state`.
+    /// Updates the summaries of the leases that `effects` granted, revoked or attached a key to.
     pub(super) fn note(&self, state: &StateMachine, effects: &Effects) {
         let is_tracking = self.0.lock().is_some();
         if is_tracking != state.auth().is_enabled() {
@@ -61,7 +61,7 @@ impl LeaseKeys {
         }
     }
 
-    /// Whether it is certain that `identity` has [`Access::WriteLease`].
+    /// Whether the summary proves that `identity` has [`Access::WriteLease`]. After `false`, the state must decide.
     pub(crate) fn may_write(&self, outline: &Outline, identity: &Identity, id: i64) -> bool {
         let ranges = self.0.lock().as_ref().map(|leases| leases.get(&id).cloned());
         let Some(ranges) = ranges else { return false };
@@ -77,6 +77,7 @@ impl LeaseKeys {
     }
 }
 
+/// Returns ranges that cover all keys of the lease.
 fn ranges(lease: &Lease) -> Ranges {
     match lease.keys().next().zip(lease.keys().next_back()) {
         Some((first, last)) if lease.keys().len() > KEYS_MAX => {

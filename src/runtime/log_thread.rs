@@ -1,11 +1,11 @@
 //! The thread that writes the raft log.
 //!
-//! It writes all waiting appends together and syncs once (group commit), so the cost of a sync is
-//! shared. Only then are the writes reported as persisted. After a failed write or sync, it stops
-//! the member. Between the writes, it reads entries for members that catch up.
+//! The thread writes all queued appends together and syncs once (group commit), so the cost of a sync is shared. Only
+//! then are the writes reported as persisted. A failed write or sync stops the member. Between writes, the thread
+//! reads entries for lagging followers.
 //!
-//! The raft thread of a member that is alone writes its appends itself. This thread then does the rest:
-//! truncation, the proof of the last write, and the report of a failure.
+//! In a single-member cluster, the raft thread writes the appends itself. The log thread then only truncates the log,
+//! attests the last write (see [`super::log_writer`]), and reports failures.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -63,7 +63,7 @@ impl LogThread {
         }
     }
 
-    /// Handles `first` and the other waiting tasks.
+    /// Handles `first` and the other queued tasks as one batch, with one sync for all appends.
     pub(crate) fn turn(&self, first: LogTask) -> Result<Flow, LogError> {
         let mut writer = self.writer.lock();
         let mut stop = false;
@@ -84,6 +84,7 @@ impl LogThread {
                 LogTask::Truncate(to) => truncate = Some(to),
                 LogTask::KeepAfter(kept_after) => {
                     writer.kept_after = kept_after;
+                    // Resume a postponed truncation once no follower needs its entries.
                     let due = writer
                         .postponed
                         .filter(|to| kept_after.is_none_or(|kept| kept.index >= to.index));
@@ -109,6 +110,7 @@ impl LogThread {
             writer.sync()?;
         }
         drop(writer);
+        // The disk spans of sampled commands end here.
         drop(traced);
         if let Some(number) = persisted {
             // This fails only if the raft thread has stopped. Then nobody waits for it.
@@ -140,7 +142,8 @@ impl LogThread {
         Ok(Flow::Continue)
     }
 
-    /// This member has applied the entries, so a failure does not stop it.
+    /// Reads entries for a lagging follower, and passes them to the raft thread. A read error is not fatal, because
+    /// this member has already applied the entries.
     fn read(&self, read: &LogRead) {
         let entries = self.writer.lock().read_for(read).unwrap_or_else(|error| {
             tracing::warn!(
@@ -154,12 +157,13 @@ impl LogThread {
         let _ = self.raft.send(RaftInput::LogRead { to: read.to, entries });
     }
 
-    /// Removes the entries up to `wanted` that no member needs.
+    /// Truncates the log up to `wanted`. If a follower still needs some of these entries, their removal is postponed.
     fn truncate(&self, wanted: LogId) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
         writer.postponed = if kept.is_some() { Some(wanted) } else { None };
         let first_index = self.metrics.kvorum_raft_log_first_index.get();
+        // Nothing can be removed if the follower needs the whole remaining log.
         if kept.is_some_and(|kept| (kept.index as i64) < first_index) {
             return Ok(());
         }

@@ -1,11 +1,11 @@
-//! Writes the raft log, for the log thread and for the raft thread of a member that is alone.
+//! Writes the raft log, for the log thread and for the raft thread of a single-member cluster.
 //!
 //! A failed write or sync is never retried: the content of the disk is unknown then. Every later call
 //! returns the same error, and the log thread stops the member.
 //!
 //! Each write proves that the previous one was synced. If no write follows for a moment, an empty
-//! one is added. Otherwise, damage to the last write could be taken for a write that a crash
-//! interrupted.
+//! write is added, which *attests* the last one. Otherwise recovery could mistake damage to the last write for a
+//! write that a crash interrupted.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -29,13 +29,13 @@ pub(crate) struct LogWriter {
     failure: Option<LogError>,
     /// Stays set if a change panics. The other thread must not write then.
     is_changing: bool,
-    /// When the last write ended; `None` if there is proof of it.
+    /// When the last write ended; `None` once that write is attested.
     unattested_since: Option<Instant>,
     /// Whether the log is in memory. Even without fsync, the kernel can make a write wait for a disk.
     pub(crate) is_quick: bool,
-    /// A member may need the entries after this one.
+    /// A lagging follower may need the entries after this log ID, so truncations stop here.
     pub(super) kept_after: Option<LogId>,
-    /// The newest truncation, if `kept_after` has prevented a part of it.
+    /// The target of the latest truncation, if `kept_after` stopped it early.
     pub(super) postponed: Option<LogId>,
     sync_times: SyncTimes,
     has_peers: Box<dyn Fn() -> bool + Send>,
@@ -43,8 +43,8 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// A writer for `log`. It warns of slow syncs only while `has_peers`, because a single member has no
-    /// elections to lose.
+    /// Creates a writer for `log`. Slow syncs cause warnings only while `has_peers` returns true, because a single
+    /// member has no elections to lose.
     pub(crate) fn new(
         log: Box<dyn LogStore>,
         sync_times: SyncTimes,
@@ -67,7 +67,7 @@ impl LogWriter {
         Arc::new(Mutex::new(writer))
     }
 
-    /// Returns the error of an earlier call.
+    /// Fails if an earlier change failed or panicked.
     pub(super) fn check(&self) -> Result<(), LogError> {
         if self.is_changing {
             let text = "an earlier write panicked; restart this member and report this bug";
@@ -100,7 +100,7 @@ impl LogWriter {
         self.log.read(span)
     }
 
-    /// Reads entries for a member that is behind. Blocks.
+    /// Reads entries for a lagging follower, until the last index or the byte limit of `read` is reached. Blocks.
     pub(super) fn read_for(&self, read: &LogRead) -> Result<Vec<Entry>, LogError> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -136,7 +136,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes the proof of the last write if it is due. If it is due later, returns the time until then.
+    /// Attests the last write if the log has been idle for [`ATTEST_AFTER`]. Returns the remaining time if the
+    /// attestation is not due yet.
     pub(super) fn attest_if_idle(&mut self, now: Instant) -> Result<Option<Duration>, LogError> {
         let Some(since) = self.unattested_since else { return Ok(None) };
         let wait = (since + ATTEST_AFTER).saturating_duration_since(now);

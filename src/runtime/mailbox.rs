@@ -1,7 +1,8 @@
-//! The mailbox of a thread whose work a sender can do while the thread sleeps.
+//! A thread's input queue, with a fast path that handles small inputs on the sender's thread.
 //!
-//! Waking a thread takes longer than proposing or applying one write. So a sleeping thread leaves its
-//! [`Worker`] in the mailbox, and [`Mailbox::handle`] runs it on the thread of the sender:
+//! A *turn* is one iteration of a thread's loop. Waking a thread takes longer than proposing or applying one write.
+//! So a sleeping thread parks its [`Worker`] in the mailbox, and [`Mailbox::handle`] runs a *quick turn* on the
+//! sender's thread. A quick turn never waits for a disk, because that would block the sender's other calls.
 //!
 //! ```text
 //! send ───────────────────────────────────────────────▶ queue ──▶ thread: Worker::turn
@@ -26,7 +27,7 @@ use super::messages::Flow;
 /// A quick turn handles at most this many messages or entries. More of them mean that the server is busy,
 /// and the threads then work in batches.
 pub(super) const QUICK_ITEMS_MAX: usize = 4;
-/// Their maximum total size, in bytes.
+/// Maximum total size of the inputs of a quick turn, in bytes.
 pub(crate) const QUICK_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]
@@ -35,18 +36,18 @@ thread_local! {
     pub(crate) static OVERTAKES: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// What a thread does with the inputs of its mailbox.
+/// The state and logic of a thread that handles the inputs of a mailbox.
 pub(crate) trait Worker<T>: Send {
     /// Handles inputs from the [`Inbox`], and work that is due. May block.
     fn turn(&mut self) -> Flow;
 
-    /// Handles `inputs` on another thread, which must not wait.
+    /// Handles `inputs` on the sender's thread. Must not block.
     ///
     /// # Errors
-    /// The inputs, if they could take long.
+    /// Returns the inputs unhandled if they could take long.
     fn quick_turn(&mut self, inputs: Vec<T>) -> Result<Flow, Vec<T>>;
 
-    /// When a turn is needed without an input.
+    /// The time at which the worker needs a turn even without input.
     fn due_at(&self) -> Option<Instant>;
 }
 
@@ -64,7 +65,7 @@ struct MailboxState<T> {
 }
 
 struct Queue<T> {
-    /// The senders limit them.
+    /// Unbounded here; the senders limit how much they have in flight.
     inputs: VecDeque<T>,
     /// Whether the thread must wake up although there is no input.
     must_wake: bool,
@@ -112,14 +113,16 @@ impl<T> Mailbox<T> {
         self.0.update_queue(|queue| queue.inputs.extend(inputs))
     }
 
-    /// Returns the inputs unless they are handled.
+    /// Tries to handle the inputs on the calling thread. Returns them if they must be queued instead.
     fn try_quick_turn(&self, inputs: Vec<T>) -> Option<Vec<T>> {
+        // The worker must be parked, not in use by another sender, and not stopped by an earlier quick turn.
         let mut asleep = self.0.asleep.try_lock();
         let Some(Some(ParkedWorker { worker, until, flow: flow @ Ok(Flow::Continue) })) =
             asleep.as_deref_mut()
         else {
             return Some(inputs);
         };
+        // A quick turn must not overtake queued inputs.
         let is_queue_empty = self.0.queue.lock().inputs.is_empty();
         #[cfg(test)]
         let is_queue_empty = is_queue_empty || OVERTAKES.get();
@@ -132,6 +135,7 @@ impl<T> Mailbox<T> {
             Ok(Ok(flow)) => Ok(flow),
             Err(panic) => Err(panic),
         };
+        // Wake the thread if it must end, or if work is now due before the thread would wake by itself.
         let is_sooner = |due| until.is_none_or(|until| due < until);
         if !matches!(flow, Ok(Flow::Continue)) || worker.due_at().is_some_and(is_sooner) {
             drop(asleep);
@@ -141,14 +145,14 @@ impl<T> Mailbox<T> {
         None
     }
 
-    /// Lets senders use the worker of the thread. Returns when the thread must wake up by itself.
+    /// Parks the worker, so that senders can run quick turns. Returns when the thread must wake up by itself.
     pub(crate) fn fall_asleep(&self, worker: Box<dyn Worker<T>>) -> Option<Instant> {
         let until = worker.due_at();
         *self.0.asleep.lock() = Some(ParkedWorker { worker, until, flow: Ok(Flow::Continue) });
         until
     }
 
-    /// Takes the worker back, unless a quick turn has stopped it. Continues the panic of a quick turn.
+    /// Takes the worker back, unless a quick turn has stopped it. Resumes the panic of a quick turn.
     pub(crate) fn wake_up(&self) -> Option<Box<dyn Worker<T>>> {
         let ParkedWorker { worker, flow, .. } = self.0.asleep.lock().take()?;
         // The next turn does what is due.
@@ -166,7 +170,7 @@ impl<T> Mailbox<T> {
         !self.0.queue.lock().is_idle()
     }
 
-    /// Shows each input that waits.
+    /// Calls `visit` for each queued input.
     #[cfg(test)]
     pub(crate) fn inspect(&self, visit: impl FnMut(&T)) {
         self.0.queue.lock().inputs.iter().for_each(visit);
@@ -180,6 +184,7 @@ impl<T> Queue<T> {
 }
 
 impl<T> MailboxState<T> {
+    /// Updates the queue and wakes the thread. Fails if the thread has ended.
     fn update_queue(&self, update: impl FnOnce(&mut Queue<T>)) -> Result<(), SendError<()>> {
         let mut queue = self.queue.lock();
         if queue.is_closed {
@@ -191,6 +196,7 @@ impl<T> MailboxState<T> {
         Ok(())
     }
 
+    /// Blocks until an input is queued, a wake-up is requested, or the deadline passes.
     fn wait(&self, until: Option<Instant>) {
         let mut queue = self.queue.lock();
         let is_idle = |queue: &mut Queue<T>| queue.is_idle();
@@ -202,7 +208,7 @@ impl<T> MailboxState<T> {
 }
 
 impl<T> Inbox<T> {
-    /// The next input, if one waits.
+    /// Removes and returns the next queued input.
     pub(crate) fn next(&self) -> Option<T> {
         self.0.queue.lock().inputs.pop_front()
     }
@@ -213,13 +219,13 @@ impl<T> Inbox<T> {
         self.next()
     }
 
-    /// The inputs that wait.
+    /// Drains the queued inputs.
     #[cfg(test)]
     pub(crate) fn try_iter(&self) -> impl Iterator<Item = T> {
         std::iter::from_fn(|| self.next())
     }
 
-    /// The other end.
+    /// Returns a sender for this inbox.
     pub(crate) fn mailbox(&self) -> Mailbox<T> {
         Mailbox(Arc::clone(&self.0))
     }
@@ -235,7 +241,8 @@ impl<T> Drop for Inbox<T> {
     }
 }
 
-/// Runs the turns of a worker that has the [`Inbox`] of `mailbox` until it stops, and drops it. Blocks.
+/// The thread's loop: runs `worker` until it stops, and then drops it. The worker must own the [`Inbox`] of
+/// `mailbox`.
 pub(super) fn run<T>(mailbox: &Mailbox<T>, mut worker: Box<dyn Worker<T>>) {
     while worker.turn() == Flow::Continue {
         let until = mailbox.fall_asleep(worker);

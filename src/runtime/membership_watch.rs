@@ -1,8 +1,9 @@
 //! Follows membership changes: logs them, connects to the current members, and stops this member if it
 //! was removed.
 //!
-//! A member that is behind may not know the leader or its address, and then cannot answer it to get the
-//! entries that name it. So while it reaches no leader, it also connects to the members that its peers know.
+//! A lagging member may not know the leader or its address. The member then cannot respond to the leader, and never
+//! receives the entries that contain this address. So while no leader is reachable, the member also connects to the
+//! members that its peers know.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub(crate) struct MembershipWatch {
     pub election_timeout: Duration,
 }
 
-/// The current members, and those in a peer's list until this member has caught up with that list.
+/// Returns the members to connect to: the applied membership, extended and overridden by a peer's `newer` list.
+/// Clears `newer` once this member has applied as far as that peer had.
 pub(crate) fn to_connect(
     shared: &MemberHandles,
     newer: &mut Option<MembersResponse>,
@@ -80,7 +82,8 @@ impl MembershipWatch {
         }
     }
 
-    /// Waits, and returns the members that the peers know if this member then reaches no leader.
+    /// Sleeps for [`POLL_INTERVAL`]. If no leader is reachable then, asks the peers for their member lists, and
+    /// returns the newest list that includes this member.
     async fn poll_peers(&self) -> Option<MembersResponse> {
         tokio::time::sleep(POLL_INTERVAL).await;
         let role = *self.shared.published.role.borrow();
@@ -99,7 +102,7 @@ impl MembershipWatch {
         self.peers.update(&to_connect(&self.shared, newer));
     }
 
-    /// The texts and fields are etcd's, because scripts look for them.
+    /// Logs membership changes. The texts and fields are etcd's, because scripts look for them.
     fn log_changes(&self, before: &[MemberRecord], current: &[MemberRecord]) {
         let hex = |id: u64| format!("{id:x}");
         let cluster = self.shared.identity.cluster_id;

@@ -26,17 +26,17 @@ pub(crate) enum RaftInput {
     Wait {
         /// The gate.
         gate: Gate,
-        /// Told when the thread has come to the gate.
+        /// Notified when the thread reaches the gate.
         arrived: oneshot::Sender<()>,
     },
-    /// Append this command of this member if it is leader in `term`.
+    /// Append a local proposal if this member is the leader in `term`.
     Propose {
         /// The command.
         proposal: Proposal,
         /// The term in which to append it.
         term: u64,
     },
-    /// Append this command of another member if this one is leader in `term`.
+    /// Append a proposal that a follower forwarded, if this member is the leader in `term`.
     Forwarded {
         /// The command.
         proposal: Proposal,
@@ -71,10 +71,10 @@ pub(crate) enum RaftInput {
     LogRead {
         /// The member that needs the entries.
         to: u64,
-        /// Empty if they cannot be read.
+        /// The entries; empty if the read failed.
         entries: Vec<Entry>,
     },
-    /// Messages reach this member from now on.
+    /// The connection to the peer with this ID is established.
     Connected(u64),
     /// A member cannot be reached.
     Unreachable {
@@ -92,12 +92,12 @@ pub(crate) enum RaftInput {
     Changed {
         /// The entry's index.
         index: u64,
-        /// Whether it was accepted.
+        /// Whether the change was accepted.
         is_accepted: bool,
     },
     /// All entries up to this index are applied.
     Applied(u64),
-    /// Transfer leadership to this member.
+    /// Transfer leadership to the member with this ID.
     Transfer(u64),
     /// Transfer leadership to the most up-to-date voter, because this member is about to stop.
     TransferLeadership,
@@ -112,16 +112,16 @@ pub(crate) struct Proposal {
     pub command: Bytes,
     /// The change to raft's configuration, if the command makes one.
     pub change: Option<Change>,
-    /// Its entry in the [`Waiters`](super::waiters::Waiters) of the member that created it.
+    /// The command's key in the [`Waiters`](super::waiters::Waiters) of the member that created it.
     pub sequence: u64,
-    /// Its trace, if it is sampled.
+    /// The command's trace, if it is sampled.
     pub traced: Option<Traced>,
 }
 
 /// The trace of a sampled command that waits to be appended.
 #[derive(Debug)]
 pub(crate) struct Traced {
-    /// The parent of the spans that record its way.
+    /// The parent of the spans that record the command's stages.
     pub trace: Trace,
     /// Ends when the command is appended or refused.
     #[expect(dead_code, reason = "dropping it ends the span")]
@@ -134,11 +134,12 @@ pub(crate) enum LogTask {
     /// Make these entries durable, then report them as persisted. The spans of the sampled commands
     /// among them end then.
     Append(Append, Vec<Span>),
-    /// The raft thread has written the log itself: write the proof later, or report the failure.
+    /// The raft thread has written the log itself: attest the write later, or report the failure.
     Written,
     /// Everything up to this entry is in a durable checkpoint: truncate the log.
     Truncate(LogId),
-    /// A member may need the entries after this one, so truncations end there. `None` completes them.
+    /// Stop truncations at this log ID, because a follower may need the entries after it. `None` removes the limit,
+    /// and completes a postponed truncation.
     KeepAfter(Option<LogId>),
     /// Read entries for a member. Raft asks for one read per member at a time.
     Read(LogRead),
@@ -165,7 +166,7 @@ pub(crate) enum ApplyTask {
     Entries(Vec<Entry>),
     /// These versions are in the checkpoint now.
     Written(Vec<Written>),
-    /// The checkpoint was rewritten, and its versions are at other places.
+    /// The checkpoint was rewritten, and its versions have new locations.
     Moved(Moved),
     /// Replace the state with this one, which a durable checkpoint holds.
     Install(Box<Replacement>),
@@ -206,8 +207,8 @@ pub(crate) enum CheckpointReason {
     /// More than `--snapshot-count` entries were applied since the last snapshot. The log is
     /// truncated after it.
     Snapshot,
-    /// A snapshot because the entries since the last one of this kind are large. The log is truncated to the last
-    /// snapshot of this kind, whatever `--snapshot-catchup-entries` is.
+    /// A snapshot that the size of the entries since the last `LargeLog` snapshot triggers. The log is truncated to
+    /// that earlier snapshot, regardless of `--snapshot-catchup-entries`.
     LargeLog,
 }
 

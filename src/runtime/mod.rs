@@ -17,11 +17,14 @@
 //! A snapshot received from another member goes from the raft thread to the checkpoint thread, and
 //! from there to the apply thread and the log thread: see [`checkpoint_thread`]'s `install`.
 //!
-//! Each mutable part has one owner: the raft thread owns the node, the log thread the log, the
-//! apply thread the state (others read it under a shared lock), the checkpoint thread the store,
-//! and the hub the watchers. There are two exceptions. While a member is alone, its raft thread appends to
-//! the log itself, under the lock of the [`log_writer`]. And while the raft thread or the apply thread
-//! sleeps, a sender may do a short turn in its place: see [`mailbox`].
+//! Raft, log, apply and checkpoint have a thread each, because they compute or wait for a disk. On the async runtime
+//! they would delay heartbeats and probes. Almost everything else is a tokio task.
+//!
+//! Each mutable part has one owner: the raft thread owns the node, the log thread the log, the apply thread the state
+//! (others read it under a shared lock), the checkpoint thread the store, and the hub the watchers. There are two
+//! exceptions. In a single-member cluster, the raft thread appends to the log itself, under the lock of the
+//! [`log_writer`]. And while the raft thread or the apply thread sleeps, a sender may handle small inputs in its
+//! place: see [`mailbox`].
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
 //! fatal error to [`fatal`], which stops the server. [`file_watch`] stops it when another program

@@ -24,12 +24,12 @@ use crate::peer::{Lane, Peers};
 use crate::raft::{Kind, Outgoing, Promise};
 use crate::snapshot::transfer::{Kept, OutgoingSnapshots, RESUME_MAX, Source};
 
-/// After a receiver had no room, the next attempt waits this many times as long as the last one took. So
-/// transfers that are refused late take a small part of the network.
+/// After a receiver rejects a snapshot for lack of space, the backoff is this multiple of the attempt's duration. So
+/// transfers that are rejected late use only a small part of the bandwidth.
 const NO_SPACE_BACKOFF_FACTOR: u32 = 10;
-/// The shortest such pause.
+/// Lower bound of that backoff.
 const NO_SPACE_BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// The longest such pause.
+/// Upper bound of that backoff.
 const NO_SPACE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Sends messages to the other members.
@@ -73,6 +73,8 @@ impl PeerOutbox {
 impl Outbox for PeerOutbox {
     fn send(&mut self, message: Outgoing) -> bool {
         let Outgoing { to, bytes, kind, promise } = message;
+        // Peers must learn this member's directory ID before they rely on its vote or its log. Otherwise they could
+        // not detect that the directory was lost.
         match promise {
             Some(Promise::Vote) if self.shared.peers.directories().known().may_forget_vote(to) => {}
             Some(_) => self.shared.peers.promise(),
@@ -99,7 +101,7 @@ impl Outbox for PeerOutbox {
         let mut sources = self.shared.sources.lock();
         let made = sources.made.get(&to).map(|made| &made.source);
         if let Some(made) = made.filter(|made| made.index() >= first_index) {
-            // Raft has forgotten this source, or its first notice is still on the way.
+            // Raft has forgotten this source, or the first notification is still in flight.
             let _ = self.shared.raft.send(snapshot_made_input(to, made));
             return;
         }
@@ -115,13 +117,15 @@ impl Outbox for PeerOutbox {
     }
 }
 
-/// The notice to raft that a source is ready.
+/// The input that tells raft that a snapshot source is ready.
 fn snapshot_made_input(to: u64, source: &Source) -> RaftInput {
     let log_id = LogId { index: source.index(), term: source.term() };
     RaftInput::SnapshotMade { to, mark: log_id, configuration: source.configuration() }
 }
 
 impl OutboxState {
+    /// Creates a snapshot source for member `to`, and notifies raft. Evicts the source if it is still unused after
+    /// [`RESUME_MAX`].
     async fn create_source(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
         let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
@@ -183,6 +187,7 @@ impl OutboxState {
         }
         let is_in_force = sent.is_ok();
         self.snapshots.ended(to, source, &sent);
+        // Raft retries only after it learns the result, so delaying the result is the backoff.
         if sent.is_err_and(|error| error.is_lack_of_room()) {
             let backoff = began.elapsed() * NO_SPACE_BACKOFF_FACTOR;
             tokio::time::sleep(backoff.clamp(NO_SPACE_BACKOFF_MIN, NO_SPACE_BACKOFF_MAX)).await;

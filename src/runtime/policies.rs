@@ -10,8 +10,8 @@ use crate::faults::Gate;
 /// See the module documentation. Only `keep_leader` changes while the member runs.
 #[derive(Debug)]
 pub(crate) struct Policies {
-    /// Retry a client's proposal that a leader change has dropped. Otherwise the client gets an error. The member always
-    /// retries its own proposals.
+    /// Retry a client's proposal that a leader change has dropped. Otherwise the client gets an error. The member
+    /// always retries its own proposals.
     pub retry_proposals_after_leader_change: bool,
     /// Let a pending linearizable read continue with the new leader. Otherwise it fails with `leader changed`.
     pub retry_reads_after_leader_change: bool,

@@ -1,12 +1,13 @@
 //! Sends requests to raft: to append a command, or to get an index for a linearizable read.
 //!
 //! The engine uses [`Proposer`] for clients, and the leader's background tasks use it for their own
-//! commands. It works on any member: on a follower, commands are forwarded to the leader.
+//! commands. A follower forwards a command to the leader, applies the entry like every member, and then responds to
+//! its own client.
 //!
-//! A command is proposed for one term. If it was refused or overtaken by a later term (see
-//! [`Waiters`]), it was certainly not carried out, and it is proposed again until its caller's
-//! timeout. So when a leader fails, a caller only sees a delay, where etcd reports a timeout with
-//! unknown result after seven seconds.
+//! A command is proposed for one term. If it was rejected, or overtaken by a later term (see [`Waiters`]), it can
+//! never be applied, so the proposer retries it until the caller's deadline. When a leader fails, a caller therefore
+//! only sees a delay, where etcd reports a timeout with an unknown result after seven seconds. [`Policies`] can turn
+//! these retries off for clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +37,10 @@ use crate::version::ProtocolVersion;
 
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
-/// Pause before a refused command is proposed again, unless the leader changes earlier.
+/// Backoff before a rejected proposal is retried. A leader change can end the backoff early.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
-/// How long a command waits until all members have its level. A member that has just started, or was just
-/// updated, is connected within this time.
+/// How long a command waits for all members to support its protocol version. A member that has just started, or was
+/// just upgraded, connects within this time.
 const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A health check does not wait for a write that has lasted this long.
 const LONG_WRITE: Duration = Duration::from_millis(10);
@@ -54,7 +55,7 @@ pub(crate) trait Forwarder: Send + Sync {
     /// to the [`Waiters`]; a command that may have been lost on the way is not.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal);
 
-    /// Checks that the other members can apply a command of this level.
+    /// Checks that the other members support this protocol version.
     ///
     /// # Errors
     /// [`Error::MemberTooOld`].
@@ -63,7 +64,7 @@ pub(crate) trait Forwarder: Send + Sync {
     }
 }
 
-/// Who has asked for a proposal.
+/// The originator of a proposal.
 #[derive(Clone, Copy)]
 enum Origin<'a> {
     /// A client, with its call if this member can drain.
@@ -95,7 +96,7 @@ impl Proposer {
         Timeouts::of(self.election_timeout)
     }
 
-    /// Has a command of this member committed and applied. When this returns, the result is durable
+    /// Proposes a command on behalf of this member, and waits until it is applied. On success, the result is durable
     /// and visible on this member.
     ///
     /// Dropping the future does not cancel the command: it may still be applied.
@@ -111,7 +112,7 @@ impl Proposer {
     /// permissions when it is applied. `trace` is the request's span, if it is sampled.
     ///
     /// # Errors
-    /// Those of [`Proposer::propose`], and [`Error::NoLeader`] if `call` is refused.
+    /// The errors of [`Proposer::propose`], and [`Error::NoLeader`] if `call` is refused.
     pub(crate) async fn propose_for(
         &self,
         call: Option<&RefusableCall>,
@@ -145,7 +146,8 @@ impl Proposer {
         response
     }
 
-    /// Returns the result of the command, or an error if it was not applied here.
+    /// Proposes a command, and retries it while it certainly was not applied. Returns the outcome of applying the
+    /// command, or an error if this member has not applied it.
     async fn propose_with_retries(
         &self,
         origin: Origin<'_>,
@@ -163,6 +165,7 @@ impl Proposer {
         let change = change_of(&request);
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
+        // The term of the first attempt, which decides the error after a timeout.
         let mut first_term = None;
         loop {
             let queue_span = trace.map(|trace| trace.stage("queue"));
@@ -174,6 +177,7 @@ impl Proposer {
                 role => role?,
             };
             let first_term = *first_term.get_or_insert(role.term);
+            // Each attempt has its own sequence number, so a late rejection cannot match a later attempt.
             let header = self.waiters.next_header();
             let sequence = header.sequence;
             command.header = Some(header);
@@ -183,7 +187,7 @@ impl Proposer {
             {
                 return Err(Error::RequestTooLarge);
             }
-            // Covers what the leader does: its spans are children of this one.
+            // On a follower, the leader's spans become children of this span.
             let forward_span = match trace {
                 Some(trace) if !role.is_leader => Some(trace.stage("forward")),
                 _ => None,
@@ -199,7 +203,8 @@ impl Proposer {
             let traced = traced.map(|(trace, queue)| Traced { trace, queue });
             let proposal = Proposal { command: data.into(), change, sequence, traced };
             if !role.is_leader {
-                // The leader could apply it, and nothing here would answer.
+                // A stopped member must not forward: the leader could commit the command, but no local thread would
+                // respond to the caller.
                 if *self.published.stopped.borrow() {
                     return Err(Error::Stopped);
                 }
@@ -269,7 +274,7 @@ impl Proposer {
         }
     }
 
-    /// Waits for a limited time ([`PROTOCOL_TIMEOUT`]) until all members can apply a command of this level.
+    /// Waits until all members support this protocol version, for a limited time ([`PROTOCOL_TIMEOUT`]).
     async fn wait_for_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
         let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_TIMEOUT);
         loop {
@@ -281,7 +286,8 @@ impl Proposer {
         }
     }
 
-    /// Pauses before the next attempt; ends early when the role meets the condition.
+    /// Sleeps for [`RETRY_BACKOFF`], or until the role satisfies `until`. Fails at the deadline, or if the member
+    /// stops.
     async fn back_off(
         &self,
         deadline: Instant,
@@ -295,8 +301,8 @@ impl Proposer {
         }
     }
 
-    /// Waits until this member shows everything that any member acknowledged before the call. This
-    /// makes a read linearizable.
+    /// Waits until this member has applied every write that any member acknowledged before the call (ReadIndex). A
+    /// read after this barrier is linearizable.
     ///
     /// # Errors
     /// [`Error::Timeout`], [`Error::Stopped`].
@@ -312,8 +318,8 @@ impl Proposer {
         self.wait_for(&self.published.applied, |applied| *applied >= index, deadline).await
     }
 
-    /// Like [`Proposer::read_barrier`], for a health check. It also passes while the member is nearly up to
-    /// date and applies one long write, unless that is stuck.
+    /// Like [`Proposer::read_barrier`], for a health check. The check also passes if the member is nearly up to date
+    /// and is applying one long write, unless that write is stuck.
     pub(crate) async fn health_barrier(&self, state: &StateLock) -> Result<(), Error> {
         if self.published.is_lone_leader() {
             return Ok(());
@@ -335,21 +341,22 @@ impl Proposer {
         }
     }
 
-    /// Waits until a leader has delivered all that was committed before the call. It need not be applied.
+    /// Waits until this member has received all entries that were committed before the call. The entries need not be
+    /// applied.
     ///
     /// # Errors
-    /// Those of [`Proposer::read_barrier`].
+    /// The errors of [`Proposer::read_barrier`].
     pub(crate) async fn delivery_barrier(&self) -> Result<(), Error> {
         let deadline = Instant::now() + self.request_timeout();
         let index = self.read_index(deadline).await?;
-        // Nobody can wait for the commit index, because it changes with each write.
+        // Poll, because the commit index changes with each write and therefore has no watch channel.
         while self.published.committed() < index {
             self.back_off(deadline, |_| false).await?;
         }
         Ok(())
     }
 
-    /// The commit index, which the leader has confirmed with a majority after the call began.
+    /// Runs ReadIndex: returns a commit index that the leader has confirmed with a quorum after the call began.
     async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
@@ -362,7 +369,7 @@ impl Proposer {
         self.mailbox.handle(vec![RaftInput::ReadIndex(reply)]).map_err(|_| Error::Stopped)?;
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
         if let Some(role_before) = role_before {
-            // etcd gives up the reads that wait when it learns of a new leader.
+            // etcd fails pending reads when it learns of a new leader.
             let now = *self.published.role.borrow();
             if now.leader != 0 && (now.leader, now.term) != (role_before.leader, role_before.term) {
                 return Err(Error::LeaderChanged);
@@ -375,9 +382,9 @@ impl Proposer {
         index.map_err(|_| Error::Stopped)
     }
 
-    /// Confirms that this member was the leader of `term` a moment ago. A leader that was suspended may not
-    /// know that a new one was elected, so its answers are not reliable. The moment is shorter than
-    /// the election timeout, which a new leader adds to all leases.
+    /// Confirms that this member was the leader of `term` recently. A leader that was suspended may not know that a
+    /// new one was elected, so its responses can be stale. An earlier confirmation is reused for half an election
+    /// timeout. That is safe for leases, because a new leader extends them by a whole election timeout.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
@@ -394,7 +401,7 @@ impl Proposer {
         if self.published.leading_term() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
     }
 
-    /// Whether [`Proposer::confirm_leadership`] need not ask the others.
+    /// Whether [`Proposer::confirm_leadership`] can succeed without a ReadIndex round.
     pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
         let confirmation_age_max = self.election_timeout / 2;
         let is_confirmed = self.published.is_lone_leader()
@@ -439,7 +446,7 @@ impl Proposer {
         };
         let mut role = *self.published.role.borrow();
         if role.leader == 0 {
-            // Boxed, so that the usual call stays small.
+            // Boxed, so that the future of the common case stays small.
             role = Box::pin(call.unless_refused(self.wait_for_leader(deadline))).await?;
         }
         call.begin_proposal()?;

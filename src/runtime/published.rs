@@ -23,7 +23,7 @@ use crate::state::StateMachine;
 pub(crate) struct Published {
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
-    /// When `role` has last changed.
+    /// When `role` last changed.
     role_changed_at: Mutex<Option<Instant>>,
     /// The highest index whose entry is applied and visible.
     pub applied: watch::Sender<u64>,
@@ -40,7 +40,7 @@ pub(crate) struct Published {
     pub lags: watch::Sender<Vec<FollowerLag>>,
     /// Size of the checkpoint without compression, as of its last write.
     pub checkpoint_bytes: watch::Sender<u64>,
-    /// Its size on disk.
+    /// Size of the checkpoint on disk.
     checkpoint_stored_bytes: AtomicU64,
     applied_term: AtomicU64,
     // These three change with every write. Nobody waits for them, and an atomic takes no lock.
@@ -103,12 +103,12 @@ impl Published {
         if role.is_leader { Some(role.term) } else { None }
     }
 
-    /// When this member has last lost or found a leader.
+    /// The time of the last change of the role, such as the loss or the election of a leader.
     pub(crate) fn role_changed_at(&self) -> Option<Instant> {
         *self.role_changed_at.lock()
     }
 
-    /// Called by the raft thread. Returns the previous role.
+    /// Publishes a new role, and returns the previous one. Called by the raft thread.
     pub(super) fn set_role(&self, role: Role, now: Instant) -> Role {
         *self.role_changed_at.lock() = Some(now);
         self.role.send_replace(role)
@@ -119,12 +119,14 @@ impl Published {
         self.committed.load(Ordering::Relaxed)
     }
 
-    /// Whether this applied entry may be missing in the log on disk. A majority has it.
+    /// Whether the applied entry at `index` may still be missing from the local log on disk. A quorum has persisted
+    /// it.
     pub(crate) fn is_ahead_of_log(&self, index: u64) -> bool {
         index > self.logged.load(Ordering::Acquire)
     }
 
-    /// Called by the raft thread before it passes entries to the apply thread.
+    /// Publishes the last committed index that is on the local disk. The raft thread calls this before it passes
+    /// entries to the apply thread.
     pub(super) fn set_logged(&self, index: u64) {
         self.logged.store(index, Ordering::Release);
     }
@@ -143,8 +145,8 @@ impl Published {
         self.size_bytes.load(Ordering::Relaxed)
     }
 
-    /// About how much disk space a snapshot of the state takes: the part of the checkpoint that is not
-    /// compacted. `is_lower_bound` assumes that the compacted part is not compressed, instead of like the rest.
+    /// Estimates the disk space of a snapshot: the checkpoint's size on disk, minus its compacted data. The compacted
+    /// data is assumed to compress like the rest or, with `is_lower_bound`, not at all.
     pub(crate) fn snapshot_stored_bytes(&self, is_lower_bound: bool) -> u64 {
         let all_bytes = u128::from(*self.checkpoint_bytes.borrow()).max(1);
         let stored_bytes = u128::from(self.checkpoint_stored_bytes.load(Ordering::Relaxed));
@@ -164,16 +166,16 @@ impl Published {
     }
 
     /// Whether this member is the leader and the only member, and has applied an entry of its term
-    /// and everything that removed members may have heard of. Then no other member can have
+    /// and everything that removed members may have received. Then no other member can have
     /// acknowledged a write, all writes acknowledged in earlier runs are applied, and this member
     /// applies its own writes before it acknowledges them.
     pub(crate) fn is_lone_leader(&self) -> bool {
         self.lone_leader.load(Ordering::Acquire)
     }
 
-    /// The time since a majority last confirmed this member as leader, as far as it knows,
+    /// The time since a quorum last confirmed this member as leader, as far as it knows,
     /// including time for which the machine was suspended. A leader that was suspended does not
-    /// notice it, and must not answer clients from its old state.
+    /// notice it, and must not answer clients from its stale state.
     pub(crate) fn confirmed_ago(&self) -> Option<Duration> {
         let confirmed = *self.confirmed.lock();
         confirmed.map(|at| self.boot_clock.now().saturating_sub(at))
@@ -216,7 +218,8 @@ impl Published {
         self.auth_enabled.store(is_enabled, Ordering::Relaxed);
     }
 
-    /// Called by the apply thread, and by the server when it starts.
+    /// Publishes the membership of `state`, and wakes the subscribers of `members`. Called by the apply thread, and
+    /// by the server when it starts.
     pub(crate) fn set_members(&self, state: &StateMachine) {
         self.learner.store(state.is_learner(), Ordering::Relaxed);
         *self.removed.write() = state.members().removed().into_iter().collect();

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 64;
 pub(super) struct Replacements(VecDeque<String>);
 
 impl Replacements {
-    /// Notes a change of the members. Returns the names of those that have just replaced another one.
+    /// Records a membership change. Returns the names of the members that have just replaced a removed member.
     pub(super) fn note(&mut self, before: &[MemberRecord], now: &[MemberRecord]) -> Vec<String> {
         for old in before {
             if !old.name.is_empty() && now.iter().all(|member| member.id != old.id) {

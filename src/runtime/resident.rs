@@ -1,15 +1,15 @@
-//! Limits the memory for versions that are also in the version file. Those in sled always stay in memory.
+//! Limits the memory for versions that are also in the version file. Versions in sled always stay in memory.
 //!
 //! A new version is in memory until the checkpoint has it. After that it may stay there, because recent
 //! versions are read most: by clients, and by watchers that are behind. When such versions take more
-//! than the limit, the oldest are freed, and read from disk from then on.
+//! than the limit, the oldest are evicted, and read from disk from then on.
 //!
 //! ```text
-//! checkpoint thread ── versions that are on disk ──▶ the queue ── over the limit ──▶ freed
+//! checkpoint thread ── versions that are on disk ──▶ the queue ── over the limit ──▶ evicted
 //! ```
 //!
-//! After a rewrite of the checkpoint, its versions are at other places. The checkpoint thread passes
-//! the new places in revision order, so the queue is filled again in this order.
+//! After a rewrite of the checkpoint, its versions have new locations. The checkpoint thread passes
+//! the new locations in revision order, so the queue is filled again in this order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,8 +20,7 @@ use crate::snapshot::records::Written;
 use crate::snapshot::state_lock::StateLock;
 use crate::values::Kv;
 
-/// Versions that are freed, compacted or get a new place per hold of the state's lock: well under a
-/// millisecond.
+/// Versions that are evicted, compacted or relocated per hold of the state's lock: well under a millisecond.
 pub(super) const VERSIONS_PER_STEP: usize = 128;
 /// The memory that a version needs beside its bytes, approximately.
 const OVERHEAD_BYTES: usize = 128;
@@ -35,10 +34,10 @@ pub(crate) struct Resident {
     bytes_max: usize,
 }
 
-/// New places of versions, after a rewrite of the checkpoint.
+/// New locations of versions, after a rewrite of the checkpoint.
 #[derive(Debug)]
 pub(crate) struct Moved {
-    /// The key, the revision and the new place of each version, in revision order. A version that is now in sled
+    /// The key, the revision and the new location of each version, in revision order. A version that is now in sled
     /// comes with its bytes instead.
     pub(super) versions: Vec<(Box<[u8]>, Revision, Kv)>,
     /// Whether these are the first versions of the checkpoint.
@@ -47,7 +46,7 @@ pub(crate) struct Moved {
     pub(super) waiting: Waiting,
 }
 
-/// One of the counted messages.
+/// A guard that counts one [`Moved`] message as in flight until it is dropped.
 #[derive(Debug)]
 pub(super) struct Waiting(Arc<AtomicUsize>);
 
@@ -70,7 +69,7 @@ impl Resident {
         Resident { versions: VecDeque::new(), bytes: 0, bytes_max }
     }
 
-    /// Whether versions must be freed.
+    /// Whether the memory limit is exceeded, so that versions must be evicted.
     pub(super) fn is_over(&self) -> bool {
         self.bytes > self.bytes_max
     }
@@ -91,7 +90,7 @@ impl Resident {
         *self = Resident::new(self.bytes_max);
     }
 
-    /// Frees the oldest versions while there are too many, up to `budget`.
+    /// Evicts the oldest versions while the memory limit is exceeded, but at most `budget` of them.
     pub(super) fn free_some(&mut self, state: &StateLock, budget: usize) {
         if !self.is_over() {
             return;
@@ -116,7 +115,8 @@ impl Resident {
         }
     }
 
-    /// Sets the new places of versions.
+    /// Points the state's versions at the rewritten checkpoint. Versions that are both in memory and in the new
+    /// version file are queued for eviction again.
     pub(super) fn relocate(&mut self, moved: Moved, state: &StateLock) {
         if moved.is_first {
             self.clear();

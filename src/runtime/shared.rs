@@ -28,8 +28,8 @@ thread_local! {
     pub(crate) static REUSES_BOOT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// One of this many snapshots names the lowest size that it can have, so that an estimate that is too high does
-/// not keep it from a member forever. A prime number, because several members can ask in turns.
+/// Every nth snapshot announces the lower bound of its size. Otherwise an estimate that is too high could make a
+/// receiver reject it forever. The number is prime, because several members can ask in turns.
 const LOWEST_ESTIMATE_EVERY: u64 = 7;
 
 /// One member's shared data. Clones are handles to the same data.
@@ -59,7 +59,7 @@ pub(crate) struct MemberHandles {
     pub metrics: Arc<Metrics>,
     /// Where a thread reports a fatal error.
     pub fatal: FatalCell,
-    /// Where it records a [`StopFile`](super::stop_file::StopFile). `None` for a member in memory.
+    /// The directory for a [`StopFile`](super::stop_file::StopFile). `None` for a member in memory.
     pub member_dir: Option<PathBuf>,
 }
 
@@ -114,7 +114,7 @@ impl MemberHandles {
         self.state.read(|state| self.state.guard(|| read(state))?).await
     }
 
-    /// Creates the snapshots of this member for others.
+    /// Returns the factory for the snapshots that this member sends to others.
     pub(crate) fn outgoing_snapshots(&self) -> OutgoingSnapshots {
         let published = Arc::clone(&self.published);
         let count = AtomicU64::new(1);

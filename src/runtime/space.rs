@@ -4,7 +4,7 @@
 //! writes can use only part of a disk's free space:
 //!
 //! ```text
-//! free ├── reserve ──┼── owed ───────────────┼── in progress ──┼── available to new writes ──┤
+//! free ├── reserve ──┼── owed ───────────────┼── in flight ────┼── available to new writes ──┤
 //!        log, deletes   applied, but not in     not yet applied
 //!                       a checkpoint
 //! ```
@@ -88,7 +88,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 /// Whether writes that need space are accepted, and if not, why.
 #[derive(Debug)]
 pub(crate) struct Shortage {
-    /// Whether a test lets the disks count as full.
+    /// Whether a test simulates full disks.
     is_simulated: AtomicBool,
     disk_is_low: AtomicBool,
     /// Maximum bytes written before the log is truncated; `usize::MAX` unless a disk is low on
@@ -139,7 +139,7 @@ impl Shortage {
         self.is_simulated.store(is_full, Ordering::Relaxed);
     }
 
-    /// The space of a disk, or none of it if a test says so.
+    /// Returns `space` unchanged, or with no free bytes while a full disk is simulated.
     pub(super) fn apply_simulation(&self, space: Option<DiskSpace>) -> Option<DiskSpace> {
         if !self.is_simulated.load(Ordering::Relaxed) {
             return space;
@@ -152,6 +152,7 @@ impl Shortage {
     /// and in the status.
     pub(crate) fn reason(&self) -> String {
         let sample = self.sample.lock().clone();
+        // If no disk is low on space, the cause is a checkpoint that waits for space.
         let Some(sample) = sample.filter(|_| self.disk_is_low.load(Ordering::Acquire)) else {
             return "the checkpoint has no space left on its disk. Free space there, or raise the \
                     file system's quota or number of inodes: writes are then accepted again"
@@ -220,8 +221,8 @@ impl Shortage {
         self.log_bytes_max.load(Ordering::Relaxed) != usize::MAX
     }
 
-    /// The limit for entries that stay on disk for members that are behind. They leave as much space for
-    /// new writes as they take, and are given up before the disk [is tight](Shortage::is_tight).
+    /// The maximum size of the log that is retained for lagging followers. The retained entries leave as much space
+    /// for new writes as they take, and are dropped before the disk [is tight](Shortage::is_tight).
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
         let room_bytes = match &*self.sample.lock() {
             Some(sample) => sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX),
@@ -235,12 +236,12 @@ impl Shortage {
         bytes > self.log_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Size of the records that are applied but not yet in a delta, in bytes.
+    /// Sets the size of the records that are applied but not yet in a delta, in bytes.
     pub(super) fn set_dirty_bytes(&self, bytes: usize) {
         self.dirty_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Size of the records in the delta that is being written, in bytes.
+    /// Sets the size of the records in the delta that is being written, in bytes.
     pub(super) fn set_delta_bytes(&self, bytes: usize) {
         self.delta_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -325,7 +326,7 @@ pub(super) fn log_spare_bytes(reserve_bytes: u64) -> u64 {
     LOG_SPARE_BYTES.min(reserve_bytes / 2)
 }
 
-/// The free space for beginning a new checkpoint of about this size.
+/// The free space that is required to begin a new checkpoint of about this size.
 pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) -> u64 {
     checkpoint_bytes
         .saturating_add(store_spare_bytes(reserve_bytes) + log_spare_bytes(reserve_bytes))
@@ -384,7 +385,8 @@ pub(crate) fn rewritten_bytes(records_bytes: u64) -> u64 {
 }
 
 impl Shortage {
-    /// Records the disk with the least available space, if any disk reports its size.
+    /// Records a free-space check: recomputes the budget for new writes, and starts or ends a shortage.
+    /// `fullest_disk` has the least available space, and is `None` if no disk reports its size.
     pub(super) fn record_check(
         &self,
         fullest_disk: Option<(DiskSpace, &PathBuf)>,
@@ -412,7 +414,7 @@ impl Shortage {
             if was_low { room_bytes <= kept_bytes / 4 } else { free_bytes <= reserve_bytes };
         *self.sample.lock() =
             Some(DiskSample { directory: directory.clone(), free_bytes, kept_bytes });
-        // Writes in progress make others wait, but do not count as a shortage, because they may
+        // Writes in flight make others wait, but do not count as a shortage, because they may
         // still be refused.
         let left_bytes = if is_low { 0 } else { room_bytes.saturating_sub(in_flight_bytes) };
         self.room_bytes.store(left_bytes, Ordering::Relaxed);

@@ -20,8 +20,9 @@ pub(crate) async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
     }
 }
 
+/// Measures the free space of each disk, and updates the write budget and the metrics. Blocks.
 fn check_disks(directories: &[PathBuf], shared: &MemberHandles) {
-    // Read the writes in progress first, then the applied ones: a write applied in between is
+    // Read the writes in flight first, then the applied ones: a write applied in between is
     // counted twice rather than missed.
     let in_flight_bytes = on_disk_bytes(shared.waiters.bytes() as u64);
     let owed_bytes = shared.shortage.owed_bytes();

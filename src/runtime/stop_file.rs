@@ -1,8 +1,8 @@
 //! Files in the member directory that record why a member has stopped.
 //!
-//! Only other members can tell it these reasons. When a supervisor starts it again, they may be down, or may
-//! no longer have the entries that show the problem. Only the name of a file counts, so that it also works
-//! on a full disk.
+//! A member learns these reasons only from its peers. When a supervisor restarts the member, the peers may be down,
+//! or may no longer have the entries that show the problem. Only a file's name matters, not its content, so that a
+//! reason can be recorded on a full disk.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,10 +13,11 @@ use crate::os::files;
 /// A reason to stop that later starts must know. Its text is the content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StopFile {
-    /// It only prevents `--force-new-cluster`.
+    /// The member was removed. This file only prevents `--force-new-cluster`.
     #[error("other members have told this one that it was removed from its cluster")]
     Removed,
-    /// A later start would install the leader's snapshot.
+    /// The member's data has diverged. Without this file, a restart would install the leader's snapshot over the
+    /// data.
     #[error(
         "the data of this member differs from that of the others: a data directory was replaced by \
          an older copy, or is damaged. Keep this data directory: it can have the only copy \
@@ -26,7 +27,7 @@ pub(crate) enum StopFile {
         re_add(0)
     )]
     Diverged,
-    /// A later start would serve clients until the next call of a member.
+    /// The member has created a second cluster. Without this file, a restart would serve clients until a peer calls.
     #[error(
         "this member has started with an empty data directory and created a second cluster, while its \
          earlier cluster still has a leader: check --data-dir and its volume. Keep this data directory: it has \
@@ -41,7 +42,7 @@ pub(crate) enum StopFile {
 impl StopFile {
     pub(crate) const ALL: [StopFile; 3] =
         [StopFile::Removed, StopFile::Diverged, StopFile::SecondCluster];
-    /// With these, the member does not start until an operator acts.
+    /// The files that prevent a start until an operator acts.
     pub(crate) const PREVENT_START: [StopFile; 2] = [StopFile::Diverged, StopFile::SecondCluster];
 
     pub(crate) fn path(self, member_dir: &Path) -> PathBuf {

@@ -1,7 +1,7 @@
 //! Checks whether the disk is fast enough for the election timeout.
 //!
 //! A follower acknowledges entries after it has synced them. A leader that gets no answer from a
-//! majority for an election timeout steps down, and a follower that hears nothing from its leader
+//! quorum for an election timeout steps down, and a follower that hears nothing from its leader
 //! for that long campaigns. So the duration of one sync is part of every round trip between
 //! members, and etcd's rule for round trips applies: the heartbeat interval should be about one
 //! round trip, and the election timeout at least ten.
@@ -82,6 +82,7 @@ impl SyncTimes {
         if has_warned_recently || advice(fsync, self.heartbeat, self.election_timeout).is_none() {
             return None;
         }
+        // Warn only if at least `SLOW_SYNCS` of the recent syncs were too slow.
         let mut slowest: Vec<Duration> = self.recent.iter().copied().collect();
         slowest.sort_unstable_by(|one, other| other.cmp(one));
         let nth_slowest = *slowest.get(SLOW_SYNCS - 1)?;

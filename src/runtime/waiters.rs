@@ -7,14 +7,14 @@
 //!
 //! **Overtaken.** A command is proposed for one term: only the leader of that term appends it.
 //! Terms in the log never decrease. So once an entry of a later term is applied, an earlier command
-//! that was not applied before it never will be. Its caller may propose it again, and it is carried
-//! out at most once.
+//! that was not applied before it never will be. The caller may retry the command, which is still applied at most
+//! once.
 //!
 //! **Lost.** A command may have been on a connection that broke. Then it may never be answered, and
 //! there may never be a later term. Its entry is removed when its deadline has passed and the space
 //! is needed.
 //!
-//! This module also limits the amount of work in progress, because every proposal enters and leaves
+//! This module also limits the amount of work in flight, because every proposal enters and leaves
 //! here exactly once. The limits are [`PENDING_MAX`] commands and [`PENDING_BYTES_MAX`] bytes.
 //! Beyond them, callers get etcd's "too many requests".
 
@@ -49,7 +49,7 @@ pub(crate) enum Answer {
     /// A leader refused the command; it is in no log.
     Refused(Refused),
     /// The command is in no log, or only in a log that was discarded: it was not and never will be
-    /// carried out.
+    /// applied.
     Overtaken,
     /// The result of the command will never be known.
     Lost(Error),
@@ -134,16 +134,16 @@ impl Waiters {
         self.boot
     }
 
-    /// The total size of the commands in progress, in bytes.
+    /// The total size of the commands in flight, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.in_flight.lock().bytes
     }
 
     /// Registers a command of `bytes` bytes that will be proposed for `term`, with the caller's
-    /// deadline `deadline`, and its trace if it is sampled. Returns the receiver for its answer.
+    /// `deadline`, and its trace if it is sampled. Returns the receiver for its answer.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] when too much is in progress already.
+    /// [`Error::TooManyRequests`] when too much is in flight already.
     pub(crate) fn register(
         &self,
         header: &CommandHeader,
@@ -160,6 +160,7 @@ impl Waiters {
         if !in_flight.has_room(bytes) {
             return Err(Error::TooManyRequests);
         }
+        // `overtake` has already run for a later term, and will not run for that term again.
         if term < in_flight.applied_term {
             let _ = sender.send(Answer::Overtaken);
             return Ok(receiver);
@@ -177,13 +178,12 @@ impl Waiters {
         self.in_flight.lock().remove(header.sequence)
     }
 
-    /// Notes that a connection to another member broke, so that commands may have been lost with
-    /// it.
+    /// Marks all commands in flight as possibly lost, because a connection to another member broke.
     pub(crate) fn connection_broke(&self) {
         self.in_flight.lock().maybe_lost_below = self.sequence.load(Ordering::Relaxed);
     }
 
-    /// Reports that the proposal was refused and will never be carried out.
+    /// Reports that the proposal was refused and will never be applied.
     pub(crate) fn refuse(&self, sequence: u64, refused: Refused) {
         let waiter = self.in_flight.lock().remove(sequence);
         if let Some(waiter) = waiter {
@@ -191,8 +191,8 @@ impl Waiters {
         }
     }
 
-    /// An entry of this term is applied, and so is everything before it. Commands proposed for
-    /// earlier terms that are still waiting are overtaken.
+    /// Answers all pending commands of earlier terms with [`Answer::Overtaken`]. Called when an entry of `term`, and
+    /// everything before it, is applied.
     pub(crate) fn overtake(&self, term: u64) {
         let mut in_flight = self.in_flight.lock();
         if term <= in_flight.applied_term {

@@ -1,6 +1,6 @@
 //! The state's history for the watch hub, read under the state's lock.
 //!
-//! All methods block, except those for the two revisions.
+//! All methods block, except `revision` and `compact_revision`.
 
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The thread that owns the raft node.
 //!
-//! It takes the messages from its mailbox, passes them to the node, and carries out the effects:
-//! messages go to other members, appends to the log thread, committed entries to the apply thread.
-//! In a cluster it never waits for any of them, so ticks and elections do not depend on the disk or the
-//! network.
+//! In each *turn*, the thread takes the inputs from its mailbox, passes them to the node, and processes the effects
+//! (raft's `Ready`): messages go to other members, appends to the log thread, committed entries to the apply thread.
+//! With several members, the thread never waits for any of them, so ticks and elections do not depend on the disk or
+//! the network.
 //!
 //! ```text
 //!   engine ──Propose, ReadIndex──▶┐             ┌──▶ outbox ─▶ other members
@@ -14,12 +14,12 @@
 //!                                 └◀─────────────────────────────────────────────┘
 //! ```
 //!
-//! **A member that is alone** has no elections and no messages that a slow disk could delay. So this
-//! thread writes the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile
-//! form the next write. It begins to do so when reads no longer need this thread.
+//! **A single-member cluster** has no elections and no messages that a slow disk could delay. So this thread writes
+//! the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile form the next write. This
+//! mode begins once the member is a *lone leader*, whose reads do not need this thread.
 //!
-//! **While little is in progress,** the sender of a proposal or a message does the turn itself
-//! ([`mailbox`]), unless the turn would wait for the disk.
+//! **Under light load,** the sender of a proposal or a message runs the turn itself (a *quick turn*, see
+//! [`mailbox`]), unless the turn would wait for the disk.
 //!
 //! Mailboxes are unbounded queues. Other limits bound their content:
 //! [`Waiters`](super::waiters::Waiters) limits proposals; proposals limit appends, entries and
@@ -27,7 +27,7 @@
 //! bound messages.
 //!
 //! **A blocked disk** in a cluster does not stop the ticks, so a leader would keep leading although it then
-//! needs one more follower for a majority. When its oldest write has waited for an election timeout, the leader
+//! needs one more follower for a quorum. When its oldest write has waited for an election timeout, the leader
 //! transfers leadership. If no member takes over within another election timeout, it stops sending
 //! messages, and the others elect a new leader. A leader whose disk is only slow transfers leadership
 //! too: see `slow_disk`.
@@ -67,7 +67,7 @@ const INPUTS_PER_TURN: usize = 4096;
 /// tick. Otherwise it would start an election although the leader is healthy.
 const CATCH_UP_TICKS_MAX: u32 = 2;
 
-/// After a turn with several writes or reads in progress, there are no quick turns for this long. They would
+/// After a turn with several writes or reads in flight, there are no quick turns for this long. They would
 /// make the batches smaller, and each batch costs messages and a write of the log.
 const BUSY_FOR: Duration = Duration::from_millis(20);
 
@@ -77,7 +77,7 @@ pub(crate) trait Outbox: Send {
     fn send(&mut self, message: Outgoing) -> bool;
 
     /// Prepares a snapshot for a member that ends at or after `first_index`.
-    /// [`RaftInput::SnapshotMade`] follows. Raft repeats the request until then.
+    /// [`RaftInput::SnapshotMade`] follows. Raft retries the request until then.
     fn make_snapshot(&mut self, to: u64, first_index: u64);
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct RaftParts {
     pub outbox: Box<dyn Outbox>,
     /// Receives appends.
     pub log: Sender<LogTask>,
-    /// The log, for appends while this member is alone.
+    /// The log, for appends while this member is a lone leader.
     pub writer: SharedLogWriter,
     /// Receives committed entries.
     pub apply: Mailbox<ApplyTask>,
@@ -139,7 +139,7 @@ pub(crate) struct RaftThread {
     unsynced: VecDeque<(u64, Instant)>,
     /// Whether this leader has tried to transfer leadership because of a blocked disk.
     is_transferring: bool,
-    /// Whether no member took over, so that this leader sends nothing to the others.
+    /// Whether that transfer has timed out. The leader then sends nothing, so that the others elect a new one.
     is_silent: bool,
     /// The received snapshot whose message raft is processing.
     arrived: Option<Arrived>,
@@ -187,8 +187,8 @@ impl RaftThread {
 
     /// Runs until told to stop. If this member is the only voter, it campaigns at once.
     pub(crate) fn run(self) {
-        // Variables are dropped in reverse order: first the thread with its mailbox, then `_stop_guard`,
-        // which notifies the other threads once no new requests can arrive.
+        // Variables are dropped in reverse order: first the thread with its mailbox, then `_stop_guard`, which
+        // notifies the other threads once no new requests can arrive.
         let _stop_guard = StopGuard {
             log: self.parts.log.clone(),
             apply: self.parts.apply.clone(),
@@ -206,7 +206,7 @@ impl RaftThread {
         }
     }
 
-    /// Stops the member after a failure.
+    /// Returns the result of a turn. If the turn failed, raises a fatal error and returns [`Flow::Stop`].
     fn stop_on_error(&self, turn: Result<Flow, RaftFailure>) -> Flow {
         turn.unwrap_or_else(|error| {
             let shared = &self.parts.shared;
@@ -232,7 +232,7 @@ impl RaftThread {
         self.parts.node.describe()
     }
 
-    /// The first turn.
+    /// Runs the first turn, in which a sole voter campaigns.
     pub(crate) fn begin(&mut self, now: Instant) -> Result<(), RaftFailure> {
         if self.parts.node.is_only_voter() {
             self.parts.node.campaign()?;
@@ -240,7 +240,7 @@ impl RaftThread {
         self.process_effects(now)
     }
 
-    /// Handles the waiting messages, advances the clock to `now`, and carries out the effects.
+    /// Handles the queued inputs, advances the clock to `now`, and processes the effects.
     pub(crate) fn take_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         for _ in 0..INPUTS_PER_TURN {
             match self.parts.mailbox.next() {
@@ -266,10 +266,10 @@ impl RaftThread {
         Ok(self.stop_on_error(turn))
     }
 
-    /// Whether a turn with these inputs is short, and does not wait for the disk. The answer of a member
-    /// that is behind can make the leader encode megabytes.
+    /// Whether a turn with these inputs is short, and does not wait for the disk.
     fn is_quick(&self, inputs: &[RaftInput]) -> bool {
         let RaftParts { node, writer, shared, .. } = &self.parts;
+        // `None` marks an input that is never handled in a quick turn.
         let bytes = inputs.iter().map(|input| match input {
             RaftInput::Propose { proposal, .. } | RaftInput::Forwarded { proposal, .. } => {
                 Some(proposal.command.len())
@@ -279,18 +279,20 @@ impl RaftThread {
             _ => None,
         });
         let is_near_end = |index| node.last_index().saturating_sub(index) < QUICK_ITEMS_MAX as u64;
-        // None of these inputs can make this member a leader that is alone.
+        // Only a lone leader writes the log in its turn, and none of these inputs can make this member one.
         let may_write = shared.published.is_lone_leader();
         let is_small = bytes.sum::<Option<usize>>().is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
         if !is_small {
             return false;
         }
+        // A response from a lagging follower can make the leader encode megabytes.
         if !node.progress().iter().all(|member| is_near_end(member.matched)) {
             return false;
         }
         !may_write || writer.try_lock().is_some_and(|writer| writer.is_quick)
     }
 
+    /// Finishes a turn after its inputs: ticks the node, starts a ReadIndex round, and processes the effects.
     fn end_turn(&mut self, now: Instant) -> Result<Flow, RaftFailure> {
         self.tick_if_due(now);
         let node = &self.parts.node;
@@ -306,7 +308,7 @@ impl RaftThread {
         Ok(Flow::Continue)
     }
 
-    /// Starts a ReadIndex round for the reads that wait, unless one is in progress.
+    /// Starts a ReadIndex round for the queued reads, unless a round is in flight.
     fn start_read_round(&mut self, now: Instant) {
         let RaftParts { node, shared, .. } = &mut self.parts;
         if self.reads.start_round(node, now, shared.published.boot_clock()) {
@@ -314,10 +316,12 @@ impl RaftThread {
         }
     }
 
+    /// If a tick is due: checks the leader's disk, ticks the node, and publishes the replication progress.
     fn tick_if_due(&mut self, now: Instant) {
         if self.next_tick > now {
             return;
         }
+        // The age of the oldest write that is not durable yet.
         let hangs_for = self
             .unsynced
             .front()
@@ -347,7 +351,7 @@ impl RaftThread {
         }
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
-            // With that policy, a leader whose disk hangs also resumes its heartbeats.
+            // With `keep_leader`, a leader whose disk hangs also resumes its heartbeats.
             let may_tick =
                 self.check_blocked_disk(if keeps_leader { Duration::ZERO } else { hangs_for });
             if keeps_leader {
@@ -358,6 +362,7 @@ impl RaftThread {
             self.next_tick += self.parts.tick;
             ticks += 1;
         }
+        // Skip the remaining missed ticks.
         if self.next_tick <= now {
             self.next_tick = now + self.parts.tick;
         }
@@ -365,7 +370,7 @@ impl RaftThread {
         self.update_log_retention();
     }
 
-    /// Tells the log thread which entries the members that are behind need, as far as the disk has space.
+    /// Tells the log thread which entries to retain for lagging followers, as far as the disk has space.
     fn update_log_retention(&mut self) {
         let RaftParts { node, shared, log, .. } = &mut self.parts;
         node.keep_on_disk_at_most(
@@ -378,7 +383,8 @@ impl RaftThread {
         }
     }
 
-    /// Whether to tick a leader whose oldest write has waited for this long.
+    /// Handles a leader whose oldest write has been pending for `hangs_for`: starts a leader transfer after one
+    /// election timeout, and goes silent after two. Returns whether the node may tick.
     fn check_blocked_disk(&mut self, hangs_for: Duration) -> bool {
         let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
         let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
@@ -458,6 +464,8 @@ impl RaftThread {
         Ok(())
     }
 
+    /// Appends a proposal if this member leads in `term`. The check of the term makes retries safe: see
+    /// [`Waiters`](super::waiters::Waiters).
     fn propose(&mut self, proposal: Proposal, term: u64) -> Result<(), Refused> {
         let node = &mut self.parts.node;
         if node.term() != term {
@@ -473,9 +481,10 @@ impl RaftThread {
         Ok(())
     }
 
-    /// Raft decides at once whether to install the snapshot. An installation must not be delayed,
-    /// because the message of a later snapshot would replace it. While another snapshot is being
-    /// installed, the decision would come too late, so the sender has to retry (etcd #18055 was
+    /// Passes a received snapshot to raft, which decides at once whether to install it.
+    ///
+    /// An installation must not be delayed, because the message of a later snapshot would replace it. While another
+    /// snapshot is being installed, the decision would come too late, so the sender has to retry (etcd #18055 was
     /// caused by two snapshots in a short time).
     fn receive_snapshot(&mut self, arrived: Arrived, now: Instant) -> Result<(), RaftFailure> {
         let message = arrived.begin.message.clone();
@@ -497,6 +506,7 @@ impl RaftThread {
         Ok(())
     }
 
+    /// Passes the snapshot that raft has accepted to the checkpoint thread, which installs it.
     fn install(&mut self, install: raft::Install) {
         let raft::Install { mark, number, hard_state } = install;
         self.parts.shared.published.set_committed(mark.index);
@@ -507,11 +517,12 @@ impl RaftThread {
         }
     }
 
+    /// Sends a message to a peer, and tells raft if the outbox has dropped it.
     fn send(&mut self, message: Outgoing) {
         let RaftParts { node, outbox, .. } = &mut self.parts;
         let Outgoing { to, kind, .. } = message;
-        // Read and append messages would prevent the others from electing a leader, as heartbeats
-        // do.
+        // A silent leader suppresses all messages: like heartbeats, ReadIndex and append messages would prevent the
+        // others from electing a leader.
         let is_suppressed = self.is_silent;
         if is_suppressed || !outbox.send(message) {
             if let Kind::Snapshot(mark) = kind {
@@ -525,8 +536,10 @@ impl RaftThread {
         }
     }
 
-    /// Carries out effects until there are none. The other threads end after this one, so a message
-    /// to them is lost only if they failed. In that case the error is already reported.
+    /// Processes the node's effects until there are none: the `Ready` loop of raft-rs.
+    ///
+    /// Errors of sends to the other threads are ignored. These threads end after the raft thread, so a send fails
+    /// only after a failure that is already reported.
     fn process_effects(&mut self, now: Instant) -> Result<(), RaftFailure> {
         while let Some(effects) = self.parts.node.effects()? {
             let Effects { role, messages, snapshots_wanted, install, mut append, committed, reads } =
@@ -548,7 +561,8 @@ impl RaftThread {
             if let Some(install) = install {
                 self.install(install);
             }
-            // Appends that the log thread still has must reach the log first.
+            // A lone leader writes the log on this thread, but must not overtake appends that the log thread still
+            // has.
             let writes_here =
                 self.parts.shared.published.is_lone_leader() && self.unsynced.is_empty();
             if !writes_here && let Some(append) = append.take() {
@@ -564,6 +578,7 @@ impl RaftThread {
                 self.parts.shared.published.set_committed(index);
                 self.parts.shared.metrics.server_proposals_committed_total.set(index as i64);
                 let task = ApplyTask::Entries(committed);
+                // Under load, the apply thread batches entries. Otherwise a quick turn saves its wake-up.
                 if now < self.busy_until {
                     let _ = self.parts.apply.send(task);
                 } else {
@@ -584,7 +599,7 @@ impl RaftThread {
                     self.start_read_round(now);
                 }
             }
-            // Comes last, so that the other effects do not wait for the disk.
+            // A lone leader's write comes last, so that the other effects do not wait for the disk.
             if let Some(append) = append {
                 self.write_log(&append, now);
             }
@@ -602,18 +617,20 @@ impl RaftThread {
         if is_durable {
             self.parts.node.persisted(append.number);
         } else {
-            // It never becomes durable, so later appends go to the log thread, which refuses them.
+            // The append never becomes durable, so later appends go to the log thread, which rejects them.
             self.unsynced.push_back((append.number, now));
         }
+        // An idle log thread has no timer. Wake it, so that it attests the write or reports the failure.
         if is_log_thread_idle || !is_durable {
             let _ = self.parts.log.send(LogTask::Written);
         }
     }
 
-    /// Everything up to `applied` is applied. A leader that is the only member can read without
-    /// asking others once it has applied everything committed before its term, and everything that
-    /// others heard of before they were removed. A learner does not vote, but it applies the
-    /// entries it receives, perhaps before the leader does, and answers its clients.
+    /// Publishes whether this member is a lone leader, given that all entries up to `applied` are applied.
+    ///
+    /// A leader that is the only member can skip ReadIndex once it has applied everything committed before its term,
+    /// and everything that other members received before their removal. Being the only voter is not enough: a learner
+    /// may apply entries before the leader does, and respond to its own clients.
     fn update_lone_leader(&mut self, applied: u64) {
         let RaftParts { node, shared: MemberHandles { published, .. }, .. } = &self.parts;
         let leads = published.role.borrow().is_leader;
@@ -628,11 +645,13 @@ impl RaftThread {
         if published.is_lone_leader() != is_alone {
             published.set_lone_leader(is_alone);
         }
+        // A sole voter needs no other member to confirm its leadership.
         if is_own_quorum {
             published.set_confirmed(Some(published.boot_clock().now()));
         }
     }
 
+    /// Publishes a new leader or term, and invalidates earlier confirmations of leadership.
     fn publish_role(&self, role: Role, now: Instant) {
         let MemberHandles { published, metrics, .. } = &self.parts.shared;
         published.set_lone_leader(false);
@@ -661,7 +680,7 @@ impl RaftThread {
                 role.term
             );
         } else if role.leader == 0 && before.is_leader && role.term > before.term {
-            // The usual end of a transfer. A leader that loses its majority keeps its term, and warns below.
+            // The usual end of a transfer. A leader that loses its quorum keeps its term, and warns below.
             let term = role.term;
             tracing::info!(member, term, "{member} became follower at term {term}");
         } else if role.leader == 0 && is_transfer {
@@ -706,7 +725,7 @@ impl Worker<RaftInput> for RaftThread {
     }
 }
 
-/// Ignores an invalid message, unless this member cannot continue after it.
+/// Logs an invalid peer message and returns `fallback`, unless the error is fatal for this member.
 fn ignore_malformed<T>(stepped: Result<T, Malformed>, fallback: T) -> Result<T, RaftFailure> {
     match stepped {
         Err(malformed) if malformed.is_fatal() => Err(malformed.into()),

@@ -1,8 +1,8 @@
-//! Linearizable reads, which wait for an index that a majority confirms.
+//! Linearizable reads, which wait for an index that a quorum confirms.
 //!
 //! All reads that wait when a ReadIndex round starts share that round. No read joins a round later,
 //! because the round's index may be older than a write that the read must see. A change of leader
-//! or term discards the round's answer and starts a new round with a context that was never used
+//! or term discards the round's response and starts a new round with a context that was never used
 //! before (etcd's stale reads of 2026 were caused by reused contexts).
 
 use std::time::{Duration, Instant};
@@ -13,20 +13,20 @@ use crate::os::boot_clock::BootClock;
 use crate::peer::Timeouts;
 use crate::raft::Node;
 
-/// Pause before a ReadIndex round without an answer is repeated. etcd waits 500 ms. A new leader
-/// drops requests that arrive before its first commit, and reads need not wait half a second for
-/// that. Where members are far apart an answer takes longer, so each failed round doubles the
-/// pause, up to an election timeout. The rounds of a new leader begin with the first pause again.
+/// Minimum timeout after which a ReadIndex round is retried. etcd waits 500 ms. A new leader drops requests that
+/// arrive before its first commit, and reads need not wait half a second for that. Responses take longer between
+/// distant members, so each failed round doubles the timeout, up to an election timeout. A change of leader or term
+/// resets the timeout.
 const READ_INDEX_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 thread_local! {
-    /// A deliberate bug for the simulator to find: a repeated round reuses the previous round's
+    /// A deliberate bug for the simulator to find: a retried round reuses the previous round's
     /// context.
     pub(crate) static REUSES_CONTEXTS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// A ReadIndex round in progress.
+/// A ReadIndex round in flight.
 struct Round {
     context: [u8; 24],
     waiting: Vec<oneshot::Sender<u64>>,
@@ -35,7 +35,7 @@ struct Round {
     started_at_boot_clock: Duration,
 }
 
-/// Reads that wait for an index, and the indexes from which on reads need not wait.
+/// The pending reads, and the indexes that a single member must apply before its reads can skip ReadIndex.
 pub(crate) struct Reads {
     /// While this member leads: the index of a committed entry of its own term.
     pub(super) term_index: Option<u64>,
@@ -48,7 +48,7 @@ pub(crate) struct Reads {
     round: Option<Round>,
     member: u64,
     boot: u64,
-    /// A round that takes longer is repeated.
+    /// The timeout after which the round in flight is retried.
     timeout: Duration,
     initial_timeout: Duration,
     timeout_max: Duration,
@@ -59,7 +59,8 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(super) fn new(member: u64, boot: u64, timeout_max: Duration) -> Reads {
-        // Until a round was measured, it gets the time for two round trips on a tuned network.
+        // Until a round has been measured, allow two round trips of the network that the election timeout is tuned
+        // for.
         let initial_timeout = READ_INDEX_TIMEOUT_MIN + Timeouts::of(timeout_max).extra / 2;
         Reads {
             term_index: None,
@@ -75,8 +76,8 @@ impl Reads {
         }
     }
 
-    /// Starts a round for all waiting reads if none is in progress. Returns whether a round was
-    /// given up because it took too long.
+    /// Starts a round for all queued reads, unless a round is in flight and within its timeout. Returns whether the
+    /// previous round timed out.
     pub(super) fn start_round(
         &mut self,
         node: &mut Node,
@@ -106,14 +107,14 @@ impl Reads {
         timed_out
     }
 
-    /// Forgets all that belongs to the previous leader or term.
+    /// Resets the state that belongs to the previous leader or term.
     pub(super) fn role_changed(&mut self) {
         self.term_index = None;
         self.timeout = self.initial_timeout;
         self.abort_round();
     }
 
-    /// Discards the current round, so that a late answer to it is ignored.
+    /// Discards the round in flight, and queues its reads again. A late response to that round is ignored.
     fn abort_round(&mut self) {
         if let Some(round) = self.round.take() {
             self.queue.extend(round.waiting);
@@ -124,7 +125,8 @@ impl Reads {
         }
     }
 
-    /// Handles the answer to a round; returns when the round started, by the [`BootClock`].
+    /// Completes the round with this context, and sends `index` to its reads. Returns the round's start time on the
+    /// [`BootClock`], or `None` for a stale response.
     pub(super) fn confirm(
         &mut self,
         context: [u8; 24],
@@ -135,6 +137,7 @@ impl Reads {
             return None;
         }
         let round = self.round.take()?;
+        // Adapt the timeout to the measured round trip.
         let took = now.saturating_duration_since(round.started_at);
         self.timeout = (2 * took).clamp(READ_INDEX_TIMEOUT_MIN, self.timeout_max);
         for reply in round.waiting {
@@ -144,6 +147,7 @@ impl Reads {
     }
 }
 
+/// Encodes a ReadIndex context that is unique across members, restarts and rounds.
 fn context(member: u64, boot: u64, round: u64) -> [u8; 24] {
     let mut context = [0; 24];
     let numbers = [member, boot, round];

@@ -1,13 +1,13 @@
-//! Applies a long log in steps, before the member takes part in its cluster.
+//! Applies a long log in batches, before the member takes part in its cluster.
 //!
 //! ```text
-//! log ── a span ──▶ raft thread ── a step ──▶ apply thread ── delta ──▶ checkpoint thread
-//!                        ▲ waits until the step is applied, and the checkpoint is not behind
+//! log ── a span ──▶ raft thread ── a batch ─▶ apply thread ── delta ──▶ checkpoint thread
+//!                        ▲ waits until the batch is applied, and the checkpoint is not behind
 //! ```
 //!
-//! So the memory of a start does not depend on how many committed entries the checkpoint lacks. The
-//! node treats these entries as applied from the beginning. Its configuration is right only after the
-//! last step. Until then it gets no tick and no message, and the other members see it as stopped.
+//! So memory use at startup does not depend on how many committed entries the checkpoint lacks. The node treats these
+//! entries as applied from the beginning, but its configuration is correct only after the last batch. Until then the
+//! node gets no tick and no message, and the other members see it as stopped.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -18,24 +18,24 @@ use crate::raft::Start;
 use crate::runtime::messages::{ApplyTask, Flow, RaftInput};
 use crate::runtime::space::STORE_BYTES_PER_BYTE;
 
-/// A step ends after this many bytes of entries. Less than this is applied without a replay.
+/// A batch ends after this many bytes of entries. A smaller backlog that is in memory is applied without a replay.
 const BATCH_BYTES: usize = 4 << 20;
-/// The next step waits while more than this is applied but not yet in the checkpoint, in bytes.
-/// The step does not wait if the disk is full.
+/// The next batch waits while more than this is applied but not yet in the checkpoint, in bytes.
+/// The batch does not wait if the disk is full.
 const UNWRITTEN_BYTES_MAX: u64 = 8 << 20;
-/// While the next step waits for the checkpoint, the thread checks again after this time.
+/// While the next batch waits for the checkpoint, the thread checks again after this time.
 const CHECKPOINT_POLL: Duration = Duration::from_millis(2);
 
 /// The committed entries that are yet to be applied.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// The last index that was passed on.
+    /// The index of the last entry that was applied before the replay, or added to a batch.
     after: u64,
     /// The entries of the span that was read last.
     read: VecDeque<Entry>,
-    /// The entries after them that are only on disk.
+    /// The spans after `read`, which are only on disk.
     unread: VecDeque<Span>,
-    /// The entries after those, which the node has too.
+    /// The entries after `unread`, which the node also has in memory.
     cached: VecDeque<Entry>,
 }
 
@@ -58,7 +58,7 @@ impl Replay {
 }
 
 impl RaftThread {
-    /// Returns when all entries of the replay are applied, or when the thread is told to stop. Blocks.
+    /// Applies all entries of the replay, unless the thread is told to stop earlier. Blocks.
     pub(super) fn replay(&mut self) -> Result<Flow, RaftFailure> {
         let mut replay = std::mem::take(&mut self.parts.replay);
         let mut connected = BTreeSet::new();
@@ -68,17 +68,19 @@ impl RaftThread {
             self.parts.shared.published.set_committed(last);
             self.parts.shared.metrics.server_proposals_committed_total.set(last as i64);
             let _ = self.parts.apply.send(ApplyTask::Entries(batch));
+            // Read the next batch while the apply thread works.
             batch = self.next_batch(&mut replay)?;
             if self.wait_for_batch(last, &mut connected)? == Flow::Stop {
                 return Ok(Flow::Stop);
             }
             self.next_tick = Instant::now() + self.parts.tick;
         }
+        // A new connection can start a campaign, so the node learns of it only when its configuration is correct.
         connected.into_iter().try_for_each(|id| self.parts.node.peer_connected(id))?;
         Ok(Flow::Continue)
     }
 
-    /// The entries of the next step; none after the last step.
+    /// Returns the entries of the next batch; empty after the last batch.
     fn next_batch(&self, replay: &mut Replay) -> Result<Vec<Entry>, RaftFailure> {
         let mut batch = Vec::new();
         let mut bytes = 0;
@@ -115,7 +117,7 @@ impl RaftThread {
                 Some(RaftInput::Connected(id)) => {
                     connected.insert(id);
                 }
-                // The sender repeats them.
+                // Dropping messages and snapshots is safe, because their sender retries.
                 Some(RaftInput::Message(_) | RaftInput::Snapshot(_)) | None => {}
                 Some(input) => self.handle_input(input, Instant::now())?,
             }
@@ -123,8 +125,8 @@ impl RaftThread {
         Ok(Flow::Continue)
     }
 
-    /// A checkpoint on a full disk may not catch up before clients have deleted data, so the replay does
-    /// not wait for it.
+    /// Whether the replay must wait for the checkpoint. Never true on a full disk, where the checkpoint may not catch
+    /// up before clients have deleted data.
     fn is_checkpoint_behind(&self) -> bool {
         let shortage = &self.parts.shared.shortage;
         shortage.owed_bytes() > UNWRITTEN_BYTES_MAX * STORE_BYTES_PER_BYTE && !shortage.is_present()

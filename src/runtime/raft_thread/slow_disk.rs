@@ -1,6 +1,6 @@
 //! Decides whether the leader's disk is so slow that another member should lead.
 //!
-//! If an entry is committed and the leader does not have it on disk, a majority of other members has.
+//! If an entry is committed and the leader does not have it on disk, a quorum of other members has.
 //! So their disks are faster, and the members need not exchange measurements. If all disks are slow, no
 //! entry is committed early, and leadership stays.
 
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// The disk is behind if it lacks an entry this long after its commit, or a tick if that is longer.
 const DISK_LAG_MIN: Duration = Duration::from_millis(50);
-/// Leadership moves when the disk was behind for this time, and wrote nothing in time meanwhile.
+/// Leadership is transferred when the disk has lagged for this long in total, without a timely write in between.
 const DISK_LAG_TOTAL: Duration = Duration::from_secs(3);
 
 /// The observations of one leader.
@@ -20,7 +20,8 @@ pub(super) struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Called at each tick, with the commit index and the last committed index on this member's disk.
+    /// Returns whether to transfer leadership. Called at each tick, with the commit index and the last committed
+    /// index on this member's disk.
     pub(super) fn is_too_slow(
         &mut self,
         now: Instant,
@@ -33,6 +34,7 @@ impl SlowDisk {
             return false;
         }
         self.checked = Some((now, committed));
+        // Equal indexes prove nothing, because there may have been no writes.
         if logged < committed_then {
             self.behind_for += tick.max(DISK_LAG_MIN);
         } else if logged > committed_then {

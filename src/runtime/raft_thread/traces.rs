@@ -1,25 +1,24 @@
-//! The sampled commands that this leader has appended to its log: how long the disk and the majority
-//! take.
+//! Trace spans for the sampled commands that this leader has appended: one for the disk write, and one for the
+//! replication to a quorum.
 
 use std::collections::VecDeque;
 
 use crate::trace::{Span, Trace};
 
-/// Sampled commands whose replication is recorded at the same time. Without a majority, nothing else
-/// limits them while clients retry.
-/// Further writes have no spans for the disk and the replication.
+/// Maximum number of open replication spans. Without a quorum, nothing else limits them while clients retry. Further
+/// writes get no disk or replication span.
 const REPLICATING_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Traces {
-    /// Commands that are not handed to the log yet.
+    /// The disk spans of commands that are not passed to the log yet.
     writing: Vec<Span>,
-    /// Commands that are not committed, by index.
+    /// The replication spans of uncommitted commands, with their indexes.
     replicating: VecDeque<(u64, Span)>,
 }
 
 impl Traces {
-    /// The command was appended at `index`.
+    /// Starts the spans of a command that was appended at `index`.
     pub(super) fn appended(&mut self, index: u64, trace: &Trace) {
         if self.replicating.len() < REPLICATING_MAX {
             self.writing.push(trace.stage("disk"));
@@ -27,19 +26,20 @@ impl Traces {
         }
     }
 
-    /// The commands in the next write of the log. Their spans end when they are dropped.
+    /// Takes the disk spans for the next log write. The spans end when they are dropped.
     pub(super) fn take_writing(&mut self) -> Vec<Span> {
         std::mem::take(&mut self.writing)
     }
 
-    /// Everything up to `index` is committed.
+    /// Ends the replication spans up to the commit index `index`.
     pub(super) fn committed(&mut self, index: u64) {
         while self.replicating.front().is_some_and(|(appended, _)| *appended <= index) {
             self.replicating.pop_front();
         }
     }
 
-    /// The leader or the term changed. Another leader decides what becomes of these commands.
+    /// Fails all replication spans after a change of leader or term. The next leader decides whether the commands
+    /// commit.
     pub(super) fn role_changed(&mut self) {
         for (_, span) in self.replicating.drain(..) {
             span.fail("the leader changed before a majority had the command");
