@@ -14,7 +14,7 @@ impl OneBehind {
         // By their number, the entries are few.
         all.leader().retention.catch_up_entries = 5000;
         all.write_mib(80);
-        all.put_in_force();
+        all.install_snapshot();
         all.report(true);
         all.three.tick();
         all
@@ -46,10 +46,10 @@ impl OneBehind {
 fn a_member_gets_the_log_from_disk_despite_writes_and_lost_messages() {
     let mut all = OneBehind::far(100);
     assert!(all.read());
-    all.three.cut_off = vec![all.behind];
+    all.three.isolated = vec![all.behind];
     assert_eq!([all.read(), all.read(), all.read()], [true, true, false]);
     all.write_mib(5);
-    all.three.cut_off.clear();
+    all.three.isolated.clear();
     all.three.tick();
     while all.read() {
         all.write_mib(2);
@@ -64,16 +64,16 @@ fn a_member_gets_the_log_from_disk_despite_writes_and_lost_messages() {
 fn a_member_that_returns_gets_the_entries_of_the_flag_from_disk() {
     let mut all = OneBehind::new();
     all.send_snapshot();
-    all.put_in_force();
+    all.install_snapshot();
     all.report(true);
     all.write(1);
     all.assert_catches_up();
     all.leader().retention.catch_up_entries = 5000;
     all.leader().keep_on_disk_at_most(100 << 20);
-    all.three.cut_off = vec![all.behind];
+    all.three.isolated = vec![all.behind];
     (0..=RESUME_TICKS).for_each(|_| all.three.tick());
     all.write_mib(90);
-    all.three.cut_off.clear();
+    all.three.isolated.clear();
     all.three.wanted.clear();
     for _ in 0..3 {
         all.three.tick();
@@ -103,15 +103,15 @@ fn a_full_disk_keeps_no_entries() {
 #[test]
 fn the_entries_for_a_member_that_has_stopped_are_given_up_without_further_writes() {
     let mut all = OneBehind::far(100);
-    all.three.cut_off = vec![all.behind];
+    all.three.isolated = vec![all.behind];
     // Only the snapshot keeps the entries, and not their number.
     all.leader().retention.catch_up_entries = 5;
     for _ in 0..=RESUME_TICKS {
-        assert!(all.leader().log_start() <= all.mark.index);
+        assert!(all.leader().log_start() <= all.snapshot_id.index);
         all.three.tick();
         all.leader().keep_on_disk_at_most(100 << 20);
     }
-    assert!(all.leader().log_start() > all.mark.index);
+    assert!(all.leader().log_start() > all.snapshot_id.index);
 }
 
 #[test]

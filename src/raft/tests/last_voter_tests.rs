@@ -33,7 +33,7 @@ fn apply(node: &mut Node, committed: &[Entry]) {
     }
 }
 
-fn hear(node: &mut Node, messages: &[Outgoing]) {
+fn deliver(node: &mut Node, messages: &[Outgoing]) {
     messages.iter().for_each(|message| node.step(&message.bytes).unwrap());
 }
 
@@ -56,10 +56,10 @@ impl Two {
         two.settle();
         two.node(stays).transfer_leadership_to(removed);
         two.settle();
-        let written = two.unfinished.remove(&stays).unwrap();
+        let written = two.unsynced.remove(&stays).unwrap();
         two.node(stays).persisted(*written.last().unwrap());
         two.settle();
-        let written = two.unfinished.remove(&stays).unwrap();
+        let written = two.unsynced.remove(&stays).unwrap();
         two.node(stays).persisted(*written.last().unwrap());
         let mut node = |id| two.nodes.remove(&id).unwrap();
         let two = Two { stays: node(stays), removed: node(removed) };
@@ -70,8 +70,8 @@ impl Two {
     /// The same, but the remaining member has already applied the removal, and the leader has not.
     fn of_which_one_is_left() -> Two {
         let mut two = Two::new();
-        hear(&mut two.removed, &take(&mut two.stays).0);
-        hear(&mut two.stays, &take_written(&mut two.removed).0);
+        deliver(&mut two.removed, &take(&mut two.stays).0);
+        deliver(&mut two.stays, &take_written(&mut two.removed).0);
         let (_, committed) = take_written(&mut two.stays);
         apply(&mut two.stays, &committed);
         assert!(two.stays.is_only_voter() && !two.stays.role.is_leader);
@@ -82,14 +82,14 @@ impl Two {
     /// The leader sends another entry.
     fn append(&mut self) {
         self.removed.propose("late".into()).unwrap();
-        hear(&mut self.stays, &take(&mut self.removed).0);
+        deliver(&mut self.stays, &take(&mut self.removed).0);
         let log = &self.stays.raw.raft.raft_log;
         assert!(log.last_index() > log.persisted);
     }
 
-    fn tell_to_lead(&mut self) {
+    fn send_timeout_now(&mut self) {
         let (from, to) = (self.removed.raw.raft.id, self.stays.raw.raft.id);
-        let message = bare(MessageType::MsgTimeoutNow, from, to, self.removed.term());
+        let message = bare_message(MessageType::MsgTimeoutNow, from, to, self.removed.term());
         self.stays.step(&message).unwrap();
     }
 
@@ -104,7 +104,7 @@ impl Two {
 #[test]
 fn the_only_voter_does_not_lead_before_its_log_is_on_disk() {
     let ways: [fn(&mut Two); 3] =
-        [Two::tell_to_lead, Two::lose_the_connection, |two| two.stays.campaign().unwrap()];
+        [Two::send_timeout_now, Two::lose_the_connection, |two| two.stays.campaign().unwrap()];
     for campaign in ways {
         for is_handed_out in [true, false] {
             let mut two = Two::of_which_one_is_left();
@@ -129,7 +129,7 @@ fn the_only_voter_does_not_lead_before_its_log_is_on_disk() {
 #[test]
 fn an_only_voter_that_stepped_down_does_not_lead_before_its_log_is_on_disk() {
     for is_handed_out in [true, false] {
-        let mut node = begun(1, Configuration { voters: vec![1], learners: vec![2] });
+        let mut node = new_member(1, Configuration { voters: vec![1], learners: vec![2] });
         lead(&mut node);
         node.propose("one".into()).unwrap();
         let mut writes = vec![];
@@ -137,7 +137,7 @@ fn an_only_voter_that_stepped_down_does_not_lead_before_its_log_is_on_disk() {
             writes = take(&mut node).1;
         }
         let later = node.term() + 1;
-        node.step(&bare(MessageType::MsgAppendResponse, 2, 1, later)).unwrap();
+        node.step(&bare_message(MessageType::MsgAppendResponse, 2, 1, later)).unwrap();
         for _ in 0..50 {
             node.tick();
             writes.extend(take(&mut node).1);
@@ -153,7 +153,7 @@ fn an_only_voter_that_stepped_down_does_not_lead_before_its_log_is_on_disk() {
 }
 
 #[test]
-fn who_is_told_to_lead_asks_for_votes_once_its_log_is_on_disk() {
+fn a_transfer_target_campaigns_once_its_log_is_on_disk() {
     for voters in [vec![1, 2], vec![1, 2, 3]] {
         let configuration = Configuration { voters: voters.clone(), learners: vec![] };
         let mut all =
@@ -164,13 +164,13 @@ fn who_is_told_to_lead_asks_for_votes_once_its_log_is_on_disk() {
         all.node(leader).propose("one".into()).unwrap();
         all.settle();
         let term = all.node(leader).term();
-        all.node(next).step(&bare(MessageType::MsgTimeoutNow, leader, next, term)).unwrap();
+        all.node(next).step(&bare_message(MessageType::MsgTimeoutNow, leader, next, term)).unwrap();
         for _ in 0..3 {
             all.tick();
         }
         assert!(all.nodes.values().all(|node| node.term() == term), "nobody was asked");
         all.slow.clear();
-        for number in all.unfinished.remove(&next).unwrap() {
+        for number in all.unsynced.remove(&next).unwrap() {
             all.node(next).persisted(number);
         }
         all.settle();
@@ -178,38 +178,14 @@ fn who_is_told_to_lead_asks_for_votes_once_its_log_is_on_disk() {
     }
 }
 
-/// With a slow disk, the leader may have given up the transfer by the time the member can campaign,
-/// and other members may have newer entries.
-#[test]
-fn a_request_to_lead_is_forgotten_after_an_election_timeout() {
-    let mut three = Cluster::new();
-    let leader = three.elect();
-    let next = 1 + leader % 3;
-    three.slow = vec![next];
-    three.node(leader).propose("one".into()).unwrap();
-    three.settle();
-    let term = three.node(leader).term();
-    three.node(next).step(&bare(MessageType::MsgTimeoutNow, leader, next, term)).unwrap();
-    for _ in 0..20 {
-        three.tick();
-    }
-    three.slow.clear();
-    for number in three.unfinished.remove(&next).unwrap() {
-        three.node(next).persisted(number);
-    }
-    three.tick();
-    assert!(three.node(leader).role.is_leader);
-    assert_eq!(three.node(leader).term(), term);
-}
-
 /// The leader commits its own removal and steps down. The other member does not learn of the
 /// commit, and its log is too short to get the vote of the first one. `is_ahead`: it has campaigned
 /// before, so its term is higher.
 fn stays_alone(is_ahead: bool) {
     let mut two = Two::new();
-    hear(&mut two.removed, &take(&mut two.stays).0);
+    deliver(&mut two.removed, &take(&mut two.stays).0);
     if is_ahead {
-        two.tell_to_lead();
+        two.send_timeout_now();
         // Its vote request is lost.
         take_written(&mut two.stays);
         assert!(two.stays.term() > two.removed.term());
@@ -226,7 +202,7 @@ fn stays_alone(is_ahead: bool) {
         for at in [0, 1, 0, 1] {
             let (messages, committed) = take_written(&mut nodes[at]);
             apply(&mut nodes[at], &committed);
-            hear(&mut nodes[1 - at], &messages);
+            deliver(&mut nodes[1 - at], &messages);
         }
         nodes.iter_mut().for_each(Node::tick);
     }

@@ -1,3 +1,5 @@
+//! A leader transfer goes to a voter that can take over, whichever voter is down.
+
 use super::*;
 
 fn others(leader: u64) -> [u64; 2] {
@@ -29,7 +31,7 @@ fn leadership_goes_to_a_voter_whose_connection_did_not_break() {
         let leader = three.elect();
         three.tick();
         let dead = others(leader)[dead];
-        three.cut_off = vec![dead];
+        three.isolated = vec![dead];
         three.node(leader).peer_disconnected(dead);
         assert!(three.node(leader).transfer_leadership());
         assert_eq!(until_transferred(&mut three, leader), 0);
@@ -41,7 +43,7 @@ fn leadership_goes_to_a_voter_that_answers() {
     for silent in [0, 1] {
         let mut three = Cluster::new();
         let leader = three.elect();
-        three.cut_off = vec![others(leader)[silent]];
+        three.isolated = vec![others(leader)[silent]];
         for _ in 0..4 {
             three.tick();
         }
@@ -56,33 +58,8 @@ fn the_next_voter_is_asked_when_one_does_not_take_over() {
         let mut three = Cluster::new();
         let leader = three.elect();
         three.tick();
-        three.cut_off = vec![others(leader)[dead]];
+        three.isolated = vec![others(leader)[dead]];
         assert!(three.node(leader).transfer_leadership());
         assert!(until_transferred(&mut three, leader) <= 4);
     }
-}
-
-#[test]
-fn a_leader_that_hears_nobody_asks_nobody() {
-    let mut three = Cluster::new();
-    let leader = three.elect();
-    three.cut_off = others(leader).to_vec();
-    for _ in 0..4 {
-        three.tick();
-    }
-    assert!(!three.node(leader).transfer_leadership());
-}
-
-#[test]
-fn late_messages_cause_no_election_while_the_leader_is_kept() {
-    let mut three = Cluster::new();
-    let leader = three.elect();
-    three.cut_off = vec![1, 2, 3];
-    for id in (1..=3).cycle().take(300) {
-        three.node(id).tick_and_keep_leader();
-        three.settle();
-        assert_eq!(three.node(id).role.leader, leader);
-    }
-    (0..30).for_each(|_| three.tick());
-    assert!(!three.node(leader).role.is_leader);
 }

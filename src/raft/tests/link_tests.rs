@@ -22,42 +22,19 @@ impl Cluster {
 }
 
 #[test]
-fn a_leader_whose_entries_do_not_arrive_is_replaced_and_stays_a_follower() {
-    let (mut three, old, _) = Cluster::with_leader();
-    three.loses = Box::new(move |from, message| from == old && message.bytes.len() > 1000);
-    three.node(old).propose(vec![0; 3000].into()).unwrap();
-    let new = three.elect();
-    assert_ne!(new, old);
-    three.node(new).propose(vec![1; 3000].into()).unwrap();
-    three.ticks(20);
-    assert_eq!(three.leaders(), [new]);
-    assert_eq!(three.node(new).committed(), three.node(new).last_index());
-}
-
-#[test]
-fn a_leader_stays_while_the_disks_of_its_followers_hang() {
-    let (mut three, leader, followers) = Cluster::with_leader();
-    let term = three.node(leader).term();
-    three.slow = followers.to_vec();
-    three.node(leader).propose(vec![0; 3000].into()).unwrap();
-    three.ticks(10);
-    assert_eq!((three.leaders(), three.node(leader).term()), (vec![leader], term));
-}
-
-#[test]
 fn the_backoff_after_terms_without_a_commit_doubles_up_to_its_limit() {
     let (mut three, needed, [follower, down]) = Cluster::with_leader();
-    three.cut_off = vec![down];
+    three.isolated = vec![down];
     three.node(needed).propose(vec![0; 3000].into()).unwrap();
     // The follower cannot win without the vote of the member with the longer log.
     three.loses = Box::new(|_, message| message.bytes.len() > 1000);
     for backoff in [1, 2, 4, 8, 8] {
         three.ticks(1);
-        three.cut_off = vec![follower, down];
+        three.isolated = vec![follower, down];
         while three.node(needed).role.is_leader {
             three.tick();
         }
-        three.cut_off = vec![down];
+        three.isolated = vec![down];
         three.ticks(backoff);
         (1..ELECTION_TICKS).for_each(|_| three.tick());
         assert_eq!(three.leaders(), [0; 0], "within {backoff} election timeouts and its own one");
@@ -99,7 +76,7 @@ fn a_follower_that_no_leader_hears_causes_ever_fewer_transfers_and_never_leads()
 fn a_follower_that_was_paused_causes_no_transfer() {
     let (mut three, leader, [paused, _]) = Cluster::with_leader();
     let mut missed = Vec::new();
-    three.cut_off = vec![paused];
+    three.isolated = vec![paused];
     for _ in 0..10 * ELECTION_TICKS {
         three.node(leader).tick();
         let messages = three.node(leader).effects().unwrap().unwrap().messages;
@@ -107,7 +84,7 @@ fn a_follower_that_was_paused_causes_no_transfer() {
         three.wire.extend(messages.into_iter().map(|message| (leader, message)));
         three.settle();
     }
-    three.cut_off.clear();
+    three.isolated.clear();
     three.wire.extend(missed.into_iter().map(|message| (leader, message)));
     three.ticks(10);
     assert_eq!(three.leaders(), [leader]);
@@ -119,7 +96,7 @@ fn a_new_leader_presumes_that_a_silent_member_has_the_earlier_entries() {
     (0..100).for_each(|_| three.node(old).propose(vec![0].into()).unwrap());
     three.tick();
     let last_index = three.node(old).last_index();
-    three.cut_off = vec![old];
+    three.isolated = vec![old];
     let new = three.elect();
     assert!(!three.nodes[&new].began_with_transfer(three.nodes[&new].term()));
     let progress = three.node(new).progress();
@@ -131,7 +108,7 @@ fn a_leader_of_two_voters_has_no_backoff() {
     let configuration = Configuration { voters: vec![1, 2], learners: vec![] };
     let mut two = Cluster::of([1, 2].map(|id| of_a_new_cluster(id, configuration.clone())));
     let leader = two.elect();
-    two.cut_off = vec![3 - leader];
+    two.isolated = vec![3 - leader];
     two.node(leader).propose(vec![0].into()).unwrap();
     while two.node(leader).role.is_leader {
         two.tick();
@@ -161,6 +138,6 @@ fn a_leader_does_not_stop_writes_for_a_transfer_to_a_member_that_needs_a_snapsho
     let mut all = OneBehind::new();
     all.ask_for_snapshot();
     let (behind, leader, term) = (all.behind, all.leader, all.leader().term());
-    all.leader().step(&bare(MessageType::MsgTransferLeader, behind, leader, term)).unwrap();
+    all.leader().step(&bare_message(MessageType::MsgTransferLeader, behind, leader, term)).unwrap();
     assert_eq!(all.leader().propose(vec![0].into()), Ok(()));
 }

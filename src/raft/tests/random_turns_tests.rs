@@ -76,7 +76,7 @@ impl Members {
     }
 
     /// Delivers a message. Returns whether there was one.
-    fn hear(&mut self, from: u64, to: u64) -> bool {
+    fn deliver(&mut self, from: u64, to: u64) -> bool {
         let messages = self.messages.entry((from, to)).or_default();
         let urgent = messages.iter().position(|message| message.kind == Kind::Urgent);
         let Some(message) = messages.remove(urgent.unwrap_or(0)) else { return false };
@@ -110,7 +110,7 @@ impl Members {
         for _ in 0..=self.below(6) {
             let other = self.any();
             match self.below(if is_calm { 9 } else { 14 }) {
-                0..=3 => drop(self.hear(other, id)),
+                0..=3 => drop(self.deliver(other, id)),
                 4 | 5 => drop(self.write(id)),
                 6..=8 => drop(self.apply(id)),
                 // A member that is not the leader refuses the proposal.
@@ -165,7 +165,7 @@ impl Members {
             is_busy = false;
             for id in &ids {
                 for from in &ids {
-                    while self.hear(*from, *id) {
+                    while self.deliver(*from, *id) {
                         is_busy = true;
                     }
                 }

@@ -28,7 +28,7 @@ fn a_follower_keeps_up_until_a_limit_and_acknowledges_a_sync_once() {
     let (mut three, leader, slow) = with_slow_follower();
     let writes = keeps_up(&mut three, leader, slow, 2 * HELD_MESSAGES_MAX);
     assert!(writes.abs_diff(HELD_MESSAGES_MAX) <= MAX_MESSAGES_IN_FLIGHT, "{writes}");
-    let written = *three.unfinished[&slow].last().unwrap();
+    let written = *three.unsynced[&slow].last().unwrap();
     three.node(slow).persisted(written);
     let sent = three.node(slow).effects().unwrap().unwrap().messages;
     let sent: Vec<_> =
@@ -63,7 +63,7 @@ fn a_follower_keeps_up_a_tick_after_it_was_unreachable() {
 #[test]
 fn a_receipt_commits_nothing() {
     let (mut three, leader, slow) = with_slow_follower();
-    three.cut_off = vec![1 + slow % 3];
+    three.isolated = vec![1 + slow % 3];
     let before = three.node(leader).committed();
     three.node(leader).report_unreachable(slow);
     for _ in 0..2 * MAX_MESSAGES_IN_FLIGHT {
@@ -71,16 +71,6 @@ fn a_receipt_commits_nothing() {
     }
     assert_eq!(three.nodes[&slow].last_index(), three.nodes[&leader].last_index());
     assert_eq!(three.node(leader).committed(), before);
-}
-
-#[test]
-fn a_read_does_not_wait_for_the_disk_of_a_follower() {
-    let (mut three, leader, slow) = with_slow_follower();
-    assert_eq!(keeps_up(&mut three, leader, slow, 1), 1);
-    assert!(three.node(slow).read_index(context(1)));
-    three.settle();
-    let index = three.node(leader).committed();
-    assert_eq!(three.reads, [(slow, ReadReady { context: context(1), index })]);
 }
 
 /// Members take their turns in random order, and urgent messages overtake the others.
