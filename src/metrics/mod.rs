@@ -1,6 +1,6 @@
 //! Prometheus metrics with etcd's names.
 //!
-//! Alerts and dashboards written for etcd must work unchanged. So metric names, types (including
+//! Alerts and dashboards written for etcd must find their metrics. So metric names, types (including
 //! gauges that end in `_total`), label names and buckets are etcd's. The field of a metric has the
 //! metric's name without `etcd_`:
 //!

@@ -2,8 +2,8 @@
 //!
 //! Raft sends a follower one append at first, and later [`MAX_MESSAGES_IN_FLIGHT`], before it waits for an
 //! acknowledgement. The acknowledgement waits for the follower's disk, and so would the follower's clients. A *receipt* is
-//! sent at once, and names the last entry that has arrived. It never counts for a commit, so it need not
-//! wait until the term is on disk either.
+//! sent at once, and names the last entry that has arrived. That entry never counts for a commit, so a receipt
+//! need not wait until the term is on disk either.
 //!
 //! A receipt is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
 //! `reject_hint` has the last entry that has arrived, and `commit` has [`Node::logged`].

@@ -67,9 +67,10 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
-    let pages = ["", "bench", "config", "docs", "packaging", "proto", "tests", "tests/chaos"]
-        .into_iter()
-        .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
+    let pages =
+        ["", "bench", "config", "docs", "packaging", "proto", "src/raft", "tests", "tests/chaos"]
+            .into_iter()
+            .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.map(|path| path.strip_prefix(root()).unwrap().display().to_string()).collect()
