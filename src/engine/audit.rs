@@ -47,12 +47,12 @@ impl Audit {
 
     /// Counts a rejected call for which the caller writes its own log message. Returns whether the rate limit
     /// allows that message.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn may_log_denial(&self) -> bool {
         self.count().0
     }
 
     /// Logs a call to the peer port that was denied. `call` is `None` if it names no member.
-    pub(crate) fn note_denied_peer(
+    pub(crate) fn log_denied_peer(
         &self,
         method: &str,
         remote: Option<SocketAddr>,

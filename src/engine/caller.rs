@@ -33,7 +33,7 @@ pub(crate) struct Credentials {
 
 impl Engine {
     /// An engine that acts for an unauthenticated client.
-    pub(crate) fn for_anyone(&self) -> Engine {
+    pub(crate) fn for_anonymous_client(&self) -> Engine {
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: Some(Arc::default()), trace: None, call: None }
     }
@@ -47,7 +47,7 @@ impl Engine {
     /// identity then fail with [`Error::Unimplemented`].
     pub(crate) fn as_absent(&self) -> Engine {
         self.parts.is_absent.store(true, Ordering::Relaxed);
-        self.for_anyone()
+        self.for_anonymous_client()
     }
 
     /// An engine that acts for the member itself: to undo what a client has done, whose token may have

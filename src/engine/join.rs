@@ -9,7 +9,7 @@ use crate::pb::etcdserverpb::{MemberAddRequest, MemberRemoveRequest};
 use crate::pb::kvorumpb::join_response::Outcome;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
 use crate::state::Access;
-use crate::state::reconfig::join::{self, Step};
+use crate::state::reconfig::join::{self, JoinStep};
 use crate::state::reconfig::peer_urls;
 
 impl Engine {
@@ -46,24 +46,24 @@ impl Engine {
         let step = join::next_step(&members, &node, max_learners, is_gone);
         // Change the membership only if the node is reachable at its peer URLs. An earlier kvorum sends no proof,
         // so it cannot be checked.
-        if matches!(step, Step::Add(_) | Step::Remove(_))
+        if matches!(step, JoinStep::Add(_) | JoinStep::Remove(_))
             && !node.proof.is_empty()
             && let Err(reason) = self.peers().reach_node(&node.peer_urls, &node.proof).await
         {
             return Ok(Outcome::Unreachable(reason));
         }
         Ok(match step {
-            Step::Add(max_learners) => {
+            JoinStep::Add(max_learners) => {
                 let request = MemberAddRequest { peer_ur_ls: node.peer_urls, is_learner: true };
                 let added = client.add_member_with_limit(request, max_learners).await?;
                 Outcome::Added(added.member.must("the response has the new member").id)
             }
-            Step::Remove(id) => {
+            JoinStep::Remove(id) => {
                 client.member_remove(MemberRemoveRequest { id }).await?;
                 Outcome::Removed(id)
             }
-            Step::WaitFor(id) => Outcome::WaitsFor(Obstacle { id, is_gone }),
-            Step::Refuse(reason) => Outcome::Refused(reason),
+            JoinStep::WaitFor(id) => Outcome::WaitsFor(Obstacle { id, is_gone }),
+            JoinStep::Refuse(reason) => Outcome::Refused(reason),
         })
     }
 

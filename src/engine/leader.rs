@@ -32,7 +32,7 @@ impl Engine {
         while role.wait_for(|role| role.leader == 0).await.is_ok() {
             let found = role.wait_for(|role| role.leader != 0);
             if tokio::time::timeout(NO_LEADER_WARNING_INTERVAL, found).await.is_err() {
-                self.log_who_is_missing();
+                self.log_unreachable_voters();
             }
         }
     }

@@ -145,7 +145,7 @@ impl Engine {
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         self.linearizable_barrier().await?;
         // A new leader must first set the deadlines of all leases.
-        self.parts.shared.leases.taken_over(&self.parts.proposer).await?;
+        self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await?;
         let id = request.id;
         let mut response = LeaseTimeToLiveResponse {
             header: Some(self.header()),

@@ -320,7 +320,7 @@ impl Engine {
 
     /// Logs which members are unreachable while there is no leader. etcd logs an election every
     /// second instead.
-    pub(crate) fn log_who_is_missing(&self) {
+    pub(crate) fn log_unreachable_voters(&self) {
         let records = self.member_records();
         let is_missing = |record: &&MemberRecord| {
             record.id != self.member_id() && self.parts.peers.active_since(record.id).is_none()

@@ -90,10 +90,10 @@ impl Engine {
             if Instant::now() >= deadline {
                 // If small writes still fit, reject only this write. Otherwise declare a shortage, which ends the
                 // loop and rejects all writes that need space.
-                if let Some(reason) = shortage.refusal_of_large(cost) {
+                if let Some(reason) = shortage.reason_if_too_large(cost) {
                     return Err(Error::DiskFull(reason));
                 }
-                shortage.run_short();
+                shortage.start_refusing_writes();
             } else {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

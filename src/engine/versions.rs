@@ -177,7 +177,7 @@ impl Engine {
 
     /// Keeps the cluster version up to date and equal on all members while this member is the leader.
     /// Runs until the future is dropped.
-    pub(crate) async fn follow_versions(self) {
+    pub(crate) async fn monitor_cluster_version(self) {
         loop {
             sleep(INTERVAL).await;
             let Some(own) = self.versions_if_leader() else { continue };

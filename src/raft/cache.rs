@@ -241,7 +241,7 @@ impl LogCache {
     /// Drops applied entries (those before `applied`) up to `forget`. If the cache exceeds its size limits, later
     /// ones stay only on disk, unless all members have them. The receiver of a snapshot needs those after
     /// `needed_after`.
-    pub(super) fn forget_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
+    pub(super) fn evict_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let members = voters.len() + learners.len();
         // No member needs the entries up to this index.

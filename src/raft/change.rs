@@ -17,9 +17,9 @@ use crate::log::{Entry, LogId};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// Adds a voter, or promotes a learner.
-    Vote(u64),
+    AddVoter(u64),
     /// Adds a learner.
-    Listen(u64),
+    AddLearner(u64),
     /// Removes a member.
     Remove(u64),
 }
@@ -27,8 +27,8 @@ pub enum Change {
 impl Change {
     pub(super) fn to_raft(self) -> ConfChangeV2 {
         let (kind, id) = match self {
-            Change::Vote(id) => (ConfChangeType::AddNode, id),
-            Change::Listen(id) => (ConfChangeType::AddLearnerNode, id),
+            Change::AddVoter(id) => (ConfChangeType::AddNode, id),
+            Change::AddLearner(id) => (ConfChangeType::AddLearnerNode, id),
             Change::Remove(id) => (ConfChangeType::RemoveNode, id),
         };
         let single = ConfChangeSingle { change_type: kind, node_id: id, ..Default::default() };

@@ -34,7 +34,7 @@ pub(super) struct LeaderTransfer {
 
 impl LeaderTransfer {
     /// Whether a member has responded within the last [`RESPONSE_TIMEOUT_TICKS`].
-    pub(super) fn has_answered(&self, id: u64) -> bool {
+    pub(super) fn has_responded(&self, id: u64) -> bool {
         self.answered.contains_key(&id)
     }
 }
@@ -88,14 +88,14 @@ impl Node {
         let others = self.progress().into_iter().filter(|progress| {
             progress.id != self.raw.raft.id
                 && voters.contains(progress.id)
-                && self.leader_transfer.has_answered(progress.id)
+                && self.leader_transfer.has_responded(progress.id)
                 && !self.leader_transfer.asked.contains(&progress.id)
         });
         others.max_by_key(|progress| (progress.matched, progress.id)).map(|progress| progress.id)
     }
 
     /// Records that a member responded, if the message is of such a kind.
-    pub(super) fn note_answer(&mut self, from: u64, kind: MessageType) {
+    pub(super) fn note_response(&mut self, from: u64, kind: MessageType) {
         let is_answer = matches!(
             kind,
             MessageType::MsgHeartbeatResponse
@@ -109,7 +109,7 @@ impl Node {
 
     /// Forgets the last response of an unreachable member. If that member was asked to take over,
     /// asks the next one.
-    pub(super) fn forget_answer(&mut self, id: u64) {
+    pub(super) fn forget_response(&mut self, id: u64) {
         self.leader_transfer.answered.remove(&id);
         if self.leader_transfer.asked.last() == Some(&id) && self.is_transferring() {
             self.ask_next();

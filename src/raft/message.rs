@@ -50,7 +50,7 @@ pub enum Kind {
     /// Entries and their acknowledgements. They are sent in order.
     Log,
     /// Like [`Kind::Log`], but it can wait for the next message to the same member.
-    Repeated,
+    Deferrable,
     /// Small messages that are useless when late: heartbeats, votes, read index requests, and their
     /// responses.
     Urgent,

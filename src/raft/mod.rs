@@ -107,7 +107,7 @@ pub struct Node {
     probed_again: BTreeSet<u64>,
     /// The leader's request to take over leadership (MsgTimeoutNow). It waits for
     /// [`Node::may_campaign`] and expires after this tick.
-    told_to_lead: Option<(u64, eraftpb::Message)>,
+    pending_timeout_now: Option<(u64, eraftpb::Message)>,
     leader_transfer: LeaderTransfer,
     stall: Stall,
     one_way: OneWay,
@@ -141,7 +141,7 @@ pub(crate) struct Planted {
 impl Planted {
     fn in_place_of(self, change: Change) -> Change {
         match change {
-            Change::Listen(id) if self.learners_vote => Change::Vote(id),
+            Change::AddLearner(id) if self.learners_vote => Change::AddVoter(id),
             change => change,
         }
     }
@@ -182,7 +182,7 @@ impl Node {
                 re_add(id),
             )));
         }
-        cache.forget_applied(applied, 0, None);
+        cache.evict_applied(applied, 0, None);
         let config = RaftConfig {
             id,
             election_tick: election_ticks,
@@ -212,7 +212,7 @@ impl Node {
                 ..Retention::default()
             },
             probed_again: BTreeSet::new(),
-            told_to_lead: None,
+            pending_timeout_now: None,
             leader_transfer: LeaderTransfer::default(),
             stall: Stall::default(),
             one_way: OneWay::default(),
@@ -374,7 +374,7 @@ impl Node {
         self.raw.report_unreachable(id);
         // The last acknowledgement may be lost, so its duplicate must not be delayed.
         self.writes.acknowledged = None;
-        self.forget_answer(id);
+        self.forget_response(id);
     }
 
     /// The current term.

@@ -79,7 +79,7 @@ impl Node {
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
                 // The leader cancels the transfer after an election timeout.
                 let until = self.ticks + self.election_ticks();
-                self.told_to_lead = Some((until, message));
+                self.pending_timeout_now = Some((until, message));
                 return Ok(());
             }
             // A member that refuses a pre-vote includes its commit index, which is valid in every
@@ -98,9 +98,9 @@ impl Node {
     fn step_raft(&mut self, message: eraftpb::Message) {
         let from = message.from;
         let kind = message.get_msg_type();
-        let snapshot_before = self.snapshot_under_way(from);
+        let snapshot_before = self.snapshot_in_flight(from);
         let is_probed_already = self.is_probed(from);
-        self.note_answer(from, kind);
+        self.note_response(from, kind);
         self.note_receipt(&message);
         self.note_replicated(&message);
         let first_new_message = self.raw.raft.msgs.len();
@@ -113,9 +113,9 @@ impl Node {
         if let Some(kept) = self.retention.kept_for.get(&from)
             && kept.is_installed
         {
-            self.keep_log_for(from, kept.behind, true);
+            self.keep_log_for(from, kept.after_index, true);
         } else if let Some(index) = snapshot_before
-            && self.snapshot_under_way(from).is_none()
+            && self.snapshot_in_flight(from).is_none()
         {
             // The member has acknowledged the snapshot before the thread that sent it got the result.
             self.keep_log_for(from, index, true);

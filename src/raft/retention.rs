@@ -34,7 +34,7 @@ pub(super) struct Retention {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeptFor {
     /// The member needs the log after this index.
-    pub(super) behind: u64,
+    pub(super) after_index: u64,
     /// Whether the member has installed the snapshot. If not, the snapshot is being created, or its
     /// transfer was interrupted and may resume.
     pub(super) is_installed: bool,
@@ -58,7 +58,7 @@ impl Node {
         self.raw.mut_store().withdraw_offer(to, index);
         // The member may have acknowledged the snapshot already. Or this node may have lost and
         // regained leadership and sent it another snapshot, whose result is not known yet.
-        if self.snapshot_under_way(to) == Some(index) {
+        if self.snapshot_in_flight(to) == Some(index) {
             self.keep_log_for(to, index, is_installed);
             let status =
                 if is_installed { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -67,14 +67,14 @@ impl Node {
     }
 
     /// The last index of the snapshot that is being sent to a member.
-    pub(super) fn snapshot_under_way(&self, to: u64) -> Option<u64> {
+    pub(super) fn snapshot_in_flight(&self, to: u64) -> Option<u64> {
         snapshot_index(self.raw.raft.prs().get(to)?)
     }
 
-    /// Keeps the log after the index `behind` for a member, for the next `resume_ticks`.
-    pub(super) fn keep_log_for(&mut self, id: u64, behind: u64, is_installed: bool) {
+    /// Keeps the log after the index `after_index` for a member, for the next `resume_ticks`.
+    pub(super) fn keep_log_for(&mut self, id: u64, after_index: u64, is_installed: bool) {
         let until = self.ticks + self.retention.resume_ticks;
-        self.retention.kept_for.insert(id, KeptFor { behind, is_installed, until });
+        self.retention.kept_for.insert(id, KeptFor { after_index, is_installed, until });
     }
 
     /// Reports that all entries up to `index` are applied. The cache keeps the last ones, and those
@@ -91,14 +91,14 @@ impl Node {
         self.committed.applied = index;
         let index = self.committed.applied_and_logged();
         self.raw.advance_apply_to(index);
-        self.forget_applied();
+        self.evict_applied();
     }
 
     /// Sets the size of the entries that may be kept only on disk, in bytes. Until then, only those of
     /// [`Start::unread`](super::Start::unread) are.
     pub fn keep_on_disk_at_most(&mut self, bytes: u64) {
         self.raw.mut_store().on_disk.bytes_max = bytes;
-        self.forget_applied();
+        self.evict_applied();
     }
 
     /// The entry after which the log on disk must not be truncated, because a member may need it.
@@ -132,7 +132,7 @@ impl Node {
     }
 
     /// Evicts the applied entries that no member needs, or that exceed the limits of the cache.
-    fn forget_applied(&mut self) {
+    fn evict_applied(&mut self) {
         self.update_replicated();
         let applied = self.raw.raft.raft_log.applied;
         let catch_up_start = applied.saturating_sub(self.retention.catch_up_entries);
@@ -141,7 +141,7 @@ impl Node {
         // Stop keeping the log for members that were removed, have caught up, or have been silent too long.
         self.retention.kept_for.retain(|id, kept| {
             let Some(progress) = members.get(*id) else { return false };
-            kept.behind = kept.behind.max(sends_after(progress));
+            kept.after_index = kept.after_index.max(sends_after(progress));
             let has_caught_up = progress.state == ProgressState::Replicate
                 && progress.matched >= catch_up_start
                 && cache.is_near_end(progress.matched);
@@ -149,7 +149,7 @@ impl Node {
         });
         let needed = self.needed_after();
         let evict_through = catch_up_start.min(needed.unwrap_or(u64::MAX));
-        self.raw.mut_store().forget_applied(applied, evict_through, needed);
+        self.raw.mut_store().evict_applied(applied, evict_through, needed);
         if needed.is_some_and(|needed| needed < self.log_start()) {
             tracing::warn!(
                 limit_bytes = self.raw.store().on_disk.bytes_max,
@@ -163,7 +163,7 @@ impl Node {
     /// The lowest index after which a member needs the log because of a snapshot, and can still get it.
     fn needed_after(&self) -> Option<u64> {
         let sent = self.raw.raft.prs().iter().filter_map(|(_, progress)| snapshot_index(progress));
-        let kept = self.retention.kept_for.values().map(|kept| kept.behind);
+        let kept = self.retention.kept_for.values().map(|kept| kept.after_index);
         sent.chain(kept).filter(|index| *index >= self.log_start()).min()
     }
 
@@ -179,12 +179,14 @@ impl Node {
     pub(super) fn take_wanted(&mut self) -> Vec<u64> {
         let wanted = self.raw.mut_store().take_wanted();
         for id in &wanted {
-            let behind = match self.retention.kept_for.get(id) {
+            let after_index = match self.retention.kept_for.get(id) {
                 // An earlier snapshot is still being created, or its transfer can resume.
-                Some(kept) if !kept.is_installed && kept.behind >= self.log_start() => kept.behind,
+                Some(kept) if !kept.is_installed && kept.after_index >= self.log_start() => {
+                    kept.after_index
+                }
                 _ => self.raw.raft.raft_log.applied,
             };
-            self.keep_log_for(*id, behind, false);
+            self.keep_log_for(*id, after_index, false);
         }
         wanted
     }

@@ -114,7 +114,7 @@ impl Node {
             let received = self.stall.received.get(id).copied().unwrap_or(0);
             let has_some = progress.matched.max(received) > committed;
             let needs_snapshot = progress.state == ProgressState::Snapshot;
-            self.leader_transfer.has_answered(**id) && !has_some && !needs_snapshot
+            self.leader_transfer.has_responded(**id) && !has_some && !needs_snapshot
         });
         raft.prs().has_quorum(&lacking.map(|(id, _)| *id).collect())
     }

@@ -120,7 +120,7 @@ pub struct ReadReady {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Install {
     /// The last entry in the snapshot.
-    pub mark: LogId,
+    pub log_id: LogId,
     /// The number to pass to [`Node::persisted`](super::Node::persisted) once the snapshot is
     /// installed and the log starts after it. Until then the node returns only messages.
     pub number: u64,

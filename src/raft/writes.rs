@@ -17,7 +17,7 @@ pub(super) struct Writes {
     /// The highest number of a write that was returned and is not yet on disk; 0 if there is none.
     pub(super) unpersisted: u64,
     /// The newest of these writes that changes the term or the vote; 0 if there is none.
-    promised: u64,
+    unpersisted_vote: u64,
     /// Whether the hard state has changed since the last write that was returned.
     hard_state_is_new: bool,
     /// Messages that depend on a write, with the number of that write.
@@ -41,7 +41,7 @@ impl Writes {
         if is_acknowledgement(message) {
             let before = self.acknowledged.replace((message.term, message.index));
             if before == self.acknowledged && message.commit >= message.index {
-                outgoing.kind = Kind::Repeated;
+                outgoing.kind = Kind::Deferrable;
             }
         }
         outgoing
@@ -138,7 +138,7 @@ impl Node {
         let needs_write =
             must_sync || (self.writes.hard_state_is_new && committed.iter().any(is_change));
         let hard_state = self.raw.store().hard_state;
-        let install = snapshot.map(|mark| Install { mark, number, hard_state });
+        let install = snapshot.map(|log_id| Install { log_id, number, hard_state });
         let mut append = None;
         if needs_write {
             if snapshot.is_none() {
@@ -159,7 +159,7 @@ impl Node {
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
         for message in leader_messages {
-            self.send_or_hold(message, self.writes.promised != 0, &mut messages);
+            self.send_or_hold(message, self.writes.unpersisted_vote != 0, &mut messages);
         }
         for message in messages_after_write {
             self.send_or_hold(message, self.writes.unpersisted != 0, &mut messages);
@@ -195,7 +195,7 @@ impl Node {
         let Some(new) = ready.hs() else { return };
         let cache = self.raw.mut_store();
         if new.term != cache.hard_state.term || new.vote != cache.hard_state.vote {
-            self.writes.promised = ready.number();
+            self.writes.unpersisted_vote = ready.number();
         }
         cache.set_hard_state(HardState { term: new.term, vote: new.vote, commit: new.commit });
         self.writes.hard_state_is_new = true;
@@ -231,8 +231,8 @@ impl Node {
         if self.writes.unpersisted <= number {
             self.writes.unpersisted = 0;
         }
-        if self.writes.promised <= number {
-            self.writes.promised = 0;
+        if self.writes.unpersisted_vote <= number {
+            self.writes.unpersisted_vote = 0;
         }
         self.raw.on_persist_ready(number);
         if let Some((install_number, index)) = self.writes.installing
@@ -244,7 +244,7 @@ impl Node {
         self.writes.release(number);
         // A leader transfer to this member has waited for the disk.
         if self.may_campaign()
-            && let Some((until, message)) = self.told_to_lead.take()
+            && let Some((until, message)) = self.pending_timeout_now.take()
             && self.ticks <= until
         {
             // Raft ignores the message if its term is old.
@@ -269,7 +269,7 @@ impl Node {
 
     /// Whether the current term and vote are on disk.
     pub(super) fn is_term_on_disk(&self) -> bool {
-        self.writes.promised == 0 && self.term() == self.raw.store().hard_state.term
+        self.writes.unpersisted_vote == 0 && self.term() == self.raw.store().hard_state.term
     }
 
     /// Whether the simulator has planted the bug of sending messages before their write.
@@ -297,11 +297,11 @@ mod tests {
         for (term, index, commit, reject, kind) in [
             (1, 5, 4, false, Kind::Log),
             (1, 5, 4, false, Kind::Log),
-            (1, 5, 5, false, Kind::Repeated),
+            (1, 5, 5, false, Kind::Deferrable),
             (1, 5, 5, true, Kind::Log),
             (2, 5, 5, false, Kind::Log),
             (2, 6, 6, false, Kind::Log),
-            (2, 6, 6, false, Kind::Repeated),
+            (2, 6, 6, false, Kind::Deferrable),
         ] {
             let mut message =
                 eraftpb::Message { term, index, commit, reject, ..Default::default() };

@@ -232,7 +232,7 @@ pub(crate) fn assemble(
             directory: settings.data_dir,
             reopen: false,
             has_compacted: false,
-            sorts: true,
+            sorts_by_key: true,
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
             snapshots,

@@ -21,7 +21,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 thread_local! {
     /// A deliberate bug for the simulator to find: the leader revokes leases without confirming
     /// that it still leads.
-    pub(crate) static EXPIRES_UNASKED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    pub(crate) static EXPIRES_WITHOUT_READ_BARRIER: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
 /// See the module documentation.
@@ -72,7 +72,7 @@ impl LeaseDuty {
             let leases = &self.shared.leases;
             if leases.now() >= next_checkpoint
                 && self.proposer.policies.checkpoint_lease_ttls
-                && leases.commit_due_remainders(role.term, &self.proposer).await
+                && leases.commit_due_checkpoints(role.term, &self.proposer).await
             {
                 next_checkpoint = leases.now().saturating_add(CHECKPOINT_INTERVAL);
             }
@@ -107,7 +107,7 @@ impl LeaseDuty {
     /// Revokes these leases, if this member still leads.
     async fn revoke(&self, term: u64, mut ids: Vec<i64>) -> Result<(), Error> {
         #[cfg(test)]
-        let skips_read_barrier = EXPIRES_UNASKED.get();
+        let skips_read_barrier = EXPIRES_WITHOUT_READ_BARRIER.get();
         #[cfg(not(test))]
         let skips_read_barrier = false;
         // A deposed leader has stale deadlines, so contact a quorum first.

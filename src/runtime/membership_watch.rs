@@ -32,7 +32,7 @@ pub(crate) struct MembershipWatch {
 
 /// Returns the members to connect to: the applied membership, extended and overridden by a peer's `newer` list.
 /// Clears `newer` once this member has applied as far as that peer had.
-pub(crate) fn to_connect(
+pub(crate) fn members_to_connect(
     shared: &MemberHandles,
     newer: &mut Option<MembersResponse>,
 ) -> Vec<MemberRecord> {
@@ -96,10 +96,10 @@ impl MembershipWatch {
         responses.into_iter().max_by_key(|response| response.applied_index)
     }
 
-    /// Connects to the members of [`to_connect`].
+    /// Connects to the members of [`members_to_connect`].
     pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
         self.peers.set_protocol(self.shared.state.outline().protocol);
-        self.peers.update(&to_connect(&self.shared, newer));
+        self.peers.update(&members_to_connect(&self.shared, newer));
     }
 
     /// Logs membership changes. The texts and fields are etcd's, because scripts look for them.

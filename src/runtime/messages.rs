@@ -54,7 +54,7 @@ pub(crate) enum RaftInput {
         /// The member.
         to: u64,
         /// The last entry that the snapshot includes.
-        mark: LogId,
+        log_id: LogId,
         /// The cluster's members as of that entry.
         configuration: Configuration,
     },
@@ -65,7 +65,7 @@ pub(crate) enum RaftInput {
         /// The snapshot's last index.
         index: u64,
         /// Whether the receiver installed it.
-        is_in_force: bool,
+        is_installed: bool,
     },
     /// The result of a [`LogTask::Read`].
     LogRead {
@@ -218,7 +218,7 @@ pub(crate) struct Install {
     /// The received snapshot, already verified.
     pub received_snapshot: ReceivedSnapshot,
     /// The last entry according to raft's message. The snapshot must end there.
-    pub mark: LogId,
+    pub log_id: LogId,
     /// Raft's durable state after the installation.
     pub hard_state: HardState,
     /// The write number to report to raft as persisted at the end.

@@ -82,15 +82,15 @@ impl Outbox for PeerOutbox {
         }
         match kind {
             Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
-            Kind::Repeated => self.shared.peers.send(to, bytes, Lane::Deferred),
+            Kind::Deferrable => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(log_id) => {
                 let shared = Arc::clone(&self.shared);
                 self.shared.runtime.spawn(task::boxed(async move {
-                    let is_in_force = shared.send_snapshot(to, log_id, bytes).await;
+                    let is_installed = shared.send_snapshot(to, log_id, bytes).await;
                     // The send fails only when raft has stopped. Then the result does not matter.
                     let index = log_id.index;
-                    let _ = shared.raft.send(RaftInput::SnapshotSent { to, index, is_in_force });
+                    let _ = shared.raft.send(RaftInput::SnapshotSent { to, index, is_installed });
                 }));
                 true
             }
@@ -120,7 +120,7 @@ impl Outbox for PeerOutbox {
 /// The input that tells raft that a snapshot source is ready.
 fn snapshot_made_input(to: u64, source: &Source) -> RaftInput {
     let log_id = LogId { index: source.index(), term: source.term() };
-    RaftInput::SnapshotMade { to, mark: log_id, configuration: source.configuration() }
+    RaftInput::SnapshotMade { to, log_id, configuration: source.configuration() }
 }
 
 impl OutboxState {
@@ -185,13 +185,13 @@ impl OutboxState {
                 );
             }
         }
-        let is_in_force = sent.is_ok();
+        let is_installed = sent.is_ok();
         self.snapshots.ended(to, source, &sent);
         // Raft retries only after it learns the result, so delaying the result is the backoff.
         if sent.is_err_and(|error| error.is_lack_of_room()) {
             let backoff = began.elapsed() * NO_SPACE_BACKOFF_FACTOR;
             tokio::time::sleep(backoff.clamp(NO_SPACE_BACKOFF_MIN, NO_SPACE_BACKOFF_MAX)).await;
         }
-        is_in_force
+        is_installed
     }
 }

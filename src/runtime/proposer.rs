@@ -489,9 +489,11 @@ impl Proposer {
 pub(crate) fn change_of(request: &Request) -> Option<Change> {
     let Request::MemberChange(change) = request else { return None };
     match change.change.as_ref()? {
-        member_change::Change::Add(member) if member.is_learner => Some(Change::Listen(member.id)),
-        member_change::Change::Add(member) => Some(Change::Vote(member.id)),
-        member_change::Change::Promote(id) => Some(Change::Vote(*id)),
+        member_change::Change::Add(member) if member.is_learner => {
+            Some(Change::AddLearner(member.id))
+        }
+        member_change::Change::Add(member) => Some(Change::AddVoter(member.id)),
+        member_change::Change::Promote(id) => Some(Change::AddVoter(*id)),
         member_change::Change::Remove(id) => Some(Change::Remove(*id)),
         member_change::Change::Update(_) => None,
     }

@@ -70,7 +70,7 @@ impl Resident {
     }
 
     /// Whether the memory limit is exceeded, so that versions must be evicted.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_over_limit(&self) -> bool {
         self.bytes > self.bytes_max
     }
 
@@ -91,12 +91,12 @@ impl Resident {
     }
 
     /// Evicts the oldest versions while the memory limit is exceeded, but at most `budget` of them.
-    pub(super) fn free_some(&mut self, state: &StateLock, budget: usize) {
-        if !self.is_over() {
+    pub(super) fn evict_oldest(&mut self, state: &StateLock, budget: usize) {
+        if !self.is_over_limit() {
             return;
         }
         let mut evicted = Vec::new();
-        while self.is_over()
+        while self.is_over_limit()
             && evicted.len() < budget
             && let Some(version) = self.versions.pop_front()
         {
@@ -185,8 +185,8 @@ mod tests {
         let mut resident = Resident::new(2500);
         resident.add(versions);
         assert_eq!(in_memory(&state), [true; 5]);
-        while resident.is_over() {
-            resident.free_some(&state, VERSIONS_PER_STEP);
+        while resident.is_over_limit() {
+            resident.evict_oldest(&state, VERSIONS_PER_STEP);
         }
         assert_eq!(in_memory(&state), [false, false, false, true, true]);
         assert_eq!(state.blocking_read().store().hash_kv(6).unwrap(), hash);
@@ -194,7 +194,7 @@ mod tests {
         let mut store = Store::new();
         std::mem::swap(&mut store, state.write().store_mut());
         resident.bytes_max = 0;
-        resident.free_some(&state, VERSIONS_PER_STEP);
+        resident.evict_oldest(&state, VERSIONS_PER_STEP);
         assert_eq!((resident.bytes, resident.versions.len()), (0, 0));
     }
 
@@ -208,7 +208,7 @@ mod tests {
             .map(|version| (Box::from(&b"k"[..]), version.revision, Kv::Disk(place(&version.kv))))
             .collect();
         resident.add(versions);
-        resident.free_some(&state, VERSIONS_PER_STEP);
+        resident.evict_oldest(&state, VERSIONS_PER_STEP);
         let old = state.blocking_read().store().get(b"k", 2).unwrap().kv.clone();
         let waiting = Waiting::new(&count);
         resident.relocate(Moved { versions: moved.clone(), is_first: true, waiting }, &state);
@@ -218,7 +218,7 @@ mod tests {
         assert!(new != old && new.read().unwrap() == old.read().unwrap());
         // The others are freed to their new places.
         resident.bytes_max = 0;
-        resident.free_some(&state, VERSIONS_PER_STEP);
+        resident.evict_oldest(&state, VERSIONS_PER_STEP);
         let last = state.blocking_read().store().get(b"k", 6).unwrap().kv.clone();
         assert_eq!(last, moved[4].2);
     }

@@ -181,7 +181,7 @@ impl Shortage {
 
     /// If a write of this size is too large for the space found by the last check, but small writes
     /// still fit, returns the reason for refusing it.
-    pub(crate) fn refusal_of_large(&self, bytes: u64) -> Option<String> {
+    pub(crate) fn reason_if_too_large(&self, bytes: u64) -> Option<String> {
         let sample = self.sample.lock().clone()?;
         let needed_bytes = on_disk_bytes(bytes);
         let room_bytes = sample.free_bytes.saturating_sub(sample.kept_bytes);
@@ -200,7 +200,7 @@ impl Shortage {
 
     /// Called when a write was refused for lack of space. From then on all writes that need space
     /// are refused, until a check finds more space.
-    pub(crate) fn run_short(&self) {
+    pub(crate) fn start_refusing_writes(&self) {
         // The raft thread takes this lock, so it is not held while a message is logged.
         let sample = self.sample.lock().clone();
         if !self.disk_is_low.swap(true, Ordering::AcqRel)
@@ -425,7 +425,7 @@ impl Shortage {
         };
         self.log_bytes_max.store(log_bytes_max, Ordering::Relaxed);
         if is_low {
-            self.run_short();
+            self.start_refusing_writes();
         } else if self.disk_is_low.swap(false, Ordering::AcqRel) {
             tracing::info!(
                 directory = %directory.display(),
@@ -532,15 +532,15 @@ mod tests {
     #[test]
     fn a_large_write_is_refused_alone_while_small_ones_fit() {
         let shortage = Shortage::default();
-        assert_eq!(shortage.refusal_of_large(u64::MAX / 4), None, "nobody has looked");
+        assert_eq!(shortage.reason_if_too_large(u64::MAX / 4), None, "nobody has looked");
         note(&shortage, 8, 0);
-        assert_eq!(shortage.refusal_of_large(MIB), None);
-        let reason = shortage.refusal_of_large(2 * MIB).unwrap();
+        assert_eq!(shortage.reason_if_too_large(MIB), None);
+        let reason = shortage.reason_if_too_large(2 * MIB).unwrap();
         assert!(reason.contains("may take 6.0 MiB, and 4.0 MiB are free"), "{reason}");
         assert!(shortage.admit(MIB));
         // The remaining space is not enough even for small writes.
         note(&shortage, 4, 0);
-        assert_eq!(shortage.refusal_of_large(2 * MIB), None);
+        assert_eq!(shortage.reason_if_too_large(2 * MIB), None);
     }
 
     #[test]

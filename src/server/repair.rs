@@ -35,7 +35,7 @@ use crate::peer::pull::{PullError, Pulled, pull};
 use crate::peer::{Connector, Timeouts, refusal};
 use crate::runtime::fatal::{Fatal, FatalCell};
 use crate::startup::error::OpenError;
-use crate::startup::recover::{self, Bootstrap, Place, Recovery};
+use crate::startup::recover::{self, Bootstrap, DataLocation, Recovery};
 use crate::startup::repair::{Damage, ReplaceError};
 use crate::storage::received_snapshot::ReceivedSnapshots;
 
@@ -70,7 +70,7 @@ pub struct NotHealed {
 /// # Errors
 /// The errors of [`recover::open_existing`], and [`NotHealed`].
 pub(super) async fn open(
-    place: Place,
+    place: DataLocation,
     bootstrap: Bootstrap,
     may_repair: bool,
     connector: &Connector,
@@ -112,7 +112,7 @@ pub(super) async fn open(
 }
 
 async fn open_once(
-    place: &Place,
+    place: &DataLocation,
     bootstrap: &Bootstrap,
 ) -> Result<Result<Option<Recovery>, OpenError>, Fatal> {
     let (place, bootstrap) = (place.clone(), bootstrap.clone());
@@ -252,7 +252,7 @@ mod tests {
     use crate::transport::in_process::in_process_channel;
 
     async fn open(
-        place: Place,
+        place: DataLocation,
         bootstrap: Bootstrap,
         connector: &Connector,
     ) -> Result<Option<Recovery>, StartError> {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     /// Creates the first of three members and removes its checkpoint. Returns its cluster's ID too.
-    fn damaged(dir: &Path) -> (Place, Bootstrap, u64) {
+    fn damaged(dir: &Path) -> (DataLocation, Bootstrap, u64) {
         let names = [("a", "http://127.0.0.1:1"), ("b", "http://b.test:2"), ("c", "nonsense")];
         let initial = names.map(|(name, url)| (name.to_owned(), vec![url.to_owned()]));
         let bootstrap = Bootstrap {
@@ -278,7 +278,7 @@ mod tests {
             cluster_version: "3.7.0".to_owned(),
             ..Bootstrap::default()
         };
-        let place = Place::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: false };
+        let place = DataLocation::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: false };
         let made = recover::open(&place, &bootstrap).expect("it is made").identity;
         fs::remove_dir_all(dir.join("member/ckpt-1")).expect("is there");
         (place, bootstrap, made.cluster_id)

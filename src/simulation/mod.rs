@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 use self::judge::Counts;
 use self::world::{Focus, World};
 use crate::mvcc::watch::PROGRESS_AT_ONCE;
-use crate::runtime::lease_duty::EXPIRES_UNASKED;
+use crate::runtime::lease_duty::EXPIRES_WITHOUT_READ_BARRIER;
 use crate::runtime::leases::{self, Bug};
 use crate::runtime::mailbox::OVERTAKES;
 use crate::runtime::raft_thread::reads::REUSES_CONTEXTS;
@@ -151,7 +151,7 @@ fn live_with(
     PROGRESS_AT_ONCE.set(plant(Planted::ProgressAheadOfEvents));
     HEAD_APART.set(plant(Planted::AppliedIndexApart));
     TRUSTS_STALE_LEADERS.set(plant(Planted::LeasesOfStaleLeaders));
-    EXPIRES_UNASKED.set(plant(Planted::LeasesOfStaleLeaders));
+    EXPIRES_WITHOUT_READ_BARRIER.set(plant(Planted::LeasesOfStaleLeaders));
     leases::PLANTED.set(if let Planted::Lease(bug) = planted { Some(bug) } else { None });
     COUNTS_LEFTOVERS.set(plant(Planted::VersionsWithoutBatch));
     APPENDS_TO_LEFTOVERS.set(plant(Planted::VersionsAfterLeftovers));

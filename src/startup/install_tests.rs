@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use tokio::sync::oneshot;
 
-use super::recover::{self, Bootstrap, Place, Recovery};
+use super::recover::{self, Bootstrap, DataLocation, Recovery};
 use crate::log::{BOOTSTRAP, Entry, HardState, LogId};
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
@@ -19,7 +19,7 @@ use crate::pb::etcdserverpb::PutRequest;
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::peer::snapshot::SnapshotSource as _;
 use crate::raft::Node;
-use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
+use crate::runtime::checkpoint_thread::{CheckpointThread, PendingWork};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
 use crate::runtime::mailbox::{Inbox, mailbox};
@@ -42,7 +42,7 @@ fn cluster() -> Vec<(String, Vec<String>)> {
 }
 
 fn open(dir: &Path) -> Recovery {
-    let place = Place::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: false };
+    let place = DataLocation::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: false };
     let bootstrap = Bootstrap {
         initial_cluster: cluster(),
         cluster_token: TOKEN.to_owned(),
@@ -82,7 +82,13 @@ fn install_of(received_snapshot: ReceivedSnapshot, index: u64) -> (Install, ones
     let (done, in_force) = oneshot::channel();
     let hard_state = HardState { term: 3, vote: 9, commit: index };
     (
-        Install { received_snapshot, mark: LogId { index, term: 2 }, hard_state, number: 5, done },
+        Install {
+            received_snapshot,
+            log_id: LogId { index, term: 2 },
+            hard_state,
+            number: 5,
+            done,
+        },
         in_force,
     )
 }
@@ -170,7 +176,7 @@ impl Bench {
             directory: None,
             reopen: false,
             has_compacted: false,
-            sorts: true,
+            sorts_by_key: true,
             full_retry: Duration::ZERO,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
@@ -245,7 +251,7 @@ fn a_delta_from_before_an_installed_snapshot_does_not_truncate_the_log() {
     let (to_log, log_tasks) = mpsc::channel();
     bench.thread.log = to_log;
     let write = CheckpointTask::Write(older, CheckpointReason::LargeLog);
-    bench.thread.turn(Ok(write), &mut UnderWay::default()).expect("ignored");
+    bench.thread.turn(Ok(write), &mut PendingWork::default()).expect("ignored");
     assert_eq!(log_tasks.try_iter().count(), 0);
     bench.end();
     assert_recovers(dir.path(), 50, &other_state(50));

@@ -62,7 +62,7 @@ impl Cluster {
         while let Some(effects) = node.effects().map_err(|_| Stopped)? {
             self.wire.extend(effects.messages);
             if let Some(install) = effects.install {
-                *applied = install.mark;
+                *applied = install.log_id;
                 node.persisted(install.number);
             }
             if let Some(append) = effects.append {
@@ -100,11 +100,11 @@ impl Cluster {
             damage::message(&mut bytes, rng);
         }
         let seen = match kind {
-            Kind::Snapshot(mark) => {
+            Kind::Snapshot(log_id) => {
                 let seen = member.node.step_snapshot(&bytes).map(drop);
                 self.members
                     .values_mut()
-                    .for_each(|from| from.node.report_snapshot(to, mark.index, true));
+                    .for_each(|from| from.node.report_snapshot(to, log_id.index, true));
                 seen
             }
             _ => member.node.step(&bytes),
@@ -122,7 +122,7 @@ impl Cluster {
                 member.reads = member.reads.wrapping_add(1);
                 member.node.read_index([member.reads; 24]);
             }
-            7 => drop(member.node.propose_change(Change::Listen(LEARNER), "learner".into())),
+            7 => drop(member.node.propose_change(Change::AddLearner(LEARNER), "learner".into())),
             _ => {}
         }
         self.carry_out(id)?;

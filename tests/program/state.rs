@@ -18,7 +18,7 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::random::Rng;
 use kvorum::saved_state::{SavedState, Selection, StateError, Store};
-use kvorum::startup::recover::{self, Bootstrap, Place};
+use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 use prost::Message as _;
@@ -572,8 +572,11 @@ fn an_interrupted_start_from_the_initial_snapshot_is_completed() {
     // The log is that of before the copy, or that of after it. The checkpoint is incomplete.
     for initial_snapshot in [None, bootstrap.initial_snapshot.clone()] {
         let directory = tempfile::tempdir().unwrap();
-        let place =
-            Place::Disk { data_dir: directory.path().to_owned(), wal_dir: None, fsync: false };
+        let place = DataLocation::Disk {
+            data_dir: directory.path().to_owned(),
+            wal_dir: None,
+            fsync: false,
+        };
         drop(recover::open(&place, &Bootstrap { initial_snapshot, ..bootstrap.clone() }).unwrap());
         fs::remove_file(directory.path().join("member/CURRENT")).unwrap();
         fs::write(directory.path().join("member/ckpt-1/db"), "").unwrap();

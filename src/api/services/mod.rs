@@ -55,7 +55,7 @@ pub(super) struct Services {
 
 impl Services {
     pub(super) fn new(engine: &Engine) -> Services {
-        Services { engine: Arc::new(engine.for_anyone()) }
+        Services { engine: Arc::new(engine.for_anonymous_client()) }
     }
 }
 

@@ -143,7 +143,7 @@ impl Engine {
     /// Compares this member with the others until the future is dropped or the member has to stop.
     pub(crate) async fn compare_states(self) {
         let mut rounds = Rounds::default();
-        // `answer_alarm_first` handles an alarm from before the start.
+        // `verify_alarm_at_start` handles an alarm from before the start.
         let mut next_verification =
             self.is_named_corrupt().then(|| Instant::now() + VERIFY_ALARM_INTERVAL);
         let mut ticks = interval(INTERVAL);
@@ -172,7 +172,7 @@ impl Engine {
 
     /// Checks a CORRUPT alarm that names this member before the member serves clients. Stops the
     /// member if a majority has different data. Gives up if too few others answer.
-    pub(crate) async fn answer_alarm_first(&self) {
+    pub(crate) async fn verify_alarm_at_start(&self) {
         if !self.is_named_corrupt() {
             return;
         }

@@ -6,7 +6,7 @@ use super::*;
 fn a_change_from_before_a_snapshot_does_not_change_the_snapshots_configuration() {
     let mut node = lone(HardState::default(), LogId::default(), vec![], 0);
     lead(&mut node);
-    node.propose_change(Change::Listen(9), Bytes::from_static(b"hello")).unwrap();
+    node.propose_change(Change::AddLearner(9), Bytes::from_static(b"hello")).unwrap();
     let mut change = None;
     while let Some(effects) = node.effects().unwrap() {
         if let Some(append) = effects.append {

@@ -13,7 +13,7 @@ pub(super) fn effects(cluster: &Cluster, id: u64, effects: &Effects) -> Vec<Stri
             " (lost)"
         } else if cluster.delayed.contains_key(&(id, sent.to)) {
             " (delayed)"
-        } else if sent.kind == Kind::Repeated {
+        } else if sent.kind == Kind::Deferrable {
             " (deferrable)"
         } else {
             ""
@@ -24,7 +24,7 @@ pub(super) fn effects(cluster: &Cluster, id: u64, effects: &Effects) -> Vec<Stri
         lines.push(format!("{id}: needs a snapshot for {to}"));
     }
     if let Some(install) = &effects.install {
-        let LogId { index, term } = install.mark;
+        let LogId { index, term } = install.log_id;
         lines.push(format!("{id}: installs snapshot {index}@{term}"));
     }
     if let Some(append) = &effects.append {

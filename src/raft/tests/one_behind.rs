@@ -77,7 +77,11 @@ impl OneBehind {
     /// Installs the received snapshot. No other member knows this yet.
     pub(super) fn install_snapshot(&mut self) {
         let (id, install) = self.three.installs.pop().unwrap();
-        assert_eq!((id, install.mark), (self.behind, self.snapshot_id), "nothing newer is needed");
+        assert_eq!(
+            (id, install.log_id),
+            (self.behind, self.snapshot_id),
+            "nothing newer is needed"
+        );
         let (behind, index) = (self.behind, self.snapshot_id.index);
         self.three.node(behind).persisted(install.number);
         self.three.node(behind).applied(index);

@@ -352,7 +352,7 @@ impl Script {
     fn finish_install(&mut self) {
         for (id, install) in std::mem::take(&mut self.cluster.installs) {
             self.cluster.node(id).persisted(install.number);
-            self.cluster.node(id).applied(install.mark.index);
+            self.cluster.node(id).applied(install.log_id.index);
         }
     }
 

@@ -25,7 +25,7 @@ fn a_member_that_is_far_behind_is_sent_a_snapshot_that_was_offered() {
         three.tick();
     }
     let (id, install) = three.installs.pop().unwrap();
-    assert_eq!((id, install.mark), (behind, snapshot_id));
+    assert_eq!((id, install.log_id), (behind, snapshot_id));
 
     // Until the snapshot is installed, the node returns only messages.
     three.node(leader).report_snapshot(behind, snapshot_id.index, true);
@@ -149,10 +149,10 @@ fn the_result_of_a_stale_snapshot_transfer_is_ignored() {
     all.send_snapshot();
     for is_installed in [true, false] {
         all.leader().report_snapshot(behind, earlier.index, is_installed);
-        assert_eq!(all.leader().snapshot_under_way(behind), Some(all.snapshot_id.index));
+        assert_eq!(all.leader().snapshot_in_flight(behind), Some(all.snapshot_id.index));
     }
     all.report(false);
-    assert_eq!(all.leader().snapshot_under_way(behind), None);
+    assert_eq!(all.leader().snapshot_in_flight(behind), None);
 }
 
 /// A hanging disk or a long snapshot transfer can last for hours, and each read of the leader sends
@@ -220,5 +220,5 @@ fn a_second_snapshot_is_rejected_during_an_installation() {
     three.settle();
     assert!(three.node(1).step_snapshot(&second).unwrap());
     three.settle();
-    assert_eq!(three.installs.pop().unwrap().1.mark.index, 200);
+    assert_eq!(three.installs.pop().unwrap().1.log_id.index, 200);
 }

@@ -214,7 +214,7 @@ impl Worker<ApplyTask> for Running {
 
     fn due_at(&self) -> Option<std::time::Instant> {
         let Running { thread, progress } = self;
-        let has_work = !progress.entries.is_empty() || thread.resident.is_over();
+        let has_work = !progress.entries.is_empty() || thread.resident.is_over_limit();
         let work_at = if has_work { Some(Instant::now()) } else { None };
         let report_at = progress.unreported.map(|(_, due)| due);
         let due = [work_at, progress.compact_at, thread.checkpointer.due_at(), report_at];
@@ -264,7 +264,7 @@ impl ApplyThread {
         // and eviction grows with the number of changed keys, so that both keep up with any load.
         let budget = VERSIONS_PER_STEP + std::mem::take(&mut progress.changed);
         self.compact(progress, budget);
-        self.resident.free_some(&self.shared.state, budget);
+        self.resident.evict_oldest(&self.shared.state, budget);
         self.shared.metrics.kvorum_value_cache_bytes.set(self.resident.size_bytes());
         self.checkpointer.checkpoint_if_due(&self.shared.state);
         Ok(flow)
@@ -362,7 +362,7 @@ impl ApplyThread {
             // Drop the lease's deadline before the revocation is applied. Applying can take long, another member
             // may acknowledge the revocation first, and no renewal may succeed after that.
             if let Some(id) = state.will_revoke(&command) {
-                self.shared.leases.take_note(&[LeaseChange::Revoked(id)], state.lessor());
+                self.shared.leases.apply_changes(&[LeaseChange::Revoked(id)], state.lessor());
             }
             let outcome = state.apply(entry, command, &mut effects);
             if let Err(Error::Unreadable(error)) = outcome {
@@ -413,7 +413,7 @@ impl ApplyThread {
     /// Updates the data that is derived from the state, before readers can see the applied entries.
     fn publish_under_lock(&mut self, state: &WriteGuard<'_>, effects: &mut Effects) {
         self.checkpointer.track_changes(state);
-        self.shared.leases.take_note(&effects.leases, state.lessor());
+        self.shared.leases.apply_changes(&effects.leases, state.lessor());
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         self.shared.lease_keys.note(state, effects);

@@ -106,16 +106,16 @@ impl Rig {
 
     /// Lets the thread do a task completely, and does the part of the apply thread.
     fn run(&mut self, task: Option<CheckpointTask>) -> Result<(), CheckpointError> {
-        let (mut under_way, mut task) = (UnderWay::default(), task);
+        let (mut pending_work, mut task) = (PendingWork::default(), task);
         let state = Arc::clone(&self.bench.thread.shared.state);
         for _ in 0..100 {
             let is_idle = task.is_none()
-                && !under_way.waits_for_space()
+                && !pending_work.waits_for_space()
                 && self.bench.thread.rewrite.is_none();
             let turn = self
                 .bench
                 .thread
-                .turn(task.take().ok_or(RecvTimeoutError::Timeout), &mut under_way);
+                .turn(task.take().ok_or(RecvTimeoutError::Timeout), &mut pending_work);
             let mut resident = Resident::new(0);
             for task in self.applies.try_iter() {
                 match task {
@@ -125,7 +125,7 @@ impl Rig {
                     _ => {}
                 }
             }
-            resident.free_some(&state, usize::MAX);
+            resident.evict_oldest(&state, usize::MAX);
             for (kv, expected) in &self.held {
                 assert_eq!(kv.read().as_ref(), Ok(expected), "the reader");
             }
@@ -148,7 +148,7 @@ impl Rig {
     }
 
     fn install(&mut self) -> Result<(), CheckpointError> {
-        let mark = LogId { index: self.lead(put("missed")), term: 1 };
+        let log_id = LogId { index: self.lead(put("missed")), term: 1 };
         let mut source = Source::new(1, &self.leader, &Arc::default());
         // A failure while it arrives only ends the transfer.
         let plan = PLAN.take();
@@ -158,8 +158,8 @@ impl Rig {
             .for_each(|chunk| received_snapshot.append(chunk).unwrap());
         received_snapshot.verify().unwrap();
         PLAN.set(plan);
-        let (hard_state, done) = (HardState::of_start(mark), oneshot::channel().0);
-        let install = Install { received_snapshot, mark, hard_state, number: 1, done };
+        let (hard_state, done) = (HardState::of_start(log_id), oneshot::channel().0);
+        let install = Install { received_snapshot, log_id, hard_state, number: 1, done };
         self.run(Some(CheckpointTask::Install(Box::new(install))))
     }
 

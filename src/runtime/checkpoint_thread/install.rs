@@ -55,7 +55,7 @@ impl CheckpointThread {
         &mut self,
         install: Install,
     ) -> Result<Option<Installing>, CheckpointError> {
-        let Install { mut received_snapshot, mark: snapshot_id, hard_state, number, done } =
+        let Install { mut received_snapshot, log_id: snapshot_id, hard_state, number, done } =
             install;
         let Some((next, state)) = self.fill_next(&mut received_snapshot, snapshot_id)? else {
             return Ok(None);
@@ -101,7 +101,7 @@ impl CheckpointThread {
             if installing.wait.recv().is_err() {
                 return false;
             }
-            pending = self.go_on_installing(installing);
+            pending = self.continue_install(installing);
         }
         true
     }
@@ -115,7 +115,7 @@ impl CheckpointThread {
 
     /// Continues after a thread has finished its step: restarts the log, or reports that the
     /// installation is complete.
-    pub(crate) fn go_on_installing(&self, installing: Installing) -> Option<Installing> {
+    pub(crate) fn continue_install(&self, installing: Installing) -> Option<Installing> {
         let Installing { snapshot_id, log, done, .. } = installing;
         let Some((hard_state, number)) = log else {
             tracing::info!(

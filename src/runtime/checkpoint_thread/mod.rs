@@ -110,7 +110,7 @@ pub(crate) struct CheckpointThread {
     pub has_compacted: bool,
     /// Whether a rewrite sorts old versions by key instead of by revision. Values may compress much better in one
     /// order, so after a rewrite has filled the disk, the retry uses the other order.
-    pub sorts: bool,
+    pub sorts_by_key: bool,
     /// `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
     /// Snapshots whose entries are still in the log, oldest first. The log is only truncated at one of them.
@@ -136,8 +136,8 @@ impl CheckpointThread {
     }
 
     fn run_until_stopped(&mut self) -> Result<(), CheckpointError> {
-        let mut pending = UnderWay::default();
-        self.convert()?;
+        let mut pending = PendingWork::default();
+        self.rewrite_at_start_if_needed()?;
         loop {
             if let Some(installing) = pending.installing.take()
                 && !self.finish_install(installing)
@@ -165,7 +165,7 @@ impl CheckpointThread {
     pub(crate) fn turn(
         &mut self,
         task: Result<CheckpointTask, RecvTimeoutError>,
-        pending: &mut UnderWay,
+        pending: &mut PendingWork,
     ) -> Result<Flow, CheckpointError> {
         match task {
             Ok(CheckpointTask::Write(mut delta, reason)) => {
@@ -472,7 +472,7 @@ pub(crate) enum CheckpointError {
 
 /// Work that continues after the current turn.
 #[derive(Default)]
-pub(crate) struct UnderWay {
+pub(crate) struct PendingWork {
     delta: Option<WaitingDelta>,
     pacer: ReclaimPacer,
     /// Tasks to handle before those still in the mailbox.
@@ -482,7 +482,7 @@ pub(crate) struct UnderWay {
 }
 
 #[cfg(test)]
-impl UnderWay {
+impl PendingWork {
     pub(crate) fn waits_for_space(&self) -> bool {
         self.delta.is_some()
     }

@@ -10,7 +10,7 @@ use crate::storage::StorageError;
 impl CheckpointThread {
     /// At startup, rewrites a checkpoint that would lose new writes, has an older format or no index, or has the
     /// wrong layout for its size.
-    pub(crate) fn convert(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn rewrite_at_start_if_needed(&mut self) -> Result<(), StorageError> {
         let Some(storage) = &self.storage else { return Ok(()) };
         let usage = storage.usage();
         if !storage.is_usable() {

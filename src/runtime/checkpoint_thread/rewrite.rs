@@ -196,7 +196,7 @@ impl CheckpointThread {
                 self.generations.discard();
                 self.send_new_locations()?;
                 self.has_compacted = false;
-                self.sorts = true;
+                self.sorts_by_key = true;
                 Ok(())
             }
             // The unreadable version may have been compacted since the rewrite began, so start over.
@@ -229,7 +229,7 @@ impl CheckpointThread {
             return Err(error);
         }
         self.generations.discard();
-        self.sorts = !self.sorts;
+        self.sorts_by_key = !self.sorts_by_key;
         tracing::warn!(
             %error,
             "not enough disk space to rewrite the checkpoint; compact, delete keys or free space on \
@@ -316,7 +316,7 @@ impl CheckpointThread {
         // First, the versions below the compact revision, in runs that are sorted by key.
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
         let mut runs_left = (step_bytes as usize / run_bytes).max(1);
-        let mut has_more_runs = self.sorts;
+        let mut has_more_runs = self.sorts_by_key;
         while has_more_runs && runs_left > 0 {
             runs_left -= 1;
             has_more_runs =

@@ -60,7 +60,7 @@ impl Bench {
             directory: None,
             reopen: false,
             has_compacted: false,
-            sorts: true,
+            sorts_by_key: true,
             full_retry: FULL_RETRY,
             catch_up_entries: 0,
             snapshots: VecDeque::new(),
@@ -490,8 +490,8 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
     (1..=200).for_each(|index| bench.apply(index, put("k", 0)));
     bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
     bench.work();
-    let (mut under_way, (done, mut answer)) = (UnderWay::default(), oneshot::channel());
-    bench.thread.turn(Ok(CheckpointTask::Rewrite(done)), &mut under_way).expect("a turn");
+    let (mut pending_work, (done, mut answer)) = (PendingWork::default(), oneshot::channel());
+    bench.thread.turn(Ok(CheckpointTask::Rewrite(done)), &mut pending_work).expect("a turn");
     let mut index = 200;
     while bench.thread.rewrite.is_some() {
         assert!(answer.try_recv().is_err() && index < 1000, "index {index}");
@@ -502,7 +502,7 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
             .apply(index + 3, Request::Compaction(CompactionRequest { revision, physical: false }));
         index += 3;
         let write = CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty);
-        bench.thread.turn(Ok(write), &mut under_way).expect("a turn");
+        bench.thread.turn(Ok(write), &mut pending_work).expect("a turn");
         assert_eq!(bench.thread.durable_index, index);
     }
     assert!(index > 230, "it took several steps");

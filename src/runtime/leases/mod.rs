@@ -124,7 +124,7 @@ impl LeaseClock {
 
     /// Sets the deadlines of granted leases and removes those of revoked leases, if this member leads. Called by
     /// the apply thread before it reports the changes.
-    pub(crate) fn take_note(&self, changes: &[LeaseChange], lessor: &Lessor) {
+    pub(crate) fn apply_changes(&self, changes: &[LeaseChange], lessor: &Lessor) {
         if changes.is_empty() {
             return;
         }
@@ -319,7 +319,7 @@ impl LeaseClock {
     }
 
     /// Commits one batch of the lease checkpoints that are due. Returns whether any were due.
-    pub(super) async fn commit_due_remainders(&self, term: u64, proposer: &Proposer) -> bool {
+    pub(super) async fn commit_due_checkpoints(&self, term: u64, proposer: &Proposer) -> bool {
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let due = match self.deadlines.of_term(term) {
             Some(mut deadlines) => {
@@ -388,7 +388,7 @@ impl LeaseClock {
     /// # Errors
     /// [`Error::NoLeader`] when this member does not lead, or stops leading during the call;
     /// [`Error::Timeout`], [`Error::Stopped`].
-    pub(crate) async fn taken_over(&self, proposer: &Proposer) -> Result<(), Error> {
+    pub(crate) async fn wait_for_deadlines(&self, proposer: &Proposer) -> Result<(), Error> {
         let mut subscription = self.subscribe(proposer);
         while !self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.is_complete) {
             self.wait_for_change(&mut subscription).await?;

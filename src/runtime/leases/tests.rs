@@ -79,14 +79,14 @@ impl Rig {
     fn end(&self, id: i64) {
         self.shared
             .leases
-            .take_note(&[LeaseChange::Revoked(id)], self.shared.state.blocking_read().lessor());
+            .apply_changes(&[LeaseChange::Revoked(id)], self.shared.state.blocking_read().lessor());
     }
 
     /// Applies an entry that grants a lease.
     fn grant(&self, index: u64, id: i64, ttl: i64) {
         let mut state = self.shared.state.write();
         grant(&mut state, index, id, ttl);
-        self.shared.leases.take_note(&[LeaseChange::Granted(id)], state.lessor());
+        self.shared.leases.apply_changes(&[LeaseChange::Granted(id)], state.lessor());
         self.shared.published.set_applied(index, 3);
     }
 
@@ -259,7 +259,7 @@ async fn what_takes_a_remainder_back_comes_after_it_in_the_log() {
     let duty = rig.duty();
     let checkpoint =
         task::spawn(
-            async move { duty.shared.leases.commit_due_remainders(3, &duty.proposer).await },
+            async move { duty.shared.leases.commit_due_checkpoints(3, &duty.proposer).await },
         );
     settle().await;
     rig.confirm(3);
@@ -290,7 +290,7 @@ async fn a_lease_is_not_ended_for_an_earlier_one_of_its_id() {
 async fn deadlines_are_asked_for_once_they_are_there() {
     let rig = rig();
     let (clock, proposer) = (Arc::clone(&rig.shared.leases), Arc::clone(&rig.proposer));
-    let asked = task::spawn(async move { clock.taken_over(&proposer).await });
+    let asked = task::spawn(async move { clock.wait_for_deadlines(&proposer).await });
     settle().await;
     assert!(!asked.is_finished(), "a lease that exists has no deadline yet");
     rig.take_over();
@@ -335,7 +335,7 @@ async fn a_lease_does_not_get_the_remaining_time_of_an_earlier_one_of_its_id() {
     let duty = rig.duty();
     let commit =
         task::spawn(
-            async move { duty.shared.leases.commit_due_remainders(3, &duty.proposer).await },
+            async move { duty.shared.leases.commit_due_checkpoints(3, &duty.proposer).await },
         );
     settle().await;
     // Another member has acknowledged both entries before this one applies them.
@@ -358,10 +358,10 @@ async fn the_deadlines_of_a_term_are_not_used_after_it() {
         rig.shared.published.role.send_replace(role);
         assert_eq!(leases.remaining(LONG), None);
         assert!(!leases.has_expired());
-        assert_ne!(leases.taken_over(&rig.proposer).now_or_never(), Some(Ok(())));
+        assert_ne!(leases.wait_for_deadlines(&rig.proposer).now_or_never(), Some(Ok(())));
         for term in [LEADER.term, role.term] {
             rig.duty().expire(term).await;
-            assert!(!leases.commit_due_remainders(term, &rig.proposer).await);
+            assert!(!leases.commit_due_checkpoints(term, &rig.proposer).await);
         }
         leases.checkpoint_before_transfer(&rig.proposer).await;
         assert_eq!(rig.proposed(), None, "{role:?}");

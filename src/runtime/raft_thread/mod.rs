@@ -424,11 +424,11 @@ impl RaftThread {
             }
             RaftInput::Message(bytes) => ignore_malformed(node.step(&bytes), ())?,
             RaftInput::Snapshot(arrived) => self.receive_snapshot(*arrived, now)?,
-            RaftInput::SnapshotMade { to, mark, configuration } => {
-                node.offer_snapshot(to, mark, &configuration);
+            RaftInput::SnapshotMade { to, log_id, configuration } => {
+                node.offer_snapshot(to, log_id, &configuration);
             }
-            RaftInput::SnapshotSent { to, index, is_in_force } => {
-                node.report_snapshot(to, index, is_in_force);
+            RaftInput::SnapshotSent { to, index, is_installed } => {
+                node.report_snapshot(to, index, is_installed);
             }
             RaftInput::LogRead { to, entries } => node.send_read(to, &entries),
             RaftInput::Connected(id) => node.peer_connected(id)?,
@@ -508,11 +508,11 @@ impl RaftThread {
 
     /// Passes the snapshot that raft has accepted to the checkpoint thread, which installs it.
     fn install(&mut self, install: raft::Install) {
-        let raft::Install { mark, number, hard_state } = install;
-        self.parts.shared.published.set_committed(mark.index);
+        let raft::Install { log_id, number, hard_state } = install;
+        self.parts.shared.published.set_committed(log_id.index);
         // Raft only restores the snapshot that it was just given.
         if let Some(Arrived { received_snapshot, done, .. }) = self.arrived.take() {
-            let install = Install { received_snapshot, mark, hard_state, number, done };
+            let install = Install { received_snapshot, log_id, hard_state, number, done };
             let _ = self.parts.checkpoint.send(CheckpointTask::Install(Box::new(install)));
         }
     }
@@ -525,10 +525,10 @@ impl RaftThread {
         // others from electing a leader.
         let is_suppressed = self.is_silent;
         if is_suppressed || !outbox.send(message) {
-            if let Kind::Snapshot(mark) = kind {
+            if let Kind::Snapshot(log_id) = kind {
                 // Raft sends nothing else to that member until it learns the result of the
                 // snapshot.
-                node.report_snapshot(to, mark.index, false);
+                node.report_snapshot(to, log_id.index, false);
             }
             if !is_suppressed {
                 node.report_unreachable(to);

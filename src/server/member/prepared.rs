@@ -18,11 +18,11 @@ use crate::runtime::policies::Policies;
 use crate::server::blocking::blocking;
 use crate::server::sockets::peer_connector;
 use crate::server::{Hooks, StartError};
-use crate::startup::recover::{self, Place};
+use crate::startup::recover::{self, DataLocation};
 
 /// See the module documentation.
 pub(in crate::server) struct Prepared {
-    pub(in crate::server) place: Place,
+    pub(in crate::server) place: DataLocation,
     /// See [`recover::is_new`].
     pub(in crate::server) is_new: bool,
     pub(in crate::server) connector: Connector,

@@ -90,7 +90,7 @@ impl Readiness {
                 fatal = self.fatal.wait() => return Err(fatal.into()),
                 _ = tell.tick() => match has_leader {
                     true => tracing::info!("waiting for the cluster's data from the leader"),
-                    false => self.engine.log_who_is_missing(),
+                    false => self.engine.log_unreachable_voters(),
                 },
             }
         }
@@ -109,7 +109,7 @@ impl Readiness {
                 Ok(()) => {
                     events::published(&self.engine, &config.name, client_urls);
                     own_urls::correct(&self.engine, config, &advertised).await;
-                    self.engine.answer_alarm_first().await;
+                    self.engine.verify_alarm_at_start().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }
                 Err(error) if self.fatal.get().is_none() && error != Error::Stopped => {

@@ -12,16 +12,16 @@ use crate::runtime::auto_compact::Retention;
 use crate::runtime::checkpoint_thread::FULL_RETRY;
 use crate::runtime::watch_hub::WatchConfig;
 use crate::server::StartError;
-use crate::startup::recover::{Bootstrap, Place};
+use crate::startup::recover::{Bootstrap, DataLocation};
 use crate::storage::SledLimit;
 use crate::trace;
 use crate::version::ETCD_STORAGE_VERSION;
 
-pub(in crate::server) fn place(config: &Config) -> Place {
+pub(in crate::server) fn place(config: &Config) -> DataLocation {
     if config.in_memory {
-        return Place::Memory;
+        return DataLocation::Memory;
     }
-    Place::Disk {
+    DataLocation::Disk {
         data_dir: config.data_dir.clone(),
         wal_dir: config.wal_dir.clone(),
         fsync: !config.unsafe_no_fsync,
@@ -74,7 +74,7 @@ const NEEDED_BYTES: u64 = 512 << 20;
 pub(super) fn settings(
     config: &Config,
     limits: &Limits,
-    place: &Place,
+    place: &DataLocation,
 ) -> Result<Settings, StartError> {
     Ok(Settings {
         heartbeat: limits.heartbeat,
@@ -93,8 +93,8 @@ pub(super) fn settings(
             seed: random()?,
         },
         data_dir: match place {
-            Place::Disk { data_dir, .. } => Some(data_dir.clone()),
-            Place::Memory => None,
+            DataLocation::Disk { data_dir, .. } => Some(data_dir.clone()),
+            DataLocation::Memory => None,
         },
         sled_limit: sled_limit(config),
         resident_bytes: cache_bytes(config.value_cache_bytes, memory::limit_bytes(), NEWEST_VALUES),

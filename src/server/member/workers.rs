@@ -92,7 +92,7 @@ pub(super) fn spawn_drain(
 pub(super) fn spawn_checks(config: &Config, engine: &Engine) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![
         task::spawn(engine.clone().compare_states()),
-        task::spawn(engine.clone().follow_versions()),
+        task::spawn(engine.clone().monitor_cluster_version()),
         task::spawn(engine.clone().free_unread_values()),
         task::spawn(engine.clone().warn_without_leader()),
         task::spawn(lag_watch::run(engine.shared().clone(), engine.limits().election_timeout)),

@@ -59,7 +59,7 @@ impl Callers {
                 "kvorum: the call does not say who calls whom: this port is for the members of \
                  the cluster, clients use --listen-client-urls",
             );
-            self.audit.note_denied_peer(method, remote, None, status.message());
+            self.audit.log_denied_peer(method, remote, None, status.message());
             return Err(status);
         };
         let theirs = DirectoryIds::read(&metadata);
@@ -119,13 +119,13 @@ impl Callers {
 
     /// Writes the audit line for a refused call.
     pub(super) fn denied(&self, call: &Call, status: Status) -> Status {
-        self.audit.note_denied_peer(call.method, call.remote, Some(call), status.message());
+        self.audit.log_denied_peer(call.method, call.remote, Some(call), status.message());
         status
     }
 
     fn log_removed(&self, caller: u64) {
         let own = format!("{:x}", self.receiver.identity().member_id);
-        if self.audit.has_room() {
+        if self.audit.may_log_denial() {
             tracing::warn!(
                 "local-member-id" = own,
                 "remote-peer-id-stream-handler" = own,
@@ -139,7 +139,7 @@ impl Callers {
         let (own, Named { cluster_id, from, to, .. }) = (self.receiver.identity(), call.named);
         let hex = |id: u64| format!("{id:x}");
         if cluster_id != own.cluster_id {
-            if self.audit.has_room() {
+            if self.audit.may_log_denial() {
                 tracing::warn!(
                     "local-member-id" = hex(own.member_id),
                     "local-member-cluster-id" = hex(own.cluster_id),
@@ -164,7 +164,7 @@ impl Callers {
             return Err(refusal::removed());
         }
         if to != own.member_id {
-            if self.audit.has_room() {
+            if self.audit.may_log_denial() {
                 tracing::warn!(
                     "local-member-id" = hex(own.member_id),
                     "remote-peer-id-stream-handler" = hex(own.member_id),

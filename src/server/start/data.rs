@@ -15,7 +15,7 @@ use crate::server::member::settings::random;
 use crate::server::member::{Data, Prepared};
 use crate::server::sockets::own_peer_urls;
 use crate::snapshot::transfer::RESUME_MAX;
-use crate::startup::recover::{self, Place, Recovery};
+use crate::startup::recover::{self, DataLocation, Recovery};
 
 /// Creates or forces the member, if that is the plan, and opens its other files.
 pub(super) async fn carry_out(
@@ -34,7 +34,7 @@ pub(super) async fn carry_out(
             }
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
-        Plan::Return(recovery) => recovery,
+        Plan::Restart(recovery) => recovery,
         Plan::Force(recovery) => blocking(move || recover::force(&place, recovery)).await??,
     };
     warn_of_flags(config, &recovery.state, recovery.is_new);
@@ -43,7 +43,7 @@ pub(super) async fn carry_out(
 
     let (member_id, is_new) = (recovery.identity.member_id, recovery.is_new);
     let (age, random) = (age(config, &recovery), random()?);
-    let fsync = matches!(prepared.place, Place::Disk { fsync: true, .. });
+    let fsync = matches!(prepared.place, DataLocation::Disk { fsync: true, .. });
     let member_dir = prepared.place.member_dir();
     let open_files = move || {
         let dir = member_dir.as_deref();

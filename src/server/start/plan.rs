@@ -24,7 +24,7 @@ use crate::startup::decision::{
 };
 use crate::startup::error::OpenError;
 use crate::startup::join;
-use crate::startup::recover::{self, Bootstrap, Place, Recovery};
+use crate::startup::recover::{self, Bootstrap, DataLocation, Recovery};
 
 /// The nodes rarely start at the same moment, so the first warning waits this long.
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
 pub(super) enum Plan {
     /// Create the member that these flags describe.
     Create(Bootstrap),
-    Return(Recovery),
+    Restart(Recovery),
     Force(Recovery),
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn make(
 
 struct Planner<'a> {
     calls: Calls<'a>,
-    place: &'a Place,
+    place: &'a DataLocation,
     found: Found,
     node: StartingNode,
     /// Whether an empty directory has files that suggest that a member has run here.
@@ -118,9 +118,9 @@ impl Planner<'_> {
                         return Ok(Plan::Create(self.found.bootstrap.as_added(id, cluster)));
                     }
                 }
-                Decision::Return => {
+                Decision::Restart => {
                     self.warn_if_alone(&round.answers);
-                    return Ok(Plan::Return(self.found.recovery.must("a member has its data")));
+                    return Ok(Plan::Restart(self.found.recovery.must("a member has its data")));
                 }
                 Decision::Force => {
                     return Ok(Plan::Force(self.found.recovery.must("a member has its data")));

@@ -33,7 +33,7 @@ use crate::pb::kvorumpb::Refusal;
 use crate::raft::{Outgoing, Role};
 use crate::runtime::apply_thread::{CompactionPace, Running};
 use crate::runtime::assemble::{Durable, Network, Settings, assemble};
-use crate::runtime::checkpoint_thread::{CheckpointThread, UnderWay};
+use crate::runtime::checkpoint_thread::{CheckpointThread, PendingWork};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::mailbox::{self, Mailbox};
 use crate::runtime::messages::{ApplyTask, CheckpointTask, LogTask, Proposal, RaftInput};
@@ -129,7 +129,7 @@ pub(super) struct Life {
 
     checkpoint: CheckpointThread,
     checkpoint_next: Option<CheckpointTask>,
-    under_way: UnderWay,
+    pending_work: PendingWork,
     to_checkpoint: Sender<CheckpointTask>,
     /// The latest defragmentation request. Earlier callers have given up.
     defragments: Option<oneshot::Receiver<Result<(), Error>>>,
@@ -272,7 +272,7 @@ impl Life {
             .map_err(|error| violation(&error))?;
         let (mut parts, apply) = (assembled.raft, assembled.apply);
         let mut checkpoint = assembled.checkpoint;
-        checkpoint.convert().map_err(|error| violation(&error))?;
+        checkpoint.rewrite_at_start_if_needed().map_err(|error| violation(&error))?;
         parts.node.planted.sends_before_fsync = planted == Planted::SendsBeforeFsync;
         parts.node.planted.learners_vote = planted == Planted::LearnersVote;
         parts.node.planted.ignores_refusals = planted == Planted::RefusedChangesCount;
@@ -312,7 +312,7 @@ impl Life {
             to_apply,
             checkpoint,
             checkpoint_next: None,
-            under_way: UnderWay::default(),
+            pending_work: PendingWork::default(),
             to_checkpoint: assembled.to_checkpoint,
             defragments: None,
             installed: false,

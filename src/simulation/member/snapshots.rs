@@ -25,11 +25,11 @@ impl Life {
                 self.snapshots += 1;
                 (Source::new(self.snapshots, &self.shared.state, &self.shared.pins), now)
             });
-            let mark = LogId { index: source.index(), term: source.term() };
+            let log_id = LogId { index: source.index(), term: source.term() };
             let configuration = source.configuration();
             self.sources.insert(to, (source, since));
             // Raft may no longer know about an earlier snapshot.
-            let _ = self.to_raft.send(RaftInput::SnapshotMade { to, mark, configuration });
+            let _ = self.to_raft.send(RaftInput::SnapshotMade { to, log_id, configuration });
         }
     }
 
@@ -39,11 +39,11 @@ impl Life {
         &mut self,
         from: usize,
         to: u64,
-        mark: LogId,
+        log_id: LogId,
     ) -> (Transfer, Option<Vec<Bytes>>) {
-        let mut transfer = Transfer { from, boot: self.boot, snapshot: 0, index: mark.index, to };
+        let mut transfer = Transfer { from, boot: self.boot, snapshot: 0, index: log_id.index, to };
         let made = self.sources.remove(&to).map(|(source, _)| source);
-        let Some(mut source) = made.filter(|source| source.index() == mark.index) else {
+        let Some(mut source) = made.filter(|source| source.index() == log_id.index) else {
             return (transfer, None);
         };
         source.restart();
@@ -56,15 +56,15 @@ impl Life {
 
     /// Handles the result of a snapshot transfer. An interrupted snapshot is sent again if raft can
     /// still use it.
-    pub(in crate::simulation) fn snapshot_sent(&mut self, transfer: Transfer, is_in_force: bool) {
+    pub(in crate::simulation) fn snapshot_sent(&mut self, transfer: Transfer, is_installed: bool) {
         let position = self.sending.iter().position(|(sending, _)| *sending == transfer);
         if let Some((_, source)) = position.map(|position| self.sending.swap_remove(position))
-            && !is_in_force
+            && !is_installed
         {
             self.sources.entry(transfer.to).or_insert((source, self.clock_us));
         }
         let Transfer { to, index, .. } = transfer;
-        let _ = self.to_raft.send(RaftInput::SnapshotSent { to, index, is_in_force });
+        let _ = self.to_raft.send(RaftInput::SnapshotSent { to, index, is_installed });
     }
 
     /// Receives a snapshot; returns `false` when it is rejected.

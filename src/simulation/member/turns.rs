@@ -39,7 +39,7 @@ impl Life {
     }
 
     pub(in crate::simulation) fn checkpoint_has_work(&mut self) -> bool {
-        if let Some(installing) = &self.under_way.installing {
+        if let Some(installing) = &self.pending_work.installing {
             // The installation waits for another thread, and no other task is handled before it is
             // done.
             let installed = installing.wait.try_recv() == Ok(());
@@ -47,11 +47,11 @@ impl Life {
             return self.installed;
         }
         if self.checkpoint_next.is_none() {
-            self.checkpoint_next = self.under_way.next(&self.checkpoint.tasks);
+            self.checkpoint_next = self.pending_work.next(&self.checkpoint.tasks);
         }
         // A delta that waits for space is tried again.
         self.checkpoint_next.is_some()
-            || self.under_way.waits_for_space()
+            || self.pending_work.waits_for_space()
             || self.checkpoint.rewrite.is_some()
     }
 
@@ -90,16 +90,16 @@ impl Life {
     pub(in crate::simulation) fn checkpoint_turn(&mut self, now_us: u64) -> Result<(), Failure> {
         self.advance(now_us);
         let _context = self.runtime.enter();
-        if let Some(installing) = self.under_way.installing.take() {
+        if let Some(installing) = self.pending_work.installing.take() {
             if mem::take(&mut self.installed) {
-                self.under_way.installing = self.checkpoint.go_on_installing(installing);
+                self.pending_work.installing = self.checkpoint.continue_install(installing);
             } else {
-                self.under_way.installing = Some(installing);
+                self.pending_work.installing = Some(installing);
             }
             return Ok(());
         }
         let task = self.checkpoint_next.take().ok_or(RecvTimeoutError::Timeout);
-        let turn = self.checkpoint.turn(task, &mut self.under_way);
+        let turn = self.checkpoint.turn(task, &mut self.pending_work);
         self.read_slowly()?;
         turn.map(drop).map_err(|error| {
             // No read is planned to fail.

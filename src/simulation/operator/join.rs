@@ -6,7 +6,7 @@ use super::host::{Defect, Directory, flags, urls};
 use super::site::{HOSTS, host_of, require};
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
-use crate::state::reconfig::join::{Step, is_gone, next_step, obstacle};
+use crate::state::reconfig::join::{JoinStep, is_gone, next_step, obstacle};
 
 /// A node is added or refused after so many calls.
 const CALLS_MAX: usize = 8;
@@ -68,16 +68,16 @@ impl Operator {
             let is_gone = obstacle(&self.members, &node, max_learners)
                 .is_some_and(|member| self.is_gone(member));
             match next_step(&self.members, &node, max_learners, is_gone) {
-                Step::Refuse(_) => return Ok(None),
-                Step::WaitFor(id) => node.overdue = Some(Obstacle { id, is_gone }),
-                Step::Remove(id) => {
+                JoinStep::Refuse(_) => return Ok(None),
+                JoinStep::WaitFor(id) => node.overdue = Some(Obstacle { id, is_gone }),
+                JoinStep::Remove(id) => {
                     require(
                         (0..HOSTS).all(|host| self.serving(host).is_none_or(|run| run.id != id)),
                         "a join removes no member that runs",
                     )?;
                     self.change(Change::Remove(id))?;
                 }
-                Step::Add(_) => return self.add_learner(host).map(Some),
+                JoinStep::Add(_) => return self.add_learner(host).map(Some),
             }
         }
         require(false, "a node is added or refused").map(|()| None)

@@ -16,7 +16,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{MemberPublish, MemberRecord, MembersResponse, Responder, SnapshotBegin};
 use crate::peer::directories::Refused;
 use crate::raft::{Kind, Outgoing, Promise};
-use crate::runtime::membership_watch::to_connect;
+use crate::runtime::membership_watch::members_to_connect;
 use crate::runtime::messages::RaftInput;
 use crate::startup::decision::{
     Answer, Answers, Decision, Flags, Mode, Refusal, decide, nodes_to_ask,
@@ -161,7 +161,7 @@ impl Site {
         let first = received.get(self.random.index(received.len().max(1))).cloned();
         let answers = Answers { received: Vec::from_iter(first), ..Answers::default() };
         let running = match decide(&flags, &directory, &answers) {
-            Decision::Return => return self.start_member(host, false),
+            Decision::Restart => return self.start_member(host, false),
             Decision::Force => return self.start_member(host, true),
             Decision::Create => None,
             Decision::StartAsAdded(cluster) => Some(cluster),
@@ -205,7 +205,7 @@ impl Site {
         let mut newer = answers.max_by_key(|answer| answer.applied_index);
         let (planted, may_publish) = (self.planted, self.random.chance(300));
         let run = self.run(host);
-        let members = to_connect(&run.life.shared, &mut newer);
+        let members = members_to_connect(&run.life.shared, &mut newer);
         run.known.follow(&members);
         run.links.retain(|id, _| members.iter().any(|member| member.id == *id));
 
@@ -371,10 +371,10 @@ impl Site {
         Ok(())
     }
 
-    fn sent(&mut self, transfer: Transfer, is_in_force: bool) {
+    fn sent(&mut self, transfer: Transfer, is_installed: bool) {
         let sender = self.hosts[transfer.from].run.as_mut();
         if let Some(sender) = sender.filter(|sender| sender.life.boot == transfer.boot) {
-            sender.life.snapshot_sent(transfer, is_in_force);
+            sender.life.snapshot_sent(transfer, is_installed);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum Packet {
     Forward { from: usize, boot: u64, to: usize, term: u64, proposal: Proposal },
     Refusal { to: usize, boot: u64, refusal: Refusal },
     Snapshot { transfer: Transfer, to: usize, begin: SnapshotBegin, chunks: Vec<Bytes> },
-    SnapshotSent { transfer: Transfer, is_in_force: bool },
+    SnapshotSent { transfer: Transfer, is_installed: bool },
     Removed { to: usize, boot: u64 },
 }
 

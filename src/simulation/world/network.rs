@@ -47,8 +47,8 @@ impl World {
     }
 
     /// Reports the result of a transfer to the sender.
-    pub(super) fn snapshot_sent(&mut self, after: u64, transfer: Transfer, is_in_force: bool) {
-        self.schedule(after, Event::Packet(Packet::SnapshotSent { transfer, is_in_force }));
+    pub(super) fn snapshot_sent(&mut self, after: u64, transfer: Transfer, is_installed: bool) {
+        self.schedule(after, Event::Packet(Packet::SnapshotSent { transfer, is_installed }));
     }
 
     pub(super) fn deliver(&mut self, packet: Packet) {
@@ -96,10 +96,10 @@ impl World {
                 }
             }
             Packet::Removed { to, boot } => self.leave(to, boot),
-            Packet::SnapshotSent { transfer, is_in_force } => {
+            Packet::SnapshotSent { transfer, is_installed } => {
                 let Transfer { from, boot, .. } = transfer;
                 if let Some(life) = self.machines[from].life.as_mut().filter(|l| l.boot == boot) {
-                    life.snapshot_sent(transfer, is_in_force);
+                    life.snapshot_sent(transfer, is_installed);
                     self.turn_later(from, Turn::Raft, 0);
                 }
             }

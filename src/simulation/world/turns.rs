@@ -247,8 +247,8 @@ impl World {
                 self.send(Packet::Forward { from: member, boot, to, term, proposal });
             }
         }
-        for (transfer, is_in_force) in installed {
-            self.snapshot_sent(MS, transfer, is_in_force);
+        for (transfer, is_installed) in installed {
+            self.snapshot_sent(MS, transfer, is_installed);
         }
         for (from, boot, refusal) in refusals {
             if let Some(to) = self.member_of(from) {

@@ -56,7 +56,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
             return Decision::Wait(objections);
         }
     }
-    Decision::Return
+    Decision::Restart
 }
 
 /// The listed nodes that are not peers of a restored member, and may have the cluster of its snapshot.

@@ -15,7 +15,7 @@ pub(crate) enum Decision {
         cluster_id: u64,
     },
     /// Continue as the member in the directory.
-    Return,
+    Restart,
     /// Continue as the member in the directory, and remove all other members.
     Force,
     /// Decide again without `--force-new-cluster`, because of the node with this name.

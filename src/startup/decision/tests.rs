@@ -203,7 +203,7 @@ fn an_answer_counts_only_for_the_node_that_gave_it() {
 
 #[test]
 fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_peers() {
-    use Decision::Return;
+    use Decision::Restart;
     use Objection::{OtherFlags, OtherNode, Silent};
     let alone = || restored(&[1], Usage::Unused);
     let created = |usage| Directory::Member(own(&[1], "1=a", usage));
@@ -217,24 +217,24 @@ fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_
             vec![empty(2), of_other_cluster(empty(3))],
             waits_for(3, OtherFlags),
         ),
-        ("the others are empty", alone(), vec![empty(2), empty(3)], Return),
+        ("the others are empty", alone(), vec![empty(2), empty(3)], Restart),
         ("the old cluster runs", alone(), vec![member(2, &THREE, KNOWN)], refuses_for(2)),
         ("two were restored", restored(&[1, 2], Usage::Unused), vec![], waits_for(3, Silent)),
-        ("all were restored", restored(&THREE, Usage::Unused), vec![], Return),
-        ("it was forced since", restored(&[1], Usage::Used), vec![], Return),
-        ("a cluster of one grows", created(Usage::Alone), vec![], Return),
-        ("it was created on port 0", created(Usage::Unused), vec![], Return),
-        ("a member was removed", used(&[1, 2], KNOWN), vec![], Return),
+        ("all were restored", restored(&THREE, Usage::Unused), vec![], Restart),
+        ("it was forced since", restored(&[1], Usage::Used), vec![], Restart),
+        ("a cluster of one grows", created(Usage::Alone), vec![], Restart),
+        ("it was created on port 0", created(Usage::Unused), vec![], Restart),
+        ("a member was removed", used(&[1, 2], KNOWN), vec![], Restart),
     ] {
         assert_eq!(decided(&flags(Mode::Auto, &THREE), &directory, answers), expected, "{case}");
     }
     for mode in [Mode::New, Mode::Existing, Mode::Join] {
-        assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Return, "{mode:?}");
+        assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Restart, "{mode:?}");
     }
     assert_eq!(decided(&forced(Mode::Auto, &THREE), &alone(), vec![]), Decision::Force);
     // The flag ends the wait also if the restored peers are a majority, so that it forces nothing.
     let ignored = Flags { force: Force::Ignored, ..flags(Mode::Auto, &THREE) };
-    assert_eq!(decided(&ignored, &restored(&[1, 2], Usage::Unused), vec![]), Return);
+    assert_eq!(decided(&ignored, &restored(&[1, 2], Usage::Unused), vec![]), Restart);
 }
 
 #[test]
@@ -292,9 +292,9 @@ fn members_that_were_forced_separately_are_different_clusters() {
     let directory = used(&[1], "1=f,2=b,3=c");
     let old = |id| member(id, &THREE, KNOWN);
     for (case, answers, expected) in [
-        ("its old peers run", vec![old(2), old(3)], Decision::Return),
+        ("its old peers run", vec![old(2), old(3)], Decision::Restart),
         ("another one was forced", vec![member(2, &[2], "1=a,2=e,3=c")], refuses_for(2)),
-        ("a leftover runs", vec![member(2, &THREE, "2=b,3=d")], Decision::Return),
+        ("a leftover runs", vec![member(2, &THREE, "2=b,3=d")], Decision::Restart),
     ] {
         assert_eq!(decided(&flags(Mode::Auto, &THREE), &directory, answers), expected, "{case}");
     }
@@ -311,7 +311,7 @@ fn the_removed_learner_of_an_interrupted_join_is_discarded() {
     assert_eq!(interrupted_join(&Flags { has_wal_dir: true, ..auto.clone() }, &directory), None);
     let removed = Answers { was_removed: true, ..Answers::default() };
     assert_eq!(decide(&auto, &directory, &removed), Decision::Discard);
-    assert_eq!(decide(&auto, &directory, &Answers::default()), Decision::Return);
+    assert_eq!(decide(&auto, &directory, &Answers::default()), Decision::Restart);
 }
 
 #[test]

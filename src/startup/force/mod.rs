@@ -84,7 +84,7 @@ pub(crate) fn refuse_if_removed(member_dir: &Path, member_id: u64) -> Result<(),
 ///
 /// # Errors
 /// [`ForceError`]. Nothing has changed, unless writing to the log failed.
-pub(crate) fn leave_alone(
+pub(crate) fn remove_other_members(
     state: &StateMachine,
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
@@ -124,7 +124,7 @@ pub(crate) fn leave_alone(
     // Raft needs a voter at all times, so promote this member first.
     let mut changes = Vec::new();
     if record.is_learner {
-        changes.push((Change::Promote(own_id), raft::Change::Vote(own_id)));
+        changes.push((Change::Promote(own_id), raft::Change::AddVoter(own_id)));
     }
     for id in &others {
         changes.push((Change::Remove(*id), raft::Change::Remove(*id)));

@@ -33,7 +33,7 @@ fn put(index: u64) -> Entry {
 fn change(index: u64, change: Change) -> Entry {
     let change = MemberChange { change: Some(change), ..MemberChange::default() };
     let command = Command { request: Some(Request::MemberChange(change)), ..Command::default() };
-    let of_raft = raft::Change::Listen(NEW);
+    let of_raft = raft::Change::AddLearner(NEW);
     change_entry(LogId { index, term: 2 }, of_raft, command.encode_to_vec()).expect("it encodes")
 }
 
@@ -51,7 +51,7 @@ fn disk(entries: &[Entry], commit: u64) -> MemoryDisk {
 /// Runs `--force-new-cluster` and returns what the next start reads from the log.
 fn forced(state: &StateMachine, disk: &MemoryDisk) -> Result<Recovered, ForceError> {
     let (mut log, mut recovered) = MemoryLog::open(disk);
-    leave_alone(state, &mut log, &mut recovered)?;
+    remove_other_members(state, &mut log, &mut recovered)?;
     drop(log);
     let (_, found) = MemoryLog::open(disk);
     assert_eq!(found, recovered, "what the start goes on with is on disk");

@@ -140,7 +140,7 @@ impl Bootstrap {
 
 /// Where a member keeps its data.
 #[derive(Debug, Clone)]
-pub enum Place {
+pub enum DataLocation {
     /// In memory. The data is lost when the server stops.
     Memory,
     /// On disk.
@@ -154,20 +154,20 @@ pub enum Place {
     },
 }
 
-impl Place {
+impl DataLocation {
     /// The directory with the member's checkpoints and its other files.
     pub fn member_dir(&self) -> Option<PathBuf> {
         match self {
-            Place::Memory => None,
-            Place::Disk { data_dir, .. } => Some(data_dir.join("member")),
+            DataLocation::Memory => None,
+            DataLocation::Disk { data_dir, .. } => Some(data_dir.join("member")),
         }
     }
 
     /// The directories that the member writes to, and whose free space matters.
     pub(crate) fn directories(&self) -> Vec<PathBuf> {
         match self {
-            Place::Memory => Vec::new(),
-            Place::Disk { data_dir, wal_dir, .. } => {
+            DataLocation::Memory => Vec::new(),
+            DataLocation::Disk { data_dir, wal_dir, .. } => {
                 [data_dir].into_iter().chain(wal_dir).cloned().collect()
             }
         }
@@ -196,10 +196,10 @@ pub struct Recovery {
 ///
 /// # Errors
 /// An I/O error.
-pub fn is_new(location: &Place) -> Result<bool, OpenError> {
+pub fn is_new(location: &DataLocation) -> Result<bool, OpenError> {
     match location {
-        Place::Memory => Ok(true),
-        Place::Disk { data_dir, wal_dir, .. } => {
+        DataLocation::Memory => Ok(true),
+        DataLocation::Disk { data_dir, wal_dir, .. } => {
             check_directory(data_dir)?;
             // Only a complete staging directory counts. A restore that still runs may remove an
             // incomplete one before `open` claims the data directory.
@@ -220,8 +220,8 @@ pub fn is_new(location: &Place) -> Result<bool, OpenError> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn is_first_start(location: &Place) -> Result<bool, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(true) };
+pub fn is_first_start(location: &DataLocation) -> Result<bool, OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(true) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
     Ok(DiskGenerations::is_new(&dirs.member_dir)? || !dirs.remains()?.is_empty())
 }
@@ -230,8 +230,8 @@ pub fn is_first_start(location: &Place) -> Result<bool, OpenError> {
 ///
 /// # Errors
 /// [`OpenError::Incomplete`], [`OpenError::Misplaced`], or an I/O error.
-pub(crate) fn refuse_signs_of_data(location: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
+pub(crate) fn refuse_signs_of_data(location: &DataLocation) -> Result<(), OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
     MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync).refuse_signs_of_data()
 }
 
@@ -239,8 +239,8 @@ pub(crate) fn refuse_signs_of_data(location: &Place) -> Result<(), OpenError> {
 ///
 /// # Errors
 /// [`OpenError::Directory`].
-pub(crate) fn check_writable(location: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, .. } = location else { return Ok(()) };
+pub(crate) fn check_writable(location: &DataLocation) -> Result<(), OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, .. } = location else { return Ok(()) };
     let member_dir = data_dir.join("member");
     for (dir, flag) in [(Some(&member_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
         let Some(dir) = dir else { continue };
@@ -301,10 +301,10 @@ fn finish_restore_or_import(
 /// # Errors
 /// [`OpenError`]. Nothing was changed, except that a new member may be incomplete. The next attempt
 /// completes it.
-pub fn open(location: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
+pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let opened = match location {
-        Place::Memory => return create::in_memory(bootstrap),
-        Place::Disk { data_dir, wal_dir, fsync } => {
+        DataLocation::Memory => return create::in_memory(bootstrap),
+        DataLocation::Disk { data_dir, wal_dir, fsync } => {
             open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Create)?
         }
     };
@@ -319,10 +319,10 @@ pub fn open(location: &Place, bootstrap: &Bootstrap) -> Result<Recovery, OpenErr
 /// # Errors
 /// [`OpenError`].
 pub(crate) fn open_existing(
-    location: &Place,
+    location: &DataLocation,
     bootstrap: &Bootstrap,
 ) -> Result<Option<Recovery>, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(None) };
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(None) };
     // The claim would create and sync the directory, only to remove it again.
     if matches!(data_dir.try_exists(), Ok(false)) {
         // A log without its data directory is refused below.
@@ -401,15 +401,15 @@ fn open_on_disk(
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.
-pub(crate) fn force(location: &Place, recovery: Recovery) -> Result<Recovery, OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
+pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
     let Recovery { state, mut log, identity, .. } = recovery;
     let Start { hard_state, start: first, unread, entries, .. } = recovery.start;
     let mut recovered =
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
     force::refuse_if_removed(&dirs.member_dir, state.member_id())?;
-    force::leave_alone(&state, log.as_mut(), &mut recovered)?;
+    force::remove_other_members(&state, log.as_mut(), &mut recovered)?;
     remove_stop_files(&dirs)?;
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
@@ -418,8 +418,8 @@ pub(crate) fn force(location: &Place, recovery: Recovery) -> Result<Recovery, Op
 ///
 /// # Errors
 /// [`OpenError::Stopped`], or an I/O error.
-pub(crate) fn check_unforced(location: &Place) -> Result<(), OpenError> {
-    let Place::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
+pub(crate) fn check_unforced(location: &DataLocation) -> Result<(), OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
     refuse_if_stopped(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
 }
 

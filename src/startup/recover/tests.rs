@@ -16,8 +16,8 @@ const IDS: [u64; 3] = [0xb71f_7532_0dc0_6a6c, 0x9e73_7feb_b6b9_9eee, 0x0628_170c
 const CLUSTER: u64 = 0x066d_3a07_0bf8_9b39;
 const JOINER: u64 = 0x1234;
 
-fn place(dir: &Path) -> Place {
-    Place::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: true }
+fn place(dir: &Path) -> DataLocation {
+    DataLocation::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: true }
 }
 
 /// The flags of the first of three members that create a cluster.
@@ -158,7 +158,7 @@ fn a_new_cluster_begins_behind_an_entry_that_never_was() {
     assert_founded(&begin(dir.path(), &founder()), true);
     assert!(!is_new(&place(dir.path())).expect("looks"));
     assert_founded(&begin(dir.path(), &founder()), false);
-    let in_memory = open(&Place::Memory, &founder()).expect("opens");
+    let in_memory = open(&DataLocation::Memory, &founder()).expect("opens");
     assert_founded(&in_memory, true);
 }
 
@@ -173,7 +173,7 @@ fn all_but_this_member_are_asked() {
 fn a_new_members_log_goes_on_where_it_begins() {
     let dir = tempfile::tempdir().expect("a directory");
     let entry = Entry { index: 2, term: 2, kind: 0, data: "x".into(), context: "".into() };
-    for place in [place(dir.path()), Place::Memory] {
+    for place in [place(dir.path()), DataLocation::Memory] {
         let mut log = open(&place, &founder()).expect("opens").log;
         let hard_state = HardState { term: 2, vote: IDS[0], commit: 1 };
         log.append(std::slice::from_ref(&entry), Some(hard_state)).expect("appends");
@@ -215,7 +215,7 @@ fn a_joiner_is_who_its_peers_say() {
     assert_joining(&begin(dir.path(), &joiner()), true);
     // From now on, its checkpoint has its identity, and the flags are ignored.
     assert_joining(&begin(dir.path(), &Bootstrap::default()), false);
-    assert_joining(&open(&Place::Memory, &joiner()).expect("opens"), true);
+    assert_joining(&open(&DataLocation::Memory, &joiner()).expect("opens"), true);
 }
 
 #[test]

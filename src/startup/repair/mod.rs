@@ -68,7 +68,7 @@ use std::sync::Arc;
 
 use super::directories::MemberDirs;
 use super::error::{Lost, OpenError};
-use super::recover::{Bootstrap, Place, first_state, identity};
+use super::recover::{Bootstrap, DataLocation, first_state, identity};
 use crate::log::{BOOTSTRAP, Identity, Log, LogError, LogId, REACHES_UNKNOWN, Recovered};
 use crate::pb::kvorumpb::CheckpointHead;
 use crate::peer::pull::Pulled;
@@ -145,11 +145,11 @@ impl Damage {
     /// # Errors
     /// `error` itself if the checkpoint is not damaged; another error if the log cannot be used.
     pub(crate) fn examine(
-        location: &Place,
+        location: &DataLocation,
         bootstrap: &Bootstrap,
         error: OpenError,
     ) -> Result<Damage, OpenError> {
-        let Place::Disk { data_dir, wal_dir, fsync } = location else { return Err(error) };
+        let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Err(error) };
         // A member with --force-new-cluster continues without peers, so it cannot ask them.
         if !error.is_damaged_checkpoint() || bootstrap.force_new_cluster {
             return Err(error);

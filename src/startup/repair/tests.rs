@@ -29,8 +29,8 @@ fn bootstrap(members: usize, name: &str) -> Bootstrap {
     }
 }
 
-fn place(dir: &Path) -> Place {
-    Place::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: true }
+fn place(dir: &Path) -> DataLocation {
+    DataLocation::Disk { data_dir: dir.to_owned(), wal_dir: None, fsync: true }
 }
 
 /// An entry that puts a key named after its index.
@@ -307,7 +307,7 @@ fn what_was_begun_to_heal_is_healed_without_a_name() {
 fn a_log_that_is_left_alone_is_refused() {
     let (dir, wal) = (tempfile::tempdir().expect("one"), tempfile::tempdir().expect("another"));
     let wal_dir = Some(wal.path().join("wal"));
-    let place = Place::Disk { data_dir: dir.path().to_owned(), wal_dir, fsync: true };
+    let place = DataLocation::Disk { data_dir: dir.path().to_owned(), wal_dir, fsync: true };
     for members in [1, 3] {
         let bootstrap = bootstrap(members, "a");
         let _ = fs::remove_dir_all(wal.path().join("wal"));

@@ -14,7 +14,7 @@ const EXTRA_LEARNERS_MAX: u64 = 4;
 
 /// The result of [`next_step`].
 #[derive(Debug, PartialEq)]
-pub(crate) enum Step {
+pub(crate) enum JoinStep {
     /// Add the node as a learner, with this limit on the number of learners.
     Add(u64),
     /// Remove this member, which blocks the join and no longer runs.
@@ -59,14 +59,14 @@ pub(crate) fn next_step(
     node: &JoinRequest,
     max_learners: u64,
     is_gone: bool,
-) -> Step {
+) -> JoinStep {
     if let Some(reason) = refusal(members, node, max_learners) {
-        return Step::Refuse(reason);
+        return JoinStep::Refuse(reason);
     }
     let Some(member @ &MemberRecord { id, ref name, ref peer_urls, .. }) =
         obstacle(members, node, max_learners)
     else {
-        return Step::Add(max_learners);
+        return JoinStep::Add(max_learners);
     };
     let has_url = has_url(member, node);
     let urls = peer_urls.join(",");
@@ -75,16 +75,16 @@ pub(crate) fn next_step(
     // A member at the node's own URL is removed at once. A member at another URL may only be restarting, so the
     // node waits first.
     if is_gone && (has_url || is_overdue) {
-        Step::Remove(id)
+        JoinStep::Remove(id)
     } else if !is_overdue {
-        Step::WaitFor(id)
+        JoinStep::WaitFor(id)
     } else if has_url || has_name(member, node) {
-        Step::Refuse(format!(
+        JoinStep::Refuse(format!(
             "the member {name:?} at {urls} may still run; give this one another name and peer URL, or stop that member to replace it"
         ))
     } else {
         // The obstacle is another join that is stuck. It must not block this one forever.
-        Step::Add(max_learners.saturating_add(EXTRA_LEARNERS_MAX))
+        JoinStep::Add(max_learners.saturating_add(EXTRA_LEARNERS_MAX))
     }
 }
 
@@ -197,7 +197,7 @@ mod tests {
         let overdue = Some(Obstacle { id: 2, is_gone: false });
         let node =
             JoinRequest { name: "b".into(), has_own_name: true, overdue, ..Default::default() };
-        assert_eq!(next_step(&members(), &node, 1, true), Step::WaitFor(2));
+        assert_eq!(next_step(&members(), &node, 1, true), JoinStep::WaitFor(2));
     }
 
     #[test]

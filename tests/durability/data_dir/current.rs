@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvorum::log::{Identity, Log, Options, Recovered};
-use kvorum::startup::recover::{self, Bootstrap, Place};
+use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::storage::{Batch, DiskGenerations, Generations as _, Table};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
@@ -242,7 +242,7 @@ fn opened(data_dir: &Path) -> (Result<i64, String>, String) {
         .with_ansi(false)
         .with_writer(move || file.try_clone().unwrap())
         .finish();
-    let place = Place::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false };
+    let place = DataLocation::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false };
     let alone = Bootstrap {
         initial_cluster: vec![("default".to_owned(), vec!["http://localhost:2380".to_owned()])],
         cluster_token: "etcd-cluster".to_owned(),

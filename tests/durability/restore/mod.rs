@@ -37,7 +37,7 @@ use kvorum::pb::mvccpb::KeyValue;
 use kvorum::random::Rng;
 use kvorum::startup::claim::Claim;
 use kvorum::startup::error::OpenError;
-use kvorum::startup::recover::{self, Bootstrap, Place};
+use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::startup::restore::{Restore, RestoreError, restore};
 use kvorum::startup::stage::StageError;
 use prost::Message as _;
@@ -700,8 +700,8 @@ async fn what_cannot_be_restored_is_refused_as_by_etcdutl() {
     drop(stage.kvorum("apart", &["--wal-dir", "apart-wal"]));
 }
 
-fn disk(data_dir: &Path) -> Place {
-    Place::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false }
+fn disk(data_dir: &Path) -> DataLocation {
+    DataLocation::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false }
 }
 
 fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) -> Restore {

@@ -14,7 +14,7 @@ use crate::startup::decision::{
     nodes_to_ask,
 };
 use crate::startup::recover::Bootstrap;
-use crate::state::reconfig::join::{Step, next_step, obstacle};
+use crate::state::reconfig::join::{JoinStep, next_step, obstacle};
 
 /// A process that has read its directory, and whose member does not run yet.
 pub(super) struct Starting {
@@ -130,7 +130,7 @@ impl Auto<'_> {
                 self.operator.done.push(format!("create m{host}"));
                 self.create(host, &self.operator.site.hosts[host].flags.clone())?;
             }
-            Decision::Return => self.operator.site.start_member(host, false)?,
+            Decision::Restart => self.operator.site.start_member(host, false)?,
             Decision::Force => {
                 self.operator.done.push(format!("force m{host}"));
                 self.operator.site.start_member(host, true)?;
@@ -194,10 +194,10 @@ impl Auto<'_> {
         let is_gone = obstacle(&cluster.members, &request, max_learners)
             .is_some_and(|member| self.operator.is_gone(member));
         match next_step(&cluster.members, &request, max_learners, is_gone) {
-            Step::WaitFor(_) => {}
-            Step::Refuse(reason) => require(false, &format!("no node is refused: {reason}"))?,
-            Step::Remove(earlier) => self.change(leader, Change::Remove(earlier)),
-            Step::Add(_) => {
+            JoinStep::WaitFor(_) => {}
+            JoinStep::Refuse(reason) => require(false, &format!("no node is refused: {reason}"))?,
+            JoinStep::Remove(earlier) => self.change(leader, Change::Remove(earlier)),
+            JoinStep::Add(_) => {
                 let peer_urls = request.peer_urls;
                 let learner =
                     MemberRecord { id, peer_urls, is_learner: true, ..Default::default() };
