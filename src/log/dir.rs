@@ -156,7 +156,7 @@ impl Directory {
             return Ok(());
         }
         self.handle.sync_all().map_err(|e| LogError::io("sync directory", &self.path, e))?;
-        self.step(CrashPoint::DirectorySynced);
+        self.crash_point(CrashPoint::DirectorySynced);
         Ok(())
     }
 
@@ -170,13 +170,13 @@ impl Directory {
 
     /// Tells the observer of a test that this step was reached.
     #[cfg(test)]
-    pub(super) fn step(&self, step: CrashPoint) {
+    pub(super) fn crash_point(&self, point: CrashPoint) {
         if let Some(observer) = self.observer.lock().as_mut() {
-            observer(step);
+            observer(point);
         }
     }
 
     /// Does nothing outside tests.
     #[cfg(not(test))]
-    pub(super) fn step(&self, _: CrashPoint) {}
+    pub(super) fn crash_point(&self, _: CrashPoint) {}
 }

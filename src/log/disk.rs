@@ -13,7 +13,7 @@ use super::format::{
     segment_numbers,
 };
 use super::guard;
-use super::recover::{self, Found, FoundSegment};
+use super::recover::{self, FoundLog, FoundSegment};
 use super::replay::Bounds;
 use super::spans::Spans;
 use super::spares::Spares;
@@ -76,7 +76,7 @@ pub(super) struct Segment {
     last_index: u64,
     /// Whether the next spare was requested. This happens only once per segment, so that a full
     /// disk does not cause constant retries.
-    spare_wanted: bool,
+    spare_requested: bool,
 }
 
 #[derive(Debug)]
@@ -109,21 +109,21 @@ impl Log {
             .next_multiple_of(SEGMENT_HEADER_BYTES);
         let mut listing = Listing::of(dir.path())?;
         check_unique(&listing.segments)?;
-        let run = listing.segments.split_off(run_start(&listing.segments));
+        let run = listing.segments.split_off(last_run_start(&listing.segments));
         let mut retired: Vec<PathBuf> = listing.segments.into_iter().map(|s| s.2).collect();
 
-        let Found { bounds, spans, mut segments, repaired } = recover::read(&dir, run, reaches)?;
+        let FoundLog { bounds, spans, mut segments, repaired } = recover::read(&dir, run, reaches)?;
         for path in &listing.temporaries {
             super::spares::remove_unused(path);
         }
-        guard::put(dir.path());
+        guard::write(dir.path());
         dir.sync()?;
         if let Some(repaired) = &repaired {
             tracing::warn!("{repaired}");
         }
         let last = match segments.pop() {
             Some(last) => last,
-            None => begin_segment(&dir, identity, 1, 0, &bounds, None, segment_bytes)?,
+            None => create_segment(&dir, identity, 1, 0, &bounds, None, segment_bytes)?,
         };
         let identity = last.header.identity;
         let current = Segment::new(last, fsync);
@@ -135,7 +135,7 @@ impl Log {
                 last_index: s.last_index,
             })
             .collect();
-        retired.extend(drain_below(&mut sealed, bounds.start.index));
+        retired.extend(drain_up_to(&mut sealed, bounds.start.index));
         let spares = Spares::start(dir.clone(), segment_bytes, listing.spares, retired)?;
         let log = Log {
             identity,
@@ -173,7 +173,7 @@ impl Log {
             let Some(new) = new.filter(|new| new != path) else { continue };
             fs::rename(&*path, &new).map_err(|e| LogError::io("rename", path, e))?;
             *path = new;
-            self.dir.step(CrashPoint::SegmentNamed);
+            self.dir.crash_point(CrashPoint::SegmentNamed);
             self.dir.sync()?;
         }
         self.publish_segments();
@@ -199,7 +199,7 @@ impl Log {
     /// as a log directory. Used where etcd would look for its own log when kvorum's log is
     /// elsewhere. Only logs a warning on failure.
     pub fn guard(dir: &Path) {
-        guard::put(dir);
+        guard::write(dir);
     }
 
     /// Whether the directory `dir` is protected from etcd.
@@ -207,20 +207,20 @@ impl Log {
         dir.join(guard::GUARD).exists()
     }
 
-    fn check(&self) -> Result<(), LogError> {
+    fn check_poison(&self) -> Result<(), LogError> {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
     fn publish_segments(&self) {
         let sealed = self.sealed.iter().map(|sealed| sealed.open.clone());
-        *self.open_segments.lock() = sealed.chain([self.current.open()]).collect();
+        *self.open_segments.lock() = sealed.chain([self.current.to_open_segment()]).collect();
     }
 
-    fn want_spare(&self) {
+    fn request_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
         // A segment that has grown for a large write can have any size, but a spare consists of whole pages.
-        self.spares.want(log_bytes.next_multiple_of(SEGMENT_HEADER_BYTES));
+        self.spares.request(log_bytes.next_multiple_of(SEGMENT_HEADER_BYTES));
     }
 
     /// Recycles segments that were removed from `sealed`.
@@ -247,7 +247,7 @@ impl Log {
     /// Writes the batch, and syncs it if `syncs` is true. After an error, the log cannot be used
     /// any more.
     fn write(&mut self, syncs: bool) -> Result<SyncStats, LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.write_batch(syncs).inspect_err(|error| self.poison = Some(error.clone()))
     }
 
@@ -274,18 +274,18 @@ impl Log {
             .file
             .write_all_at(batch, offset)
             .map_err(|e| LogError::io("write", &self.current.path, e))?;
-        self.dir.step(CrashPoint::BatchWritten);
+        self.dir.crash_point(CrashPoint::BatchWritten);
         let write_duration = began.elapsed();
         let began = Instant::now();
         if syncs {
             self.dir.sync_file(&self.current.file, &self.current.path)?;
-            self.dir.step(CrashPoint::BatchSynced);
+            self.dir.crash_point(CrashPoint::BatchSynced);
         }
         let fsync_duration = began.elapsed();
 
-        if end > capacity / 2 && !self.current.spare_wanted {
-            self.current.spare_wanted = true;
-            self.want_spare();
+        if end > capacity / 2 && !self.current.spare_requested {
+            self.current.spare_requested = true;
+            self.request_spare();
         }
         self.current.end = end;
         self.current.capacity = capacity.max(end);
@@ -305,10 +305,10 @@ impl Log {
     fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.spares.take();
         if spare.is_none() {
-            self.want_spare();
+            self.request_spare();
         }
         let Segment { sequence, end, .. } = self.current;
-        let next = begin_segment(
+        let next = create_segment(
             &self.dir,
             self.identity,
             sequence + 1,
@@ -318,9 +318,9 @@ impl Log {
             self.segment_bytes,
         )?;
         let next = Segment::new(next, self.dir.fsync());
-        let before = std::mem::replace(&mut self.current, next);
-        let Segment { ref path, ref file, sequence, salt, end: offset, last_index, .. } = before;
-        self.sealed.push_back(Sealed { open: before.open(), sequence, last_index });
+        let previous = std::mem::replace(&mut self.current, next);
+        let Segment { ref path, ref file, sequence, salt, end: offset, last_index, .. } = previous;
+        self.sealed.push_back(Sealed { open: previous.to_open_segment(), sequence, last_index });
         self.publish_segments();
         // From now on, the log is incomplete without the next segment.
         file.write_all_at(&continuation(RecordPosition { salt, sequence, offset }), offset)
@@ -335,7 +335,7 @@ impl LogStore for Log {
         entries: &[Entry],
         hard_state: Option<HardState>,
     ) -> Result<AppendReceipt, LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.appended.check_append(entries)?;
         if !entries.is_empty() || hard_state.is_some() {
             self.push(hard_state, None, false, entries)?;
@@ -351,25 +351,25 @@ impl LogStore for Log {
     }
 
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         if self.appended.check_truncate(to)? {
             self.push(None, Some(to), false, &[])?;
             self.write(true)?;
             self.spans.remove_up_to(to.index);
-            let segments = drain_below(&mut self.sealed, to.index);
+            let segments = drain_up_to(&mut self.sealed, to.index);
             self.retire(segments);
         }
         Ok(())
     }
 
     fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.appended.check_install(start)?;
         self.push(Some(hard_state), Some(start), true, &[])?;
         self.write(true)?;
         self.current.last_index = 0;
         self.spans = Spans::default();
-        let segments = drain_below(&mut self.sealed, u64::MAX);
+        let segments = drain_up_to(&mut self.sealed, u64::MAX);
         self.retire(segments);
         Ok(())
     }
@@ -395,7 +395,7 @@ impl LogStore for Log {
     }
 
     fn attest(&mut self) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         let Segment { end, capacity, synced, .. } = self.current;
         // If it does not fit, the next write starts a new segment, whose header contains the same
         // proof.
@@ -407,7 +407,7 @@ impl LogStore for Log {
     }
 
     fn close(&mut self) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.write(true)?;
         // This record does not have to be synced, but one more sync at shutdown does no harm.
         self.push(None, None, false, &[])?;
@@ -417,7 +417,7 @@ impl LogStore for Log {
 }
 
 impl Segment {
-    fn open(&self) -> OpenSegment {
+    fn to_open_segment(&self) -> OpenSegment {
         OpenSegment { path: self.path.clone(), file: Arc::clone(&self.file), bytes: self.capacity }
     }
 
@@ -432,7 +432,7 @@ impl Segment {
             // Without fsync, only the header counts as synced.
             synced: if fsync { found.end } else { SEGMENT_HEADER_BYTES },
             last_index: found.last_index,
-            spare_wanted: false,
+            spare_requested: false,
         }
     }
 }
@@ -453,7 +453,7 @@ fn check_unique(segments: &[(u64, u64, PathBuf)]) -> Result<(), LogError> {
 }
 
 /// The start of the last run of consecutive sequence numbers.
-fn run_start(segments: &[(u64, u64, PathBuf)]) -> usize {
+fn last_run_start(segments: &[(u64, u64, PathBuf)]) -> usize {
     let gap = segments
         .iter()
         .zip(segments.iter().skip(1))
@@ -462,7 +462,7 @@ fn run_start(segments: &[(u64, u64, PathBuf)]) -> usize {
 }
 
 /// Removes the oldest segments that contain no entry after `index`.
-fn drain_below(sealed: &mut VecDeque<Sealed>, index: u64) -> Vec<PathBuf> {
+fn drain_up_to(sealed: &mut VecDeque<Sealed>, index: u64) -> Vec<PathBuf> {
     let count = sealed.iter().take_while(|segment| segment.last_index <= index).count();
     sealed.drain(..count).map(|segment| segment.open.path).collect()
 }
@@ -478,7 +478,7 @@ fn new_salt(dir: &Path) -> Result<u64, LogError> {
 /// The log has the `bounds`, and the previous segment ends at `previous_end`. On return, the
 /// header, the zeros and the file name are on disk. The segment's name does not exist before that,
 /// so a crash never leaves a segment without a valid header.
-fn begin_segment(
+fn create_segment(
     dir: &Directory,
     identity: Identity,
     sequence: u64,
@@ -487,7 +487,7 @@ fn begin_segment(
     spare: Option<PathBuf>,
     segment_bytes: u64,
 ) -> Result<FoundSegment, LogError> {
-    let (unnamed, file, file_bytes, written_bytes) = match spare {
+    let (temporary, file, file_bytes, written_bytes) = match spare {
         Some(path) => {
             let file = OpenOptions::new()
                 .read(true)
@@ -518,13 +518,13 @@ fn begin_segment(
     let header_page = header.encode();
     let zeros = vec![0; (written_bytes as usize).saturating_sub(header_page.len())];
     let page = [header_page, zeros].concat();
-    file.write_all_at(&page, 0).map_err(|e| LogError::io("write", &unnamed, e))?;
-    dir.step(CrashPoint::HeaderWritten);
-    dir.sync_file(&file, &unnamed)?;
-    dir.step(CrashPoint::HeaderSynced);
+    file.write_all_at(&page, 0).map_err(|e| LogError::io("write", &temporary, e))?;
+    dir.crash_point(CrashPoint::HeaderWritten);
+    dir.sync_file(&file, &temporary)?;
+    dir.crash_point(CrashPoint::HeaderSynced);
     let path = dir.segment(sequence, bounds.next_index);
-    fs::rename(&unnamed, &path).map_err(|e| LogError::io("rename", &unnamed, e))?;
-    dir.step(CrashPoint::SegmentNamed);
+    fs::rename(&temporary, &path).map_err(|e| LogError::io("rename", &temporary, e))?;
+    dir.crash_point(CrashPoint::SegmentNamed);
     dir.sync()?;
     Ok(FoundSegment { path, header, file, file_bytes, end: SEGMENT_HEADER_BYTES, last_index: 0 })
 }

@@ -73,7 +73,7 @@ impl<L: LogStore> FaultyLog<L> {
         self.fault = Some(fault);
     }
 
-    fn check(&self) -> Result<(), LogError> {
+    fn check_poison(&self) -> Result<(), LogError> {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
@@ -83,7 +83,7 @@ impl<L: LogStore> FaultyLog<L> {
         Err(error)
     }
 
-    fn hand_on(&mut self, records: usize) -> Result<(), LogError> {
+    fn forward_to_inner(&mut self, records: usize) -> Result<(), LogError> {
         let records = records.min(self.waiting.len());
         for (entries, hard_state) in self.waiting.drain(..records) {
             self.inner.append(&entries, hard_state)?;
@@ -98,7 +98,7 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
         entries: &[Entry],
         hard_state: Option<HardState>,
     ) -> Result<AppendReceipt, LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.bounds.check_append(entries)?;
         if !entries.is_empty() || hard_state.is_some() {
             self.bounds.advance(hard_state, None, false, entries);
@@ -113,7 +113,7 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
     }
 
     fn sync(&mut self) -> Result<SyncStats, LogError> {
-        self.check()?;
+        self.check_poison()?;
         if self.waiting.is_empty() {
             return Ok(SyncStats::default());
         }
@@ -121,17 +121,17 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
         if let Some(Fault::Sync { nth, kept }) = self.fault
             && nth == self.syncs
         {
-            self.hand_on(kept)?;
+            self.forward_to_inner(kept)?;
             self.inner.sync()?;
             return self.fail("sync");
         }
-        self.hand_on(usize::MAX)?;
+        self.forward_to_inner(usize::MAX)?;
         self.waiting_bytes = 0;
         self.inner.sync()
     }
 
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         if !self.bounds.check_truncate(to)? {
             return Ok(());
         }
@@ -145,7 +145,7 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
     }
 
     fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
-        self.check()?;
+        self.check_poison()?;
         self.bounds.check_install(start)?;
         self.installs += 1;
         if self.fault == Some(Fault::Install { nth: self.installs }) {

@@ -183,10 +183,10 @@ pub(super) struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Decodes the header at `place`; `None` if it is invalid.
+    /// Decodes the header at `position`; `None` if it is invalid.
     pub(super) fn decode(
         bytes: &[u8; RECORD_HEADER],
-        place: RecordPosition,
+        position: RecordPosition,
     ) -> Option<RecordHeader> {
         let mut rest = bytes.as_slice();
         let word = rest.try_get_u32_le().ok()?;
@@ -197,7 +197,7 @@ impl RecordHeader {
         let synced = rest.try_get_u64_le().ok()?;
         let payload_checksum = rest.try_get_u32_le().ok()?;
         let checksum = rest.try_get_u32_le().ok()?;
-        (checksum == header_checksum(bytes, place)).then_some(RecordHeader {
+        (checksum == header_checksum(bytes, position)).then_some(RecordHeader {
             flags: word & FLAGS,
             payload_bytes,
             synced,
@@ -259,31 +259,31 @@ impl RecordHeader {
 
 const HAS_HEADER: &str = "a record begins with its header";
 
-/// The marker written after the last record of a segment, at `place`, once the next segment is on
+/// The marker written after the last record of a segment, at `position`, once the next segment is on
 /// disk. It includes the zeros that mark the end.
-pub(super) fn continuation(place: RecordPosition) -> [u8; 2 * RECORD_HEADER] {
+pub(super) fn continuation(position: RecordPosition) -> [u8; 2 * RECORD_HEADER] {
     let mut bytes = [0; 2 * RECORD_HEADER];
     let header = bytes.first_chunk_mut::<RECORD_HEADER>().must(HAS_HEADER);
     let mut fields = header.as_mut_slice();
     fields.put_u32_le(RECORD_MAGIC | CONTINUES);
     fields.put_u32_le(0);
-    fields.put_u64_le(place.offset);
+    fields.put_u64_le(position.offset);
     fields.put_u32_le(crc32c::crc32c(&[]));
-    complete_header(header, place);
+    complete_header(header, position);
     bytes
 }
 
 /// Writes the checksum into an otherwise complete header.
-fn complete_header(header: &mut [u8; RECORD_HEADER], place: RecordPosition) {
-    let checksum = header_checksum(header, place);
+fn complete_header(header: &mut [u8; RECORD_HEADER], position: RecordPosition) {
+    let checksum = header_checksum(header, position);
     header[RECORD_HEADER - 4..].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// The checksum of the header's position and of the header without its last four bytes.
-fn header_checksum(bytes: &[u8; RECORD_HEADER], place: RecordPosition) -> u32 {
-    let mut checksum = crc32c::crc32c(&place.salt.to_le_bytes());
-    checksum = crc32c::crc32c_append(checksum, &place.sequence.to_le_bytes());
-    checksum = crc32c::crc32c_append(checksum, &place.offset.to_le_bytes());
+fn header_checksum(bytes: &[u8; RECORD_HEADER], position: RecordPosition) -> u32 {
+    let mut checksum = crc32c::crc32c(&position.salt.to_le_bytes());
+    checksum = crc32c::crc32c_append(checksum, &position.sequence.to_le_bytes());
+    checksum = crc32c::crc32c_append(checksum, &position.offset.to_le_bytes());
     crc32c::crc32c_append(checksum, &bytes[..RECORD_HEADER - 4])
 }
 
@@ -377,14 +377,14 @@ impl Batch {
         Ok(())
     }
 
-    /// Completes the headers and returns the bytes to write at `place`, followed by `zeros` zero
+    /// Completes the headers and returns the bytes to write at `position`, followed by `zeros` zero
     /// bytes.
-    pub(super) fn seal(&mut self, place: RecordPosition, synced: u64, zeros: usize) -> &[u8] {
-        let mut offset = place.offset;
+    pub(super) fn seal(&mut self, position: RecordPosition, synced: u64, zeros: usize) -> &[u8] {
+        let mut offset = position.offset;
         let mut rest = self.bytes.as_mut_slice();
         while let Some((header, tail)) = rest.split_first_chunk_mut::<RECORD_HEADER>() {
             header[8..16].copy_from_slice(&synced.to_le_bytes());
-            complete_header(header, RecordPosition { offset, ..place });
+            complete_header(header, RecordPosition { offset, ..position });
             let length = (&header[4..8]).get_u32_le() as usize;
             offset += (RECORD_HEADER + length) as u64;
             rest = tail.get_mut(length..).must("a batch has the payload of each record");

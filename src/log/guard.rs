@@ -21,15 +21,15 @@ use crate::os::files;
 /// The name of the file. etcd looks for the suffix `.wal`.
 pub(super) const GUARD: &str = "kvorum.wal";
 /// How the text begins and ends, in every version.
-const COMPLETE: (&[u8], &[u8]) = (b"This directory holds the raft log of", b".\n");
+const TEXT_PREFIX_AND_SUFFIX: (&[u8], &[u8]) = (b"This directory holds the raft log of", b".\n");
 /// The content of the file.
 const TEXT: &str = "This directory holds the raft log of a kvorum member, or is reserved for it.\n\
      It does not belong to etcd. An etcd that is started here exits because of this file.\n\
      Without this file, etcd would delete the directory and all acknowledged data in it.\n";
 
 /// Writes the file, and creates the directory if necessary. Logs a warning on failure.
-pub(super) fn put(dir: &Path) {
-    if let Err(error) = try_to_put(dir) {
+pub(super) fn write(dir: &Path) {
+    if let Err(error) = try_write(dir) {
         let dir = dir.display();
         tracing::warn!(
             %error,
@@ -39,11 +39,11 @@ pub(super) fn put(dir: &Path) {
     }
 }
 
-fn try_to_put(dir: &Path) -> io::Result<()> {
+fn try_write(dir: &Path) -> io::Result<()> {
     let path = dir.join(GUARD);
     // An incomplete file, left by a full disk, also protects the directory, but is rewritten to
     // complete its text.
-    let (start, end) = COMPLETE;
+    let (start, end) = TEXT_PREFIX_AND_SUFFIX;
     if fs::read(&path).is_ok_and(|text| text.starts_with(start) && text.ends_with(end)) {
         return Ok(());
     }

@@ -70,7 +70,7 @@ const READ_BYTES: usize = 1 << 20;
 const SCAN_BLOCK_BYTES: usize = 4096;
 
 /// The content of a log. There are no segments if it is new.
-pub(super) struct Found {
+pub(super) struct FoundLog {
     pub(super) bounds: Bounds,
     pub(super) spans: Vec<Span>,
     /// Oldest first. The log continues in the last one.
@@ -100,7 +100,7 @@ pub(super) fn read(
     dir: &Directory,
     segments: Vec<(u64, u64, PathBuf)>,
     reaches: u64,
-) -> Result<Found, LogError> {
+) -> Result<FoundLog, LogError> {
     let mut readers = Vec::new();
     for (sequence, first_index, path) in segments {
         readers.push(Reader::open(path, sequence, first_index)?);
@@ -118,7 +118,7 @@ pub(super) fn read(
             return Err(reader.damaged(0, "the segment does not continue the previous one"));
         }
         let mut last_index = 0;
-        let mut claimed = SEGMENT_HEADER_BYTES;
+        let mut known_synced = SEGMENT_HEADER_BYTES;
         let mut offset = SEGMENT_HEADER_BYTES;
         let sealed_end = ends.next();
         loop {
@@ -141,11 +141,11 @@ pub(super) fn read(
                 found.iter_mut().for_each(|segment| segment.last_index = 0);
             }
             last_index = last_index.max(record.entries.last().map_or(0, |entry| entry.index));
-            if let Err(error) = bounds.follow(&record) {
+            if let Err(error) = bounds.check_and_advance(&record) {
                 return Err(reader.damaged(offset, &format!("record out of order: {error}")));
             }
             spans.add(&record, reader.header.sequence, offset, &bounds);
-            claimed = header.synced;
+            known_synced = header.synced;
             offset += RECORD_HEADER_BYTES + u64::from(header.payload_bytes);
         }
         match sealed_end {
@@ -169,7 +169,7 @@ pub(super) fn read(
             None => repaired = reader.check_tail(dir, offset, reaches != REACHES_UNKNOWN)?,
         }
         if sealed_end.is_none() && dir.fsync() {
-            reader.rewrite(claimed, offset)?;
+            reader.rewrite(known_synced, offset)?;
         }
         // This sync is for the writes of an earlier process, which was killed before they reached
         // the disk, or ran without fsync.
@@ -189,7 +189,7 @@ pub(super) fn read(
             sequence: found.first().map_or(0, |s| s.header.sequence.saturating_sub(1)),
         });
     };
-    Ok(Found { bounds, spans, segments: found, repaired })
+    Ok(FoundLog { bounds, spans, segments: found, repaired })
 }
 
 /// Reads the entries of a span from its segment, which is at `path` and open as `file`.
@@ -218,7 +218,7 @@ struct Reader {
     file: File,
     file_bytes: u64,
     window: Vec<u8>,
-    window_at: u64,
+    window_offset: u64,
 }
 
 impl Reader {
@@ -249,14 +249,14 @@ impl Reader {
                 return Err(damaged(&path, 0, "wrong header checksum"));
             }
         };
-        Ok(Reader { path, header, file, file_bytes, window: Vec::new(), window_at: 0 })
+        Ok(Reader { path, header, file, file_bytes, window: Vec::new(), window_offset: 0 })
     }
 
     fn damaged(&self, offset: u64, what: &str) -> LogError {
         damaged(&self.path, offset, what)
     }
 
-    fn place(&self, offset: u64) -> RecordPosition {
+    fn position(&self, offset: u64) -> RecordPosition {
         RecordPosition { salt: self.header.salt, sequence: self.header.sequence, offset }
     }
 
@@ -264,11 +264,11 @@ impl Reader {
     fn bytes(&mut self, offset: u64, wanted: usize) -> Result<&[u8], LogError> {
         let left = usize::try_from(self.file_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);
-        let have = offset
-            .checked_sub(self.window_at)
+        let buffered = offset
+            .checked_sub(self.window_offset)
             .and_then(|skip| self.window.len().checked_sub(usize::try_from(skip).ok()?))
             .unwrap_or(0);
-        if have < wanted {
+        if buffered < wanted {
             let len = wanted.max(READ_BYTES).min(left);
             if len > self.window.len() {
                 // `resize` would write each byte alone in a build without optimization.
@@ -278,19 +278,19 @@ impl Reader {
             self.file
                 .read_exact_at(&mut self.window, offset)
                 .map_err(|e| LogError::io("read", &self.path, e))?;
-            self.window_at = offset;
+            self.window_offset = offset;
         }
-        let skip = usize::try_from(offset.saturating_sub(self.window_at)).unwrap_or(usize::MAX);
+        let skip = usize::try_from(offset.saturating_sub(self.window_offset)).unwrap_or(usize::MAX);
         Ok(self.window.get(skip..).unwrap_or_default())
     }
 
     /// The record at `offset`, if it is valid.
     fn record(&mut self, offset: u64) -> Result<Option<(RecordHeader, Bytes)>, LogError> {
-        let place = self.place(offset);
+        let position = self.position(offset);
         let Some(header) = self
             .bytes(offset, RECORD_HEADER)?
             .first_chunk()
-            .and_then(|bytes| RecordHeader::decode(bytes, place))
+            .and_then(|bytes| RecordHeader::decode(bytes, position))
         else {
             return Ok(None);
         };
@@ -317,47 +317,47 @@ impl Reader {
         &mut self,
         dir: &Directory,
         end: u64,
-        cuts: bool,
+        may_repair: bool,
     ) -> Result<Option<String>, LogError> {
-        let terminated =
+        let ends_with_zeros =
             self.bytes(end, RECORD_HEADER)?.iter().take(RECORD_HEADER).all(|&byte| byte == 0);
-        let mut remains = !terminated;
+        let mut has_torn_data = !ends_with_zeros;
         let mut offset = end;
         while offset + RECORD_HEADER_BYTES <= self.file_bytes {
-            let place = self.place(0);
+            let position = self.position(0);
             let window = self.bytes(offset, RECORD_HEADER)?;
             let starts = (window.len() + 1).saturating_sub(RECORD_HEADER);
-            let mut claim = 0;
+            let mut max_synced = 0;
             for block in (0..starts).step_by(SCAN_BLOCK_BYTES) {
                 let stop = block + SCAN_BLOCK_BYTES;
                 if window.get(block..stop) == Some(&[0; SCAN_BLOCK_BYTES]) {
                     continue;
                 }
                 for at in (block..stop.min(starts)).step_by(RECORD_ALIGN_BYTES) {
-                    let place = RecordPosition { offset: offset + at as u64, ..place };
+                    let position = RecordPosition { offset: offset + at as u64, ..position };
                     let bytes = window.get(at..).and_then(|rest| rest.first_chunk());
-                    if let Some(header) = bytes.and_then(|b| RecordHeader::decode(b, place)) {
-                        remains = true;
-                        claim = claim.max(header.synced);
+                    if let Some(header) = bytes.and_then(|b| RecordHeader::decode(b, position)) {
+                        has_torn_data = true;
+                        max_synced = max_synced.max(header.synced);
                     }
                 }
             }
-            if claim > end {
+            if max_synced > end {
                 return Err(
                     self.damaged(end, "invalid record, but later ones prove that it was synced")
                 );
             }
             offset += starts.next_multiple_of(RECORD_ALIGN_BYTES) as u64;
         }
-        if !remains {
+        if !has_torn_data {
             return Ok(None);
         }
-        if !cuts {
+        if !may_repair {
             let what = "the last write is incomplete or damaged; the checkpoint, which could tell \
                         which, is damaged too";
             return Err(self.damaged(end, what));
         }
-        self.cut(end)?;
+        self.zero_from(end)?;
         dir.sync_file(&self.file, &self.path)?;
         Ok(Some(format!(
             "removed an incomplete write at byte {end} of the raft log {}; no acknowledged write \
@@ -385,7 +385,7 @@ impl Reader {
     }
 
     /// Overwrites everything from `offset` on with zeros.
-    fn cut(&mut self, mut offset: u64) -> Result<(), LogError> {
+    fn zero_from(&mut self, mut offset: u64) -> Result<(), LogError> {
         self.window.clear();
         let zeros = vec![0; READ_BYTES];
         while offset < self.file_bytes {

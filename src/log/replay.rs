@@ -81,7 +81,7 @@ impl Bounds {
     }
 
     /// Updates the bounds with a record. Returns an error if it cannot follow the earlier ones.
-    pub(super) fn follow(&mut self, record: &Record) -> Result<(), LogError> {
+    pub(super) fn check_and_advance(&mut self, record: &Record) -> Result<(), LogError> {
         let Record { hard_state, start, resets, ref entries } = *record;
         match start {
             Some(start) if resets => self.check_install(start)?,
@@ -127,15 +127,16 @@ impl Replay {
 
     /// Applies one record. Returns an error if it cannot follow the earlier ones.
     pub(super) fn apply(&mut self, record: Record) -> Result<(), LogError> {
-        self.bounds.follow(&record)?;
+        self.bounds.check_and_advance(&record)?;
         if record.resets {
             self.entries.clear();
         }
-        let before =
+        let count_before =
             |entries: &[Entry], index| entries.partition_point(|entry| entry.index < index);
-        self.entries.drain(..before(&self.entries, self.bounds.start.index.saturating_add(1)));
+        self.entries
+            .drain(..count_before(&self.entries, self.bounds.start.index.saturating_add(1)));
         if let Some(first) = record.entries.first() {
-            self.entries.truncate(before(&self.entries, first.index));
+            self.entries.truncate(count_before(&self.entries, first.index));
         }
         self.entries.extend(record.entries);
         Ok(())

@@ -44,15 +44,15 @@ pub(crate) struct Salvaged {
 /// A file cannot be opened, or has a later format.
 pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> {
     let segments = Listing::of(dir)?.segments;
-    let Some(mut expected) = segments.first().map(|(sequence, ..)| *sequence) else {
+    let Some(mut expected_sequence) = segments.first().map(|(sequence, ..)| *sequence) else {
         return Ok(None);
     };
     let (mut log, mut is_continued) = (Salvaged::default(), true);
     for (sequence, first_index, path) in segments {
-        log.lacks_end |= sequence != expected;
+        log.lacks_end |= sequence != expected_sequence;
         log.last_index = first_index.saturating_sub(1);
-        expected = sequence + 1;
-        let bytes = readable(&path).map_err(|error| LogError::io("read", &path, error))?;
+        expected_sequence = sequence + 1;
+        let bytes = read_lossy(&path).map_err(|error| LogError::io("read", &path, error))?;
         match SegmentHeader::decode(&bytes) {
             Ok(header) => {
                 log.identity = Some(header.identity);
@@ -76,7 +76,7 @@ pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> 
 }
 
 /// The content of a file, with zeros for the sectors that cannot be read.
-fn readable(path: &Path) -> std::io::Result<Vec<u8>> {
+fn read_lossy(path: &Path) -> std::io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let mut bytes = vec![0; file.metadata()?.len() as usize];
     if file.read_exact_at(&mut bytes, 0).is_err() {
@@ -101,8 +101,8 @@ impl Salvaged {
                 RecordHeader::decode(header, RecordPosition { salt, sequence, offset })
             else {
                 invalid_at.get_or_insert(offset);
-                let is_empty = rest.starts_with(&[0; SECTOR_BYTES]) && *header == [0; 24];
-                at += if is_empty { SECTOR_BYTES } else { RECORD_ALIGN_BYTES };
+                let is_zeroed = rest.starts_with(&[0; SECTOR_BYTES]) && *header == [0; 24];
+                at += if is_zeroed { SECTOR_BYTES } else { RECORD_ALIGN_BYTES };
                 continue;
             };
             self.lacks_end |=
@@ -110,7 +110,8 @@ impl Salvaged {
             if header.continues() {
                 return true;
             }
-            let payload = rest.get(..header.payload_bytes as usize).filter(|it| header.matches(it));
+            let payload =
+                rest.get(..header.payload_bytes as usize).filter(|payload| header.matches(payload));
             match payload.and_then(|payload| header.record(Bytes::copy_from_slice(payload))) {
                 Some(record) => self.add(record, from),
                 None => drop(invalid_at.get_or_insert(offset)),
@@ -132,12 +133,12 @@ impl Salvaged {
             let is_other_term =
                 self.entries.values().next_back().is_some_and(|old| old.term != first.term);
             // A lost record may have replaced the entries that were not committed.
-            let kept = if self.lacks_end && is_other_term {
+            let discard_from = if self.lacks_end && is_other_term {
                 self.commit.saturating_add(1)
             } else {
                 u64::MAX
             };
-            self.entries.split_off(&first.index.min(kept));
+            self.entries.split_off(&first.index.min(discard_from));
             self.first_index.get_or_insert(first.index);
             (self.last_index, self.lacks_end) = (last.index, false);
         }

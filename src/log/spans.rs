@@ -53,12 +53,12 @@ impl Span {
 pub(super) struct Spans {
     spans: VecDeque<Span>,
     /// Whether the next entries can continue the last span. They cannot if a part of it was replaced.
-    is_open: bool,
+    can_extend_last: bool,
 }
 
 impl Spans {
     pub(super) fn new(spans: Vec<Span>) -> Spans {
-        Spans { spans: spans.into(), is_open: false }
+        Spans { spans: spans.into(), can_extend_last: false }
     }
 
     /// Adds the record at `offset` in the segment `sequence`. The log has `bounds` after that record.
@@ -84,7 +84,7 @@ impl Spans {
     pub(super) fn push(&mut self, new: Span) {
         self.remove_from(new.first_index);
         let continued = self.spans.back_mut().filter(|span| {
-            self.is_open
+            self.can_extend_last
                 && (span.sequence, span.last.term) == (new.sequence, new.last.term)
                 && span.weight() < SPAN_BYTES
         });
@@ -92,7 +92,7 @@ impl Spans {
             Some(span) => (span.last, span.bytes) = (new.last, span.bytes + new.bytes),
             None => self.spans.push_back(new),
         }
-        self.is_open = true;
+        self.can_extend_last = true;
     }
 
     /// The part of a span from the entry at `index` on.
@@ -104,7 +104,7 @@ impl Spans {
     /// Removes the entries from `index` on.
     fn remove_from(&mut self, index: u64) {
         while let Some(span) = self.spans.back_mut().filter(|span| span.last.index >= index) {
-            self.is_open = false;
+            self.can_extend_last = false;
             if span.first_index < index {
                 span.last.index = index - 1;
             } else {

@@ -34,7 +34,7 @@ pub(super) const SPARES_MAX: usize = 2;
 const FILL_CHUNK_BYTES: u64 = SYNC_EVERY_BYTES;
 /// A new spare is at most this many times as large as the log. So a small store takes little disk space, and its first
 /// writes do not share the disk with many zeros. Only spares of the full size are reused.
-const GROWTH: u64 = 3;
+const GROWTH_FACTOR: u64 = 3;
 
 /// No spare is created if the disk has less free space than this number of segments.
 const FREE_SEGMENTS_MIN: u64 = 4;
@@ -59,7 +59,7 @@ struct State {
     ready: Vec<PathBuf>,
     retired: Vec<PathBuf>,
     /// The size of the spare to create if none is ready.
-    wanted_bytes: Option<u64>,
+    requested_bytes: Option<u64>,
     busy: bool,
     stop: bool,
     /// The number for the name of the next spare.
@@ -107,9 +107,9 @@ impl Spares {
     }
 
     /// Requests a spare, which will be needed soon. `log_bytes` is the size of all segments so far.
-    pub(super) fn want(&self, log_bytes: u64) {
-        let bytes = log_bytes.saturating_mul(GROWTH).min(self.shared.segment_bytes);
-        self.shared.state.lock().wanted_bytes = Some(bytes);
+    pub(super) fn request(&self, log_bytes: u64) {
+        let bytes = log_bytes.saturating_mul(GROWTH_FACTOR).min(self.shared.segment_bytes);
+        self.shared.state.lock().requested_bytes = Some(bytes);
         self.shared.changed.notify_all();
     }
 
@@ -123,7 +123,7 @@ impl Spares {
     #[cfg(test)]
     pub(super) fn settle(&self) -> usize {
         let mut state = self.shared.state.lock();
-        while state.busy || state.wanted_bytes.is_some() || !state.retired.is_empty() {
+        while state.busy || state.requested_bytes.is_some() || !state.retired.is_empty() {
             self.shared.changed.wait(&mut state);
         }
         state.ready.len()
@@ -190,7 +190,7 @@ impl SparesState {
                 state.busy = true;
                 return Some(Job::Recycle(std::mem::take(&mut state.retired)));
             }
-            if let Some(bytes) = state.wanted_bytes.take()
+            if let Some(bytes) = state.requested_bytes.take()
                 && state.ready.is_empty()
             {
                 state.busy = true;
@@ -205,13 +205,13 @@ impl SparesState {
 
     /// Renames the segments that can be reused, and removes the others.
     fn recycle(&self, segments: Vec<PathBuf>) -> Result<(), LogError> {
-        let (mut renamed, mut useless) = (Vec::new(), Vec::new());
+        let (mut renamed, mut to_free) = (Vec::new(), Vec::new());
         for segment in segments {
-            let size = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
+            let metadata = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
             let number = {
                 let mut state = self.state.lock();
-                let room = state.ready.len() + renamed.len() < SPARES_MAX;
-                (room && size.len() == self.segment_bytes).then(|| {
+                let has_room = state.ready.len() + renamed.len() < SPARES_MAX;
+                (has_room && metadata.len() == self.segment_bytes).then(|| {
                     state.next_number += 1;
                     state.next_number - 1
                 })
@@ -222,9 +222,9 @@ impl SparesState {
                 renamed.push(spare);
             } else {
                 let unlinked = large_file::unlink(&segment);
-                useless.push(unlinked.map_err(|e| LogError::io("remove", &segment, e))?);
+                to_free.push(unlinked.map_err(|e| LogError::io("remove", &segment, e))?);
             }
-            self.dir.step(CrashPoint::SegmentGone);
+            self.dir.crash_point(CrashPoint::SegmentGone);
         }
         self.dir.sync()?;
         self.state.lock().ready.append(&mut renamed);
@@ -232,7 +232,7 @@ impl SparesState {
         // back, and the segment would then be shorter than before. `give_back` syncs, so it is
         // skipped without fsync; dropping the file then frees the space.
         if self.dir.fsync() {
-            useless.into_iter().for_each(Unlinked::give_back);
+            to_free.into_iter().for_each(Unlinked::give_back);
         }
         Ok(())
     }
@@ -241,20 +241,20 @@ impl SparesState {
     fn fill(&self, number: u64, bytes: u64) -> Result<(), LogError> {
         let temporary = self.dir.temporary(&format!("spare-{number:016x}"));
         let spare = self.dir.spare(number);
-        let made = self.write_zeros(&temporary, bytes).and_then(|whole| {
-            if whole {
+        let created = self.write_zeros(&temporary, bytes).and_then(|is_complete| {
+            if is_complete {
                 fs::rename(&temporary, &spare)
                     .map_err(|e| LogError::io("rename", &temporary, e))?;
             }
-            Ok(whole)
+            Ok(is_complete)
         });
-        if matches!(made, Ok(true)) {
+        if matches!(created, Ok(true)) {
             self.state.lock().ready.push(spare);
         } else {
             // If it cannot be removed, the next start does that.
             let _ = fs::remove_file(&temporary);
         }
-        made.map(drop)
+        created.map(drop)
     }
 
     /// Returns `false` if the thread was stopped before the end.

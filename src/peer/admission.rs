@@ -32,14 +32,14 @@ pub(super) const CONFIRMATIONS_MAX: usize = 64;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member that refuses the connection is asked again. A starting member calls its peers
 /// shortly before it listens.
-const LISTENS_WITHIN: Duration = Duration::from_secs(1);
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
 /// Pause between these attempts.
-const PAUSE: Duration = Duration::from_millis(25);
+const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 
 impl Peers {
     /// Whether [`Peers::admit`] would succeed without asking anybody.
     pub fn is_admitted(&self, named: &Named, needs_proof: bool) -> bool {
-        !self.is_too_old(named) && (!needs_proof || self.shared.proofs.has(named))
+        !self.is_too_old(named) && (!needs_proof || self.shared.proofs.is_confirmed(named))
     }
 
     /// Checks the level of a caller and, if it `needs_proof`, that it is the member that it names.
@@ -51,9 +51,9 @@ impl Peers {
         if self.is_too_old(&named) {
             return Err(refusal::too_old(from));
         }
-        if needs_proof && !self.shared.proofs.has(&named) {
-            let turn = Arc::clone(&self.shared.confirmations).acquire_owned().await;
-            let confirmed = self.begin_confirmation(named, turn.ok());
+        if needs_proof && !self.shared.proofs.is_confirmed(&named) {
+            let permit = Arc::clone(&self.shared.confirmations).acquire_owned().await;
+            let confirmed = self.spawn_confirmation(named, permit.ok());
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
                 Status::permission_denied(format!(
                     "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
@@ -72,21 +72,21 @@ impl Peers {
     /// may have left its URLs by then.
     pub(super) fn confirm_early(&self, named: Named) {
         if named.proof.is_some()
-            && let Ok(turn) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
+            && let Ok(permit) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
         {
-            let _detached = self.begin_confirmation(named, Some(turn));
+            let _detached = self.spawn_confirmation(named, Some(permit));
         }
     }
 
     /// The task continues if the caller gives up first. Its result then serves the next attempt.
-    fn begin_confirmation(
+    fn spawn_confirmation(
         &self,
         named: Named,
-        turn: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> JoinHandle<Result<(), String>> {
         let (peers, limit) = (self.clone(), self.shared.timeouts.nested(CONFIRM_TIMEOUT));
         task::spawn(async move {
-            let _turn = turn;
+            let _permit = permit;
             let confirmed = timeout(limit, peers.confirm(&named)).await;
             confirmed.unwrap_or_else(|_| Err(format!("no answer within {limit:?}")))
         })
@@ -100,17 +100,17 @@ impl Peers {
     /// Has the member confirm the proof, and remembers it. The error says why it did not.
     async fn confirm(&self, named: &Named) -> Result<(), String> {
         // Another call may have had the same proof.
-        if self.shared.proofs.has(named) {
+        if self.shared.proofs.is_confirmed(named) {
             return Ok(());
         }
         let urls = self.urls_of(named.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
         loop {
-            match first_ok(urls.iter().map(|url| self.ask(url, named))).await {
+            match first_ok(urls.iter().map(|url| self.confirm_at(url, named))).await {
                 Ok(true) => break,
                 Ok(false) => return Err("that member does not confirm the call".to_owned()),
-                Err(error) if began.elapsed() >= LISTENS_WITHIN => return Err(error),
-                Err(_) => sleep(PAUSE).await,
+                Err(error) if began.elapsed() >= RETRY_WINDOW => return Err(error),
+                Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
         self.shared.proofs.add(named, |id| self.links.read().contains_key(&id));
@@ -136,31 +136,32 @@ impl Peers {
             }
             links.values().filter_map(|link| link.client(None)).collect()
         };
-        let asked = others.into_iter().map(|mut client| async move {
-            let answer = client.members(MembersRequest::default()).await;
-            let answer = answer.map_err(|status| status.to_string())?.into_inner();
-            let is_same_cluster = answer.cluster_id == self.shared.identity.cluster_id;
-            let member = answer.members.into_iter().find(|one| is_same_cluster && one.id == id);
+        let requests = others.into_iter().map(|mut client| async move {
+            let response = client.members(MembersRequest::default()).await;
+            let response = response.map_err(|status| status.to_string())?.into_inner();
+            let is_same_cluster = response.cluster_id == self.shared.identity.cluster_id;
+            let member =
+                response.members.into_iter().find(|member| is_same_cluster && member.id == id);
             member.map(|member| member.peer_urls).ok_or_else(String::new)
         });
-        first_ok(asked).await.ok()
+        first_ok(requests).await.ok()
     }
 
     /// Whether the member at this URL has made the call, or cannot tell because of its version.
-    async fn ask(&self, url: &str, named: &Named) -> Result<bool, String> {
+    async fn confirm_at(&self, url: &str, named: &Named) -> Result<bool, String> {
         let failed = |status: Status| format!("{url}: {}", refusal::reason(&status));
         let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
         let mut client = super::client(channel, self.shared.caller(named.from));
         let proof = named.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
         match client.confirm(ConfirmRequest { proof }).await {
-            Ok(answer) => Ok(answer.into_inner().is_own),
+            Ok(response) => Ok(response.into_inner().is_own),
             // Other servers and proxies return this code too.
             Err(status) if status.code() == Code::Unimplemented && named.proof.is_none() => {
-                let answer = client.members(MembersRequest::default()).await;
-                let answer = answer.map_err(failed)?.into_inner();
-                Ok(answer.cluster_id == named.cluster_id
-                    && answer.level == 0
-                    && protocol_of(&answer) >= *self.shared.protocol.borrow())
+                let response = client.members(MembersRequest::default()).await;
+                let response = response.map_err(failed)?.into_inner();
+                Ok(response.cluster_id == named.cluster_id
+                    && response.level == 0
+                    && protocol_of(&response) >= *self.shared.protocol.borrow())
             }
             Err(status) => Err(failed(status)),
         }

@@ -67,17 +67,17 @@ pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Stat
 }
 
 /// The level of the member that has sent this answer.
-pub(super) fn protocol_of(answer: &MembersResponse) -> ProtocolVersion {
-    match answer.level {
-        0 if answer.server_version.is_empty() => ProtocolVersion::FIRST,
+pub(super) fn protocol_of(response: &MembersResponse) -> ProtocolVersion {
+    match response.level {
+        0 if response.server_version.is_empty() => ProtocolVersion::FIRST,
         0 => ProtocolVersion::AUTH,
         protocol => ProtocolVersion(protocol),
     }
 }
 
 /// The member that has sent this answer to a call for the member `called`. An earlier kvorum does not say so.
-pub(crate) fn responder_of(answer: &MembersResponse, called: u64) -> u64 {
-    answer.responder.as_ref().map_or(called, |responder| responder.member_id)
+pub(crate) fn responder_of(response: &MembersResponse, called: u64) -> u64 {
+    response.responder.as_ref().map_or(called, |responder| responder.member_id)
 }
 
 /// The bytes of a [`Secret`].
@@ -109,14 +109,14 @@ impl Secret {
         let is_own = || {
             let (key, asking) = (self.0.as_ref()?, Named::read(request.metadata())?);
             let proof = request.get_ref().proof.as_ref().try_into().ok()?;
-            Some(key.verify(&signed(asking.cluster_id, asking.to, asking.from), proof))
+            Some(key.verify(&proof_message(asking.cluster_id, asking.to, asking.from), proof))
         };
         ConfirmResponse { is_own: is_own().unwrap_or(false) }
     }
 }
 
 /// What a proof signs.
-fn signed(cluster_id: u64, from: u64, to: u64) -> Vec<u8> {
+fn proof_message(cluster_id: u64, from: u64, to: u64) -> Vec<u8> {
     [cluster_id, from, to].map(u64::to_be_bytes).concat()
 }
 
@@ -137,7 +137,7 @@ impl Caller {
     pub fn new(identity: Identity, secret: &Secret, to: u64) -> Caller {
         let Identity { cluster_id, member_id } = identity;
         let proof = secret.0.as_ref().map(|key| {
-            let proof = key.sign(&[&signed(cluster_id, member_id, to)]);
+            let proof = key.sign(&[&proof_message(cluster_id, member_id, to)]);
             let mut proof = BinaryMetadataValue::from_bytes(&proof);
             proof.set_sensitive(true);
             proof

@@ -93,10 +93,10 @@ pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// `PENDING_BYTES_MAX`.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Pause between two attempts to connect to a peer.
-pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// Pause after the first attempt. It doubles up to [`RECONNECT_PAUSE`] until the first connection. The
+pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
+/// Pause after the first attempt. It doubles up to [`RECONNECT_BACKOFF`] until the first connection. The
 /// members of a new cluster start at about the same time, and wait for the last one.
-pub const FIRST_RECONNECT_PAUSE: Duration = Duration::from_millis(5);
+pub const FIRST_RECONNECT_BACKOFF: Duration = Duration::from_millis(5);
 /// Pause after the peer refused the connection. It will refuse again until an operator changes
 /// something.
 pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -291,15 +291,16 @@ impl Peers {
     /// What the peers answer to `Members`, unless they belong to another cluster.
     pub(crate) async fn ask_members(&self) -> Vec<MembersResponse> {
         let clients: Vec<_> = self.links.read().values().filter_map(|to| to.client(None)).collect();
-        let asked = clients.into_iter().map(|mut client| async move {
-            let answer = client.members(MembersRequest::default());
+        let requests = clients.into_iter().map(|mut client| async move {
+            let response = client.members(MembersRequest::default());
             let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
-            let answer = tokio::time::timeout(limit, answer).await.ok()?.ok()?;
-            let theirs = DirectoryIds::read(answer.metadata()).unwrap_or_default();
+            let response = tokio::time::timeout(limit, response).await.ok()?.ok()?;
+            let theirs = DirectoryIds::read(response.metadata()).unwrap_or_default();
             self.shared.directories.check(&theirs).ok()?;
-            Some(answer.into_inner()).filter(|of| of.cluster_id == self.shared.identity.cluster_id)
+            Some(response.into_inner())
+                .filter(|of| of.cluster_id == self.shared.identity.cluster_id)
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the

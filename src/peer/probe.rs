@@ -37,12 +37,12 @@ impl Peers {
             Ok(Err(status)) if status.source().is_none() => {
                 status.code() != Code::FailedPrecondition
             }
-            Ok(Err(status)) => is_tls_error(&status) || self.is_silent_without_tls(url).await,
+            Ok(Err(status)) => is_tls_error(&status) || self.times_out_without_tls(url).await,
         }
     }
 
     /// The TLS handshake with a paused process times out like a connection to a lost machine. Without TLS, the two differ.
-    async fn is_silent_without_tls(&self, url: &str) -> bool {
+    async fn times_out_without_tls(&self, url: &str) -> bool {
         let plain = url.replacen("https:", "http:", 1).replacen("unixs:", "unix:", 1);
         let Some(channel) = (self.shared.connector)(&plain).ok().filter(|_| plain != url) else {
             return false;
@@ -72,7 +72,7 @@ impl Peers {
         let mut client = PeerClient::new(channel);
         let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
         match timeout(limit, client.confirm(ConfirmRequest { proof: proof.clone() })).await {
-            Ok(Ok(answer)) if answer.get_ref().is_own => Ok(()),
+            Ok(Ok(response)) if response.get_ref().is_own => Ok(()),
             Ok(Ok(_)) => Err("another server answers there".to_owned()),
             Ok(Err(status)) => Err(super::refusal::reason(&status)),
             Err(_) => Err(format!("no answer within {limit:?}")),
@@ -86,8 +86,8 @@ impl Peers {
         }
         let (mut client, limit) =
             (self.client(voter)?, 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
-        let answer = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
-        Some(answer.into_inner().may_run)
+        let response = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
+        Some(response.into_inner().may_run)
     }
 }
 

@@ -62,7 +62,7 @@ impl Proofs {
     }
 
     /// Whether the caller has the proof that the member that it names has confirmed last.
-    pub(super) fn has(&self, named: &Named) -> bool {
+    pub(super) fn is_confirmed(&self, named: &Named) -> bool {
         let hashed = hashed(named);
         self.confirmed.lock().get(&named.from) == Some(&hashed)
     }
@@ -144,12 +144,13 @@ mod tests {
         first.store().unwrap();
         let second = open(false);
         assert_eq!(second.key, first.key);
-        assert_eq!(callers.map(|caller| second.has(&caller)), [false, true, false]);
-        assert!(!second.has(&named(2, Some(2))));
+        assert_eq!(callers.map(|caller| second.is_confirmed(&caller)), [false, true, false]);
+        assert!(!second.is_confirmed(&named(2, Some(2))));
 
         let path = dir.path().join(FILE_NAME);
         let intact = fs::read(&path).unwrap();
-        let is_fresh = |proofs: Proofs| proofs.key != first.key && !proofs.has(&callers[1]);
+        let is_fresh =
+            |proofs: Proofs| proofs.key != first.key && !proofs.is_confirmed(&callers[1]);
         assert!(is_fresh(open(true)) && is_fresh(open(false)));
         for at in 0..intact.len() {
             let mut flipped = intact.clone();

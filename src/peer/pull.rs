@@ -10,7 +10,7 @@
 //!
 //! The data is the same as in [`super::snapshot`], but sent in the other direction, and the
 //! protocol is simpler: a failed attempt leaves nothing behind, and the next one starts from the
-//! beginning, with this peer or another. Both sides detect within [`STALL_MAX`] that the other one
+//! beginning, with this peer or another. Both sides detect within [`STALL_TIMEOUT`] that the other one
 //! is gone. At most [`CHUNKS_IN_FLIGHT`] chunks wait at the responding member.
 
 use std::pin::Pin;
@@ -23,7 +23,7 @@ use tonic::Status;
 
 use super::refusal;
 use super::snapshot::{
-    CHUNKS_IN_FLIGHT, HasRoom, STALL_MAX, SnapshotSource, Throttle, begin_of, next_data,
+    CHUNKS_IN_FLIGHT, HasRoom, STALL_TIMEOUT, SnapshotSource, Throttle, begin_of, next_data,
 };
 use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;
@@ -55,8 +55,8 @@ pub enum PullError {
     /// The peer or the connection failed, or the peer has no suitable snapshot.
     #[error("{}", refusal::reason(.0))]
     Refused(#[from] Status),
-    /// The peer sent nothing for [`STALL_MAX`].
-    #[error("received no data for {} s", STALL_MAX.as_secs())]
+    /// The peer sent nothing for [`STALL_TIMEOUT`].
+    #[error("received no data for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
     /// The data is not what a peer of this version sends.
     #[error("the received data is not a valid snapshot: {0}")]
@@ -91,7 +91,8 @@ pub fn offer<I: SnapshotSource>(
         loop {
             let is_end = matches!(part, Part::End(_));
             let chunk = SnapshotChunk { part: Some(part) };
-            if !matches!(timeout(STALL_MAX, chunks.send(Ok(chunk))).await, Ok(Ok(()))) || is_end {
+            if !matches!(timeout(STALL_TIMEOUT, chunks.send(Ok(chunk))).await, Ok(Ok(()))) || is_end
+            {
                 return;
             }
             part = match next_data(&mut snapshot).await {
@@ -104,7 +105,7 @@ pub fn offer<I: SnapshotSource>(
                     // Free its memory at once: the receiver may not read the error soon, or at all.
                     drop(snapshot);
                     let lost = Err(Status::aborted(lost.to_string()));
-                    let _ = timeout(STALL_MAX, chunks.send(lost)).await;
+                    let _ = timeout(STALL_TIMEOUT, chunks.send(lost)).await;
                     return;
                 }
             };
@@ -131,7 +132,7 @@ where
     <T::ResponseBody as tonic::codegen::Body>::Error: Into<tonic::codegen::StdError> + Send,
 {
     let malformed = |what: &str| PullError::Malformed(what.to_owned());
-    let call = timeout(STALL_MAX, client.pull_image(PullImageRequest { at_least })).await;
+    let call = timeout(STALL_TIMEOUT, client.pull_image(PullImageRequest { at_least })).await;
     let mut chunks = call.map_err(|_| PullError::Stalled)??.into_inner();
     let mut begin: Option<SnapshotBegin> = None;
     let received_snapshots = received_snapshots.clone();
@@ -139,7 +140,7 @@ where
     let mut received_snapshot = begun.ok_or(PullError::TooMany)?;
     loop {
         let chunk =
-            timeout(STALL_MAX, chunks.message()).await.map_err(|_| PullError::Stalled)??;
+            timeout(STALL_TIMEOUT, chunks.message()).await.map_err(|_| PullError::Stalled)??;
         match chunk.and_then(|chunk| chunk.part) {
             Some(Part::Begin(first)) if begin.is_none() => {
                 let needed = received_snapshot.space_needed(first.stored_bytes);
@@ -365,21 +366,21 @@ mod tests {
             }
         }
         let fit = CHUNKS_IN_FLIGHT as u64 - 1;
-        for (lost_after, keeps_until) in [(u64::MAX, STALL_MAX), (fit, Duration::ZERO)] {
+        for (lost_after, keeps_until) in [(u64::MAX, STALL_TIMEOUT), (fit, Duration::ZERO)] {
             let (made, held) = (Arc::new(AtomicU64::new(0)), Arc::new(()));
             let chunks = offer(Endless(Arc::clone(&made), lost_after), 0, Arc::clone(&held));
             let began = tokio::time::Instant::now();
             let gone = async |what: &dyn Fn() -> bool| {
                 while !what() {
-                    assert!(began.elapsed() < 2 * STALL_MAX, "it is never given up");
-                    tokio::time::sleep(STALL_MAX / 10).await;
+                    assert!(began.elapsed() < 2 * STALL_TIMEOUT, "it is never given up");
+                    tokio::time::sleep(STALL_TIMEOUT / 10).await;
                 }
                 began.elapsed()
             };
             // Dropping the snapshot also frees the memory that it uses.
             let kept = gone(&|| Arc::strong_count(&made) == 1).await;
-            assert!(kept >= keeps_until && kept < keeps_until + STALL_MAX / 2, "{kept:?}");
-            assert!(gone(&|| Arc::strong_count(&held) == 1).await >= STALL_MAX);
+            assert!(kept >= keeps_until && kept < keeps_until + STALL_TIMEOUT / 2, "{kept:?}");
+            assert!(gone(&|| Arc::strong_count(&held) == 1).await >= STALL_TIMEOUT);
             assert!(made.load(Ordering::Relaxed) <= CHUNKS_IN_FLIGHT as u64 + 1);
             drop(chunks);
         }

@@ -45,8 +45,8 @@ pub(super) struct Queue {
 }
 
 struct Waiting {
-    urgent: Messages,
-    bulk: Messages,
+    urgent: LaneQueue,
+    bulk: LaneQueue,
     /// Commands for the leader.
     proposals: VecDeque<Proposal>,
     /// A probe to send, or 0.
@@ -57,39 +57,39 @@ struct Waiting {
     /// message.
     closed: bool,
     /// Wakes the stream while it waits for messages.
-    taker: Option<Waker>,
+    waker: Option<Waker>,
 }
 
 impl Queue {
     pub(super) fn new() -> Queue {
         let waiting = Waiting {
-            urgent: Messages::new(URGENT_QUEUE_MESSAGES, URGENT_QUEUE_BYTES),
-            bulk: Messages::new(BULK_QUEUE_MESSAGES, BULK_QUEUE_BYTES),
+            urgent: LaneQueue::new(URGENT_QUEUE_MESSAGES, URGENT_QUEUE_BYTES),
+            bulk: LaneQueue::new(BULK_QUEUE_MESSAGES, BULK_QUEUE_BYTES),
             proposals: VecDeque::new(),
             probe: 0,
             connection: 0,
             closed: false,
-            taker: None,
+            waker: None,
         };
         Queue { waiting: Mutex::new(waiting) }
     }
 
     /// Changes what waits, and then wakes the stream.
-    fn change<T>(&self, change: impl FnOnce(&mut Waiting) -> T) -> T {
+    fn update_and_wake<T>(&self, update: impl FnOnce(&mut Waiting) -> T) -> T {
         let mut waiting = self.waiting.lock();
-        let changed = change(&mut waiting);
-        let taker = waiting.taker.take();
+        let result = update(&mut waiting);
+        let waker = waiting.waker.take();
         // The lock is released first, because the woken task needs it.
         drop(waiting);
-        taker.into_iter().for_each(Waker::wake);
-        changed
+        waker.into_iter().for_each(Waker::wake);
+        result
     }
 
     /// Queues a message. Returns `false` if the lane is full.
     pub(super) fn push(&self, message: Bytes, lane: Lane) -> bool {
         match lane {
-            Lane::Urgent => self.change(|waiting| waiting.urgent.push(message)),
-            Lane::Bulk => self.change(|waiting| waiting.bulk.push(message)),
+            Lane::Urgent => self.update_and_wake(|waiting| waiting.urgent.push(message)),
+            Lane::Bulk => self.update_and_wake(|waiting| waiting.bulk.push(message)),
             Lane::Deferred => self.waiting.lock().bulk.push(message),
         }
     }
@@ -97,7 +97,7 @@ impl Queue {
     /// Queues a command. Removes and returns the commands of earlier terms, whose leaders no longer
     /// lead. The caller limits the number of commands in progress in one term.
     pub(super) fn propose(&self, proposal: Proposal) -> Vec<Proposal> {
-        self.change(|waiting| {
+        self.update_and_wake(|waiting| {
             let current = waiting.proposals.partition_point(|old| old.term < proposal.term);
             let stale = waiting.proposals.drain(..current).collect();
             waiting.proposals.push_back(proposal);
@@ -107,36 +107,36 @@ impl Queue {
 
     /// Sends `probe`, which must not be 0, with the next messages or alone.
     pub(super) fn probe(&self, probe: u64) {
-        self.change(|waiting| waiting.probe = probe);
+        self.update_and_wake(|waiting| waiting.probe = probe);
     }
 
-    /// Returns the stream for a new connection, and ends an earlier one. If `until` is set, the stream ends,
+    /// Returns the stream for a new connection, and ends an earlier one. If `end_flag` is set, the stream ends,
     /// and leaves the messages that were queued since for the next one.
     pub(super) fn connect(
         self: &Arc<Queue>,
         metrics: PeerMetrics,
-        until: Option<Arc<AtomicBool>>,
+        end_flag: Option<Arc<AtomicBool>>,
     ) -> Outgoing {
-        let connection = self.change(|waiting| {
+        let connection = self.update_and_wake(|waiting| {
             waiting.connection += 1;
             waiting.connection
         });
-        Outgoing { queue: Arc::clone(self), connection, metrics, until }
+        Outgoing { queue: Arc::clone(self), connection, metrics, end_flag }
     }
 
     /// Ends the stream, and leaves the waiting messages for the next one.
     pub(super) fn interrupt(&self) {
-        self.change(|waiting| waiting.connection += 1);
+        self.update_and_wake(|waiting| waiting.connection += 1);
     }
 
     /// Lets the stream check whether it has to end.
     pub(super) fn wake(&self) {
-        self.change(|_| ());
+        self.update_and_wake(|_| ());
     }
 
     /// Ends the stream of the connection, and drops all waiting messages.
     pub(super) fn disconnect(&self) -> Dropped {
-        self.change(|waiting| {
+        self.update_and_wake(|waiting| {
             waiting.connection += 1;
             waiting.probe = 0;
             let messages = waiting.urgent.clear() + waiting.bulk.clear();
@@ -146,7 +146,7 @@ impl Queue {
 
     /// Ends the stream after all waiting messages are sent.
     pub(super) fn close(&self) {
-        self.change(|waiting| waiting.closed = true);
+        self.update_and_wake(|waiting| waiting.closed = true);
     }
 }
 
@@ -159,16 +159,16 @@ pub(super) struct Dropped {
 }
 
 /// One lane.
-struct Messages {
+struct LaneQueue {
     messages: VecDeque<Bytes>,
     bytes: usize,
     max_messages: usize,
     max_bytes: usize,
 }
 
-impl Messages {
-    fn new(max_messages: usize, max_bytes: usize) -> Messages {
-        Messages { messages: VecDeque::new(), bytes: 0, max_messages, max_bytes }
+impl LaneQueue {
+    fn new(max_messages: usize, max_bytes: usize) -> LaneQueue {
+        LaneQueue { messages: VecDeque::new(), bytes: 0, max_messages, max_bytes }
     }
 
     fn push(&mut self, message: Bytes) -> bool {
@@ -183,8 +183,8 @@ impl Messages {
     }
 
     /// Moves messages to `batch` while there is room.
-    fn take(&mut self, batch: &mut Vec<Bytes>, room: &mut Room) {
-        while self.messages.front().is_some_and(|message| room.fits(message.len())) {
+    fn take(&mut self, batch: &mut Vec<Bytes>, budget: &mut BatchBudget) {
+        while self.messages.front().is_some_and(|message| budget.try_reserve(message.len())) {
             let Some(message) = self.messages.pop_front() else { break };
             self.bytes -= message.len();
             batch.push(message);
@@ -201,17 +201,17 @@ impl Messages {
 }
 
 /// The remaining space in a batch.
-struct Room {
+struct BatchBudget {
     /// Size of the batch so far, in bytes.
     taken: usize,
     /// Whether a message did not fit and must wait for the next batch.
     full: bool,
 }
 
-impl Room {
+impl BatchBudget {
     /// Whether a message of this size fits into the batch; if so, its size is added. The first
     /// message always fits. After one did not fit, no other does, so that the order is kept.
-    fn fits(&mut self, bytes: usize) -> bool {
+    fn try_reserve(&mut self, bytes: usize) -> bool {
         self.full |= self.taken > 0 && self.taken.saturating_add(bytes) > BATCH_BYTES;
         if !self.full {
             self.taken += bytes;
@@ -225,38 +225,43 @@ pub(super) struct Outgoing {
     queue: Arc<Queue>,
     connection: u64,
     metrics: PeerMetrics,
-    until: Option<Arc<AtomicBool>>,
+    end_flag: Option<Arc<AtomicBool>>,
 }
 
 impl Stream for Outgoing {
     type Item = RaftMessages;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<RaftMessages>> {
-        let mut room = Room { taken: 0, full: false };
+        let mut budget = BatchBudget { taken: 0, full: false };
         let batch = {
             let waiting = &mut *self.queue.waiting.lock();
-            let is_over = self.until.as_ref().is_some_and(|until| until.load(Ordering::SeqCst));
+            let is_over =
+                self.end_flag.as_ref().is_some_and(|end_flag| end_flag.load(Ordering::SeqCst));
             if is_over || waiting.connection != self.connection {
                 return Poll::Ready(None);
             }
-            let all = waiting.urgent.messages.len() + waiting.bulk.messages.len();
-            if all == 0 && waiting.proposals.is_empty() && waiting.probe == 0 {
+            let message_count = waiting.urgent.messages.len() + waiting.bulk.messages.len();
+            if message_count == 0 && waiting.proposals.is_empty() && waiting.probe == 0 {
                 if waiting.closed {
                     return Poll::Ready(None);
                 }
-                waiting.taker = Some(context.waker().clone());
+                waiting.waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            let mut messages = Vec::with_capacity(all);
-            waiting.urgent.take(&mut messages, &mut room);
-            waiting.bulk.take(&mut messages, &mut room);
+            let mut messages = Vec::with_capacity(message_count);
+            waiting.urgent.take(&mut messages, &mut budget);
+            waiting.bulk.take(&mut messages, &mut budget);
             let mut proposals = Vec::new();
-            while waiting.proposals.front().is_some_and(|next| room.fits(next.command.len())) {
+            while waiting
+                .proposals
+                .front()
+                .is_some_and(|next| budget.try_reserve(next.command.len()))
+            {
                 proposals.extend(waiting.proposals.pop_front());
             }
             RaftMessages { messages, proposals, probe: std::mem::take(&mut waiting.probe) }
         };
-        self.metrics.sent_bytes.inc_by(u64::try_from(room.taken).unwrap_or(u64::MAX));
+        self.metrics.sent_bytes.inc_by(u64::try_from(budget.taken).unwrap_or(u64::MAX));
         Poll::Ready(Some(batch))
     }
 }
@@ -283,9 +288,9 @@ mod tests {
         let mut outgoing = queue.connect(metrics(), None);
         assert!(futures_util::FutureExt::now_or_never(outgoing.next()).is_none());
         assert!(queue.push("repeated".into(), Lane::Deferred));
-        assert!(queue.waiting.lock().taker.is_some(), "the stream was woken");
+        assert!(queue.waiting.lock().waker.is_some(), "the stream was woken");
         assert!(queue.push("new".into(), Lane::Bulk));
-        assert!(queue.waiting.lock().taker.is_none());
+        assert!(queue.waiting.lock().waker.is_none());
         assert_eq!(outgoing.next().await.unwrap().messages, ["repeated", "new"]);
     }
 

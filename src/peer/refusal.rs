@@ -29,8 +29,8 @@ pub(crate) fn error(status: &Status) -> Option<Error> {
 ///
 /// # Errors
 /// As for [`error`].
-pub(crate) fn answered<T>(answer: Result<Response<T>, Status>) -> Result<T, Option<Error>> {
-    answer.map(Response::into_inner).map_err(|status| error(&status))
+pub(crate) fn answered<T>(result: Result<Response<T>, Status>) -> Result<T, Option<Error>> {
+    result.map(Response::into_inner).map_err(|status| error(&status))
 }
 
 /// Why a call failed, including the underlying causes: "transport error" alone does not help.
@@ -38,9 +38,9 @@ pub(crate) fn reason(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();
     while let Some(error) = source {
-        let beneath = error.to_string();
-        if !text.contains(&beneath) {
-            text = format!("{text}: {beneath}");
+        let cause = error.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
         }
         source = error.source();
     }

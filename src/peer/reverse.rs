@@ -19,16 +19,16 @@ use tonic::transport::Channel;
 pub struct Reverse {
     pub(super) channel: Channel,
     /// The task that copies the bytes.
-    carrier: JoinHandle<()>,
+    copy_task: JoinHandle<()>,
 }
 
 impl Reverse {
-    /// `channel` works until `carrier` ends.
-    pub(crate) fn new(channel: Channel, carrier: JoinHandle<()>) -> Reverse {
-        Reverse { channel, carrier }
+    /// `channel` works until `copy_task` ends.
+    pub(crate) fn new(channel: Channel, copy_task: JoinHandle<()>) -> Reverse {
+        Reverse { channel, copy_task }
     }
 
     pub(super) fn is_open(&self) -> bool {
-        !self.carrier.is_finished()
+        !self.copy_task.is_finished()
     }
 }

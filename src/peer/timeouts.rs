@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// The election timeout for which the constants are chosen.
-const USUAL_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,16 +19,16 @@ pub struct Timeouts {
 impl Timeouts {
     /// The limits of a member with this election timeout.
     pub(crate) fn of(election_timeout: Duration) -> Timeouts {
-        Timeouts { extra: election_timeout.saturating_sub(USUAL_ELECTION_TIMEOUT) }
+        Timeouts { extra: election_timeout.saturating_sub(DEFAULT_ELECTION_TIMEOUT) }
     }
 
     /// The limit for up to five round trips, such as a connection with DNS and TLS and one call.
-    pub(crate) fn exchange(self, usual: Duration) -> Duration {
-        usual + self.extra
+    pub(crate) fn exchange(self, base: Duration) -> Duration {
+        base + self.extra
     }
 
     /// The limit for an exchange during which the peer makes one of its own, for example to confirm a proof.
-    pub(crate) fn nested(self, usual: Duration) -> Duration {
-        usual + 2 * self.extra
+    pub(crate) fn nested(self, base: Duration) -> Duration {
+        base + 2 * self.extra
     }
 }

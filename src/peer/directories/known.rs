@@ -72,7 +72,7 @@ pub(crate) enum Refused {
     #[error(
         "kvorum: cannot store the IDs of the members' data directories: {0}; check the disk of --data-dir"
     )]
-    Unstored(String),
+    WriteFailed(String),
 }
 
 /// See the module documentation. Methods that return [`Stored`] do not change it here: the caller first
@@ -85,7 +85,7 @@ pub(crate) struct Known {
     stored: Stored,
     members: Vec<MemberRecord>,
     /// The members that have told their IDs in this run, while this one had none for its own directory.
-    asked: BTreeSet<u64>,
+    responded: BTreeSet<u64>,
 }
 
 impl Known {
@@ -186,7 +186,7 @@ impl Known {
     pub(crate) fn receive(&self, theirs: &DirectoryIds) -> Result<Stored, Refused> {
         let mut new = self.stored.clone();
         new.ids.learn(theirs).map_err(Refused::Mismatch)?;
-        new.ids.limit(IDS_MAX, |id| id == self.own || has(&self.members, id));
+        new.ids.limit(IDS_MAX, |id| id == self.own || contains_member(&self.members, id));
         Ok(new)
     }
 
@@ -203,13 +203,13 @@ impl Known {
         has_promised: bool,
     ) -> Result<Stored, Refused> {
         let (own, ids) = (self.own, &self.stored.ids);
-        let is_other = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
-        if self.is_unused() && (is_other || self.has_published(members)) {
+        let own_id_conflicts = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
+        if self.is_unused() && (own_id_conflicts || self.has_published(members)) {
             return Err(Refused::Replaced(own));
         }
         let mut new = self.receive(theirs.unwrap_or(ids))?;
         // A joining member must not take the IDs of an earlier cluster that still runs at this address.
-        if self.is_unused() && !has(members, own) {
+        if self.is_unused() && !contains_member(members, own) {
             new.ids = ids.clone();
         }
         if has_promised || !self.is_unused() {
@@ -217,8 +217,9 @@ impl Known {
         }
         // Any one member may be the last that knows the ID of this directory.
         if theirs.is_some() && new.ids.get(own).is_none() {
-            self.asked.extend([own, peer]);
-            if self.members.iter().chain(members).all(|member| self.asked.contains(&member.id)) {
+            self.responded.extend([own, peer]);
+            if self.members.iter().chain(members).all(|member| self.responded.contains(&member.id))
+            {
                 new.ids.add(own, self.random);
             }
         }
@@ -226,6 +227,6 @@ impl Known {
     }
 }
 
-fn has(members: &[MemberRecord], id: u64) -> bool {
+fn contains_member(members: &[MemberRecord], id: u64) -> bool {
     members.iter().any(|member| member.id == id)
 }

@@ -102,7 +102,7 @@ impl Directories {
         random: u64,
     ) -> Directories {
         let file = member_dir.map(|dir| IdFile::of(dir, fsync));
-        let (stored, is_new) = read_or_begin(file.as_ref(), member_id, age, random);
+        let (stored, is_new) = read_or_create(file.as_ref(), member_id, age, random);
         if is_new && let Some(file) = &file {
             // The first promise to a peer writes the file again, and reports an error.
             let _ = file.write(&stored);
@@ -114,7 +114,7 @@ impl Directories {
     /// What [`Directories::open`] would know, without storing a new ID. Blocks on the disk.
     pub(crate) fn peek(member_dir: Option<&Path>, member_id: u64, age: Age, random: u64) -> Known {
         let file = member_dir.map(|dir| IdFile::of(dir, false));
-        let (stored, _) = read_or_begin(file.as_ref(), member_id, age, random);
+        let (stored, _) = read_or_create(file.as_ref(), member_id, age, random);
         Known::new(member_id, random, stored)
     }
 
@@ -143,12 +143,12 @@ impl Directories {
 
     /// Stores the result of [`Known::forced`].
     pub(crate) async fn force(&self) -> Result<(), Refused> {
-        self.change(&|known| Ok(known.forced())).await
+        self.update(&|known| Ok(known.forced())).await
     }
 
     /// Stores the result of [`Known::receive`].
     pub(crate) async fn receive(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
-        self.change(&|known| known.receive(theirs)).await
+        self.update(&|known| known.receive(theirs)).await
     }
 
     /// Stores the result of [`Known::connect`].
@@ -159,29 +159,29 @@ impl Directories {
         members: &[MemberRecord],
     ) -> Result<(), Refused> {
         let has_promised = self.has_promised().load(Ordering::SeqCst);
-        self.change(&|known| known.connect(peer, theirs, members, has_promised)).await
+        self.update(&|known| known.connect(peer, theirs, members, has_promised)).await
     }
 
-    async fn change(
+    async fn update(
         &self,
         decide: &(dyn Fn(&mut Known) -> Result<Stored, Refused> + Sync),
     ) -> Result<(), Refused> {
-        let changed = || {
+        let pending_change = || {
             let mut known = self.known();
             decide(&mut known).map(|new| (new != *known.stored()).then_some(new))
         };
-        if changed()?.is_none() {
+        if pending_change()?.is_none() {
             return Ok(());
         }
-        let turn = Arc::clone(&self.0.writing).lock_owned().await;
-        let Some(new) = changed()? else { return Ok(()) };
+        let write_guard = Arc::clone(&self.0.writing).lock_owned().await;
+        let Some(new) = pending_change()? else { return Ok(()) };
         let this = self.clone();
         // This continues if the call is cancelled, so the file and the memory stay the same.
         let stored = task::spawn_blocking(move || {
-            let _turn = turn;
+            let _write_guard = write_guard;
             this.store(new)
         });
-        stored.await.map_err(|error| Refused::Unstored(error.to_string()))?
+        stored.await.map_err(|error| Refused::WriteFailed(error.to_string()))?
     }
 
     /// Writes the file, and only then lets other calls rely on its content.
@@ -189,7 +189,7 @@ impl Directories {
         if let Some(file) = &self.0.file
             && let Err(error) = file.write(&new)
         {
-            let refused = Refused::Unstored(format!("{}: {error}", file.path.display()));
+            let refused = Refused::WriteFailed(format!("{}: {error}", file.path.display()));
             // After a restart, the old file would make this member stop, or its peers refuse it.
             if self.known().must_be_durable(&new) {
                 return Err(refused);
@@ -203,7 +203,7 @@ impl Directories {
 }
 
 /// What a starting member knows, and whether its directory has just got its ID.
-fn read_or_begin(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
+fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
     let found = match age {
         Age::New(_) => None,
         Age::Unwritten(_) | Age::Written => file.and_then(IdFile::read),

@@ -127,7 +127,7 @@ async fn only_an_unused_member_needs_to_write_the_file() {
     let (unused, used) = (open(&dir, 1, NEW, 10), open(&dir, 1, NEW, 10));
     connect(&used, &new(2, 20)).await.unwrap();
     dir.close().unwrap();
-    assert!(matches!(connect(&unused, &new(2, 20)).await, Err(Refused::Unstored(_))));
+    assert!(matches!(connect(&unused, &new(2, 20)).await, Err(Refused::WriteFailed(_))));
     connect(&new(3, 30), &used).await.unwrap();
     assert_eq!(told(&used).get(3), Some(scramble(30)));
 }

@@ -42,8 +42,8 @@ use super::identity::{protocol_of, responder_of};
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, Contact, FIRST_RECONNECT_PAUSE, Found, LINGER, Lane,
-    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_PAUSE, REFUSED_PAUSE, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, Contact, FIRST_RECONNECT_BACKOFF, Found, LINGER, Lane,
+    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_BACKOFF, REFUSED_PAUSE, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::os::task;
@@ -54,14 +54,14 @@ use crate::version::ProtocolVersion;
 /// The link to a peer. Dropping it closes the connection after the queued messages are sent, or
 /// after [`LINGER`].
 pub(super) struct Link {
-    state: Arc<State>,
+    state: Arc<LinkState>,
     closing: watch::Sender<bool>,
     /// Whether the peer has ever published its name.
     pub(super) has_started: bool,
 }
 
 /// Data shared by a link and its task.
-struct State {
+struct LinkState {
     shared: Arc<LinkContext>,
     /// The member ID of the peer.
     id: u64,
@@ -69,11 +69,11 @@ struct State {
     urls: watch::Sender<Vec<String>>,
     queue: Arc<Queue>,
     metrics: PeerMetrics,
-    standing: Mutex<Standing>,
+    status: Mutex<LinkStatus>,
 }
 
 #[derive(Default)]
-struct Standing {
+struct LinkStatus {
     /// The time since which messages reach the peer.
     active_since: Option<Instant>,
     /// The connection for calls, on the route that last worked.
@@ -89,7 +89,7 @@ struct Standing {
 }
 
 /// A stream of messages that the peer has accepted.
-struct Opened {
+struct MessageStream {
     replies: Streaming<RaftMessagesReply>,
     /// The level of the peer.
     protocol: ProtocolVersion,
@@ -99,11 +99,11 @@ struct Opened {
 
 /// Why a connection ended or could not be established.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
+enum LinkError {
     #[error(transparent)]
     Url(#[from] BadUrl),
     #[error("no answer within {0:?}")]
-    Silence(Duration),
+    Timeout(Duration),
     #[error("{}", refusal::reason(.0))]
     Status(#[from] Status),
     #[error("{}", refusal::reason(.1))]
@@ -119,15 +119,15 @@ impl Link {
     pub(super) fn new(shared: Arc<LinkContext>, address: &MemberRecord) -> Link {
         let metrics = shared.metrics.peer(shared.identity.member_id, address.id);
         metrics.known.set(1);
-        let state = Arc::new(State {
+        let state = Arc::new(LinkState {
             shared,
             id: address.id,
             urls: watch::Sender::new(address.peer_urls.clone()),
             queue: Arc::new(Queue::new()),
             metrics,
-            standing: Mutex::default(),
+            status: Mutex::default(),
         });
-        state.call_at_listed_url();
+        state.route_calls_to_listed_url();
         let (closing, closed) = watch::channel(false);
         task::spawn(Arc::clone(&state).run(closed));
         Link { state, closing, has_started: false }
@@ -160,36 +160,36 @@ impl Link {
     }
 
     pub(super) fn keep_reverse(&self, reverse: Reverse) {
-        self.state.standing.lock().reverse = Some(reverse);
+        self.state.status.lock().reverse = Some(reverse);
     }
 
     pub(super) fn contact(&self) -> Option<Contact> {
-        self.state.standing.lock().contact.as_ref().map(|(contact, _)| contact.clone())
+        self.state.status.lock().contact.as_ref().map(|(contact, _)| contact.clone())
     }
 
-    pub(super) fn client(&self, of: Option<&Identity>) -> Option<Client> {
-        Some(self.state.standing.lock().calls.as_ref()?.client(of))
+    pub(super) fn client(&self, on_behalf_of: Option<&Identity>) -> Option<Client> {
+        Some(self.state.status.lock().calls.as_ref()?.client(on_behalf_of))
     }
 
     pub(super) fn protocol(&self) -> Option<ProtocolVersion> {
-        self.state.standing.lock().protocol
+        self.state.status.lock().protocol
     }
 
     /// Notes the level in a call of the peer, unless the peer has answered this link.
     pub(super) fn note_protocol(&self, protocol: ProtocolVersion) {
-        self.state.standing.lock().protocol.get_or_insert(protocol);
+        self.state.status.lock().protocol.get_or_insert(protocol);
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
-        self.state.standing.lock().active_since
+        self.state.status.lock().active_since
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
         {
-            let mut standing = self.state.standing.lock();
-            standing.dropped = true;
+            let mut status = self.state.status.lock();
+            status.dropped = true;
             self.state.metrics.active.set(0);
             self.state.metrics.known.set(0);
         }
@@ -199,32 +199,32 @@ impl Drop for Link {
     }
 }
 
-impl State {
-    async fn run(self: Arc<State>, mut closed: watch::Receiver<bool>) {
-        let given_up = async {
+impl LinkState {
+    async fn run(self: Arc<LinkState>, mut closed: watch::Receiver<bool>) {
+        let linger_expired = async {
             let _ = closed.wait_for(|closed| *closed).await;
             // After this time, the remaining messages cannot be delivered.
             sleep(self.shared.timeouts.exchange(LINGER)).await;
         };
         tokio::select! {
             () = self.keep_connected() => {}
-            () = given_up => {}
+            () = linger_expired => {}
         }
         self.drop_waiting();
     }
 
     /// Reconnects until the link is dropped and all messages are sent.
     async fn keep_connected(&self) {
-        let (mut untried, mut worked) = (VecDeque::new(), None);
+        let (mut untried, mut last_working) = (VecDeque::new(), None);
         let mut urls = self.urls.subscribe();
-        let mut told = Vec::new();
-        let mut pause = FIRST_RECONNECT_PAUSE;
+        let mut logged_errors = Vec::new();
+        let mut backoff = FIRST_RECONNECT_BACKOFF;
         loop {
             if urls.borrow_and_update().has_changed() || untried.is_empty() {
-                untried = self.routes(worked.as_ref());
+                untried = self.routes(last_working.as_ref());
             }
-            self.call_at_listed_url();
-            self.standing.lock().contact = None;
+            self.route_calls_to_listed_url();
+            self.status.lock().contact = None;
             let attempt = async {
                 let Some(route) = untried.pop_front() else { return std::future::pending().await };
                 (self.open_on(&route).await, route)
@@ -236,28 +236,34 @@ impl State {
                     continue;
                 }
             };
-            let (broken, route) = match opened {
+            let (failure, route) = match opened {
                 Ok((mut connection, opened)) => {
-                    let ended = self.messages(&mut connection, opened).await;
-                    (ended.err().unwrap_or(Broken::Ended), connection.route)
+                    let ended = self.run_streams(&mut connection, opened).await;
+                    (ended.err().unwrap_or(LinkError::Ended), connection.route)
                 }
-                Err(broken) => (broken, route),
+                Err(failure) => (failure, route),
             };
-            let was_active = self.inactive();
-            if self.standing.lock().dropped {
+            let was_active = self.mark_inactive();
+            if self.status.lock().dropped {
                 return;
             }
             let dropped = self.drop_waiting();
             let event = if was_active { PeerEvent::Broken } else { PeerEvent::Unreachable };
             (self.shared.events)(event(self.id));
-            let refused = self.report(route.name(), &broken, was_active, dropped, &mut told);
+            let refused = self.report_failure(
+                route.name(),
+                &failure,
+                was_active,
+                dropped,
+                &mut logged_errors,
+            );
             if was_active {
-                (pause, worked) = (RECONNECT_PAUSE, Some(route));
+                (backoff, last_working) = (RECONNECT_BACKOFF, Some(route));
                 untried.clear();
-                self.call_at_listed_url();
+                self.route_calls_to_listed_url();
             }
-            sleep(if refused { REFUSED_PAUSE } else { pause }).await;
-            pause = RECONNECT_PAUSE.min(2 * pause);
+            sleep(if refused { REFUSED_PAUSE } else { backoff }).await;
+            backoff = RECONNECT_BACKOFF.min(2 * backoff);
         }
     }
 
@@ -278,57 +284,59 @@ impl State {
     }
 
     /// Connects on a route, and opens a stream of messages there.
-    async fn open_on(&self, route: &Route) -> Result<(Connection, Opened), Broken> {
+    async fn open_on(&self, route: &Route) -> Result<(Connection, MessageStream), LinkError> {
         let connection = self.connect(route)?;
         let opened = self.open(&connection).await;
-        if let Err(Broken::Directories(Refused::Mismatch(members))) = &opened
+        if let Err(LinkError::Directories(Refused::Mismatch(members))) = &opened
             && members.contains(&self.id)
         {
-            self.note_contact(&connection, Found::OtherDirectory);
+            self.publish_contact(&connection, Found::OtherDirectory);
         }
         Ok((connection, opened?))
     }
 
     /// Checks the peer, and opens a stream of messages to it.
-    async fn open(&self, connection: &Connection) -> Result<Opened, Broken> {
+    async fn open(&self, connection: &Connection) -> Result<MessageStream, LinkError> {
         let (directories, mut client) = (&self.shared.directories, connection.client(None));
         let opened = async {
-            let (metadata, answer, _) =
+            let (metadata, response, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
-            let (cluster_id, protocol) = (answer.cluster_id, protocol_of(&answer));
+            let (cluster_id, protocol) = (response.cluster_id, protocol_of(&response));
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
-                let responder = responder_of(&answer, self.id);
-                directories.connect(responder, theirs.as_ref(), &answer.members).await?;
+                let responder = responder_of(&response, self.id);
+                directories.connect(responder, theirs.as_ref(), &response.members).await?;
                 // Another member at this address refuses the stream below, and says why.
                 if responder == self.id {
-                    self.standing.lock().protocol = Some(protocol);
+                    self.status.lock().protocol = Some(protocol);
                     if protocol < *self.shared.protocol.borrow() {
                         return Err(refusal::too_old(self.id).into());
                     }
                 }
             }
             let is_unused = directories.known().is_unused();
-            let until = is_unused.then(|| Arc::clone(directories.has_promised()));
-            match client.messages(self.queue.connect(self.metrics.clone(), until)).await {
-                Ok(replies) => Ok(Opened { replies: replies.into_inner(), protocol, is_unused }),
-                Err(status) if is_same_cluster => Err(Broken::Status(status)),
-                Err(status) => Err(Broken::OtherCluster(cluster_id, status)),
+            let end_flag = is_unused.then(|| Arc::clone(directories.has_promised()));
+            match client.messages(self.queue.connect(self.metrics.clone(), end_flag)).await {
+                Ok(replies) => {
+                    Ok(MessageStream { replies: replies.into_inner(), protocol, is_unused })
+                }
+                Err(status) if is_same_cluster => Err(LinkError::Status(status)),
+                Err(status) => Err(LinkError::OtherCluster(cluster_id, status)),
             }
         };
         let limit = self.shared.timeouts.nested(ACCEPT_TIMEOUT);
-        timeout(limit, opened).await.map_err(|_| Broken::Silence(limit))?
+        timeout(limit, opened).await.map_err(|_| LinkError::Timeout(limit))?
     }
 
     /// Runs until messages no longer reach the peer. A stream that this member ends is followed by the next one,
     /// and no message is lost between them.
-    async fn messages(
+    async fn run_streams(
         &self,
         connection: &mut Connection,
-        mut opened: Opened,
-    ) -> Result<(), Broken> {
-        self.active(connection);
+        mut opened: MessageStream,
+    ) -> Result<(), LinkError> {
+        self.mark_active(connection);
         self.report_connected(connection.route.name());
         loop {
             let listed = self.read_replies(&mut opened, connection).await?;
@@ -336,9 +344,9 @@ impl State {
             if let Some(listed) = listed {
                 *connection = listed;
                 opened = self.open(connection).await?;
-                self.active(connection);
+                self.mark_active(connection);
                 tracing::info!(
-                    peer = self.name(),
+                    peer = self.peer_id_hex(),
                     url = connection.route.name(),
                     "connected to peer at its URL"
                 );
@@ -353,12 +361,12 @@ impl State {
     /// Reads the replies until the stream ends. If it finds a better route, it ends the stream and returns that.
     async fn read_replies(
         &self,
-        opened: &mut Opened,
+        opened: &mut MessageStream,
         connection: &Connection,
-    ) -> Result<Option<Connection>, Broken> {
-        let mut used = self.shared.protocol.subscribe();
+    ) -> Result<Option<Connection>, LinkError> {
+        let mut cluster_protocol = self.shared.protocol.subscribe();
         // The level may have changed while the stream was opened.
-        used.mark_changed();
+        cluster_protocol.mark_changed();
         let (mut search, mut listed) = (Box::pin(self.find_listed_url(connection)), None);
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -380,8 +388,8 @@ impl State {
                     listed = Some(found);
                     self.queue.interrupt();
                 }
-                Ok(()) = used.changed() => {
-                    if opened.protocol < *used.borrow() {
+                Ok(()) = cluster_protocol.changed() => {
+                    if opened.protocol < *cluster_protocol.borrow() {
                         return Err(refusal::too_old(self.id).into());
                     }
                 }
@@ -393,22 +401,22 @@ impl State {
         }
     }
 
-    fn active(&self, connection: &Connection) {
-        self.call_beside(connection);
-        self.note_contact(connection, Found::Member);
-        let mut standing = self.standing.lock();
-        standing.active_since.get_or_insert_with(Instant::now);
-        if !standing.dropped {
+    fn mark_active(&self, connection: &Connection) {
+        self.route_calls_like(connection);
+        self.publish_contact(connection, Found::Member);
+        let mut status = self.status.lock();
+        status.active_since.get_or_insert_with(Instant::now);
+        if !status.dropped {
             self.metrics.active.set(1);
         }
     }
 
     /// Marks the peer as inactive. Returns whether it was active before.
-    fn inactive(&self) -> bool {
-        let mut standing = self.standing.lock();
-        let was_active = standing.active_since.take().is_some();
-        standing.contact.take_if(|_| was_active);
-        if was_active && !standing.dropped {
+    fn mark_inactive(&self) -> bool {
+        let mut status = self.status.lock();
+        let was_active = status.active_since.take().is_some();
+        status.contact.take_if(|_| was_active);
+        if was_active && !status.dropped {
             self.metrics.active.set(0);
             self.metrics.disconnected.inc();
         }

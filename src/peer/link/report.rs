@@ -4,24 +4,24 @@
 
 use tonic::Code;
 
-use super::{Broken, State};
+use super::{LinkError, LinkState};
 use crate::peer::directories::Refused;
 use crate::peer::{PeerEvent, refusal};
 
 /// Number of recent errors that are remembered per peer, so that they are not logged again as
 /// warnings.
-const REASONS_TOLD: usize = 8;
+const LOGGED_ERRORS_MAX: usize = 8;
 /// etcd's name for a stream that carries all kinds of messages.
 const STREAM_TYPE: &str = "stream Message";
 
-impl State {
+impl LinkState {
     pub(super) fn report_connected(&self, url: &str) {
         (self.shared.events)(PeerEvent::Connected(self.id));
-        tracing::info!("peer-id" = self.name(), url, "peer became active");
+        tracing::info!("peer-id" = self.peer_id_hex(), url, "peer became active");
         tracing::info!(
             "stream-writer-type" = STREAM_TYPE,
-            "local-member-id" = self.own_name(),
-            "remote-peer-id" = self.name(),
+            "local-member-id" = self.own_id_hex(),
+            "remote-peer-id" = self.peer_id_hex(),
             "established TCP streaming connection with remote peer"
         );
     }
@@ -29,20 +29,21 @@ impl State {
     /// Logs an error as a warning only once until the connection works again, instead of ten times
     /// a second. Returns whether the peer refused the connection, so that an early retry is
     /// useless.
-    pub(super) fn report(
+    pub(super) fn report_failure(
         &self,
         url: &str,
-        broken: &Broken,
+        failure: &LinkError,
         was_active: bool,
         dropped: usize,
-        told: &mut Vec<String>,
+        logged_errors: &mut Vec<String>,
     ) -> bool {
-        let mut refused = matches!(broken, Broken::OtherCluster(..) | Broken::Directories(_));
-        if let Broken::Directories(Refused::Replaced(_)) = broken {
+        let mut refused =
+            matches!(failure, LinkError::OtherCluster(..) | LinkError::Directories(_));
+        if let LinkError::Directories(Refused::Replaced(_)) = failure {
             (self.shared.events)(PeerEvent::Replaced);
             return true;
         }
-        if let Broken::Status(status) = broken {
+        if let LinkError::Status(status) = failure {
             refused = status.code() == Code::FailedPrecondition;
             if refusal::is_removed_by_force(status) {
                 (self.shared.events)(PeerEvent::RemovedByForce);
@@ -50,16 +51,16 @@ impl State {
                 (self.shared.events)(PeerEvent::Removed);
             }
         }
-        let peer = self.name();
-        let error = broken.to_string();
+        let peer = self.peer_id_hex();
+        let error = failure.to_string();
         if was_active {
-            told.clear();
+            logged_errors.clear();
         }
-        let is_new = !told.contains(&error);
+        let is_new = !logged_errors.contains(&error);
         if was_active {
             tracing::warn!(
                 "stream-writer-type" = STREAM_TYPE,
-                "local-member-id" = self.own_name(),
+                "local-member-id" = self.own_id_hex(),
                 "remote-peer-id" = peer,
                 url,
                 error,
@@ -72,20 +73,20 @@ impl State {
                 advice = "if this repeats, check the network",
                 "peer became inactive (message send to peer failed)"
             );
-        } else if let Broken::OtherCluster(cluster_id, _) = broken
+        } else if let LinkError::OtherCluster(cluster_id, _) = failure
             && is_new
         {
             tracing::warn!(
                 "remote-peer-id" = peer,
                 "remote-peer-cluster-id" = format!("{cluster_id:x}"),
-                "local-member-id" = self.own_name(),
+                "local-member-id" = self.own_id_hex(),
                 "local-member-cluster-id" = format!("{:x}", self.shared.identity.cluster_id),
                 url,
                 error = "cluster ID mismatch",
                 advice = error,
                 "request sent was ignored by remote peer due to cluster ID mismatch"
             );
-        } else if is_new && matches!(broken, Broken::Directories(_)) {
+        } else if is_new && matches!(failure, LinkError::Directories(_)) {
             tracing::error!(peer, url, error, "refused to exchange data with peer");
         } else if is_new {
             tracing::warn!(
@@ -100,17 +101,17 @@ impl State {
         }
         if is_new {
             // A refused connection can cause different errors in turn.
-            told.truncate(REASONS_TOLD - 1);
-            told.insert(0, error);
+            logged_errors.truncate(LOGGED_ERRORS_MAX - 1);
+            logged_errors.insert(0, error);
         }
         refused
     }
 
-    fn own_name(&self) -> String {
+    fn own_id_hex(&self) -> String {
         format!("{:x}", self.shared.identity.member_id)
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(super) fn peer_id_hex(&self) -> String {
         format!("{:x}", self.id)
     }
 }

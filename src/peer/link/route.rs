@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
-use super::{Broken, State};
+use super::{LinkError, LinkState};
 use crate::pb::kvorumpb::{Identity, RollingHashesRequest};
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::reverse::Reverse;
@@ -50,31 +50,32 @@ pub(super) struct Connection {
 
 impl Connection {
     /// A client for calls of this member, or on behalf of one of its clients.
-    pub(super) fn client(&self, of: Option<&Identity>) -> Client {
-        client(self.channel.clone(), self.caller.clone().for_client(of))
+    pub(super) fn client(&self, on_behalf_of: Option<&Identity>) -> Client {
+        client(self.channel.clone(), self.caller.clone().for_client(on_behalf_of))
     }
 }
 
-impl State {
-    /// The routes in the order in which to try them. The URL that `worked` last is the first. A reverse connection
+impl LinkState {
+    /// The routes in the order in which to try them. The URL that `last_working` last is the first. A reverse connection
     /// that arrives later is left for the next round: its member may just have begun to listen.
-    pub(super) fn routes(&self, worked: Option<&Route>) -> VecDeque<Route> {
+    pub(super) fn routes(&self, last_working: Option<&Route>) -> VecDeque<Route> {
         let mut routes: VecDeque<Route> =
             self.urls.borrow().iter().cloned().map(Route::Url).collect();
-        routes.rotate_left(routes.iter().position(|route| Some(route) == worked).unwrap_or(0));
-        if self.standing.lock().reverse.as_ref().is_some_and(Reverse::is_open) {
+        routes
+            .rotate_left(routes.iter().position(|route| Some(route) == last_working).unwrap_or(0));
+        if self.status.lock().reverse.as_ref().is_some_and(Reverse::is_open) {
             routes.push_back(Route::Reverse);
         }
         routes
     }
 
     /// Each connection has a new channel, so that problems of the previous one do not persist.
-    pub(super) fn connect(&self, route: &Route) -> Result<Connection, Broken> {
+    pub(super) fn connect(&self, route: &Route) -> Result<Connection, LinkError> {
         let shared = &self.shared;
         let (channel, caller) = match route {
             Route::Url(url) => ((shared.connector)(url)?, shared.caller(self.id)),
             Route::Reverse => {
-                let reverse = self.standing.lock().reverse.take().ok_or(Broken::Ended)?;
+                let reverse = self.status.lock().reverse.take().ok_or(LinkError::Ended)?;
                 // Without authentication, anybody may have offered it, and must not learn the real proof.
                 let caller = Caller::new(shared.identity, &Secret::random(), self.id);
                 (reverse.channel, caller.with(shared.directories.clone()))
@@ -92,17 +93,17 @@ impl State {
                 biased;
                 // The sender lives as long as `self`.
                 _ = changes.wait_for(|urls| !current.route.is_among(urls)) => {}
-                never = self.keep_calls_with_peer(current) => match never {},
+                never = self.monitor_call_channel(current) => match never {},
             }
             // The channel for calls could connect again, and reach the next owner of that address.
-            self.standing.lock().calls = Some(current.clone());
+            self.status.lock().calls = Some(current.clone());
             let urls = changes.borrow().clone();
             for url in &urls {
                 match self.try_url(url).await {
                     Ok(connection) => return connection,
                     Err(_) if logged.contains(url) => {}
                     Err(error) => tracing::warn!(
-                        peer = self.name(),
+                        peer = self.peer_id_hex(),
                         url,
                         %error,
                         in_use = current.route.name(),
@@ -117,8 +118,8 @@ impl State {
     }
 
     /// Replaces the channel for calls whenever it does not lead to the peer. `messages` does lead there.
-    async fn keep_calls_with_peer(&self, messages: &Connection) -> Infallible {
-        let mut calls = self.standing.lock().calls.clone();
+    async fn monitor_call_channel(&self, messages: &Connection) -> Infallible {
+        let mut calls = self.status.lock().calls.clone();
         loop {
             if let Some(calls) = &calls
                 && self.check(calls).await.is_ok()
@@ -127,52 +128,52 @@ impl State {
                 continue;
             }
             calls = self.try_url(messages.route.name()).await.ok();
-            self.standing.lock().calls = Some(calls.as_ref().unwrap_or(messages).clone());
+            self.status.lock().calls = Some(calls.as_ref().unwrap_or(messages).clone());
             sleep(REFUSED_PAUSE).await;
         }
     }
 
-    async fn try_url(&self, url: &str) -> Result<Connection, Broken> {
+    async fn try_url(&self, url: &str) -> Result<Connection, LinkError> {
         let connection = self.connect(&Route::Url(url.to_owned()))?;
         self.check(&connection).await?;
         Ok(connection)
     }
 
     /// Checks that the peer accepts calls on this connection.
-    async fn check(&self, connection: &Connection) -> Result<(), Broken> {
+    async fn check(&self, connection: &Connection) -> Result<(), LinkError> {
         let mut client = connection.client(None);
         let limit = self.shared.timeouts.nested(ACCEPT_TIMEOUT);
         // This call has no effect, and passes the same checks as a stream of messages.
         let call = client.rolling_hashes(RollingHashesRequest::default());
-        timeout(limit, call).await.map_err(|_| Broken::Silence(limit))??;
+        timeout(limit, call).await.map_err(|_| LinkError::Timeout(limit))??;
         Ok(())
     }
 
     /// Lets calls take the route of the messages. At a URL, they get a new channel: the earlier one may be
     /// connected to whoever had the address while the peer was away.
-    pub(super) fn call_beside(&self, messages: &Connection) {
+    pub(super) fn route_calls_like(&self, messages: &Connection) {
         let calls = match messages.route {
             Route::Url(_) => self.connect(&messages.route).ok(),
             Route::Reverse => Some(messages.clone()),
         };
-        self.standing.lock().calls = calls;
+        self.status.lock().calls = calls;
     }
 
     /// While no messages reach the peer, directs calls to a URL in the member list.
-    pub(super) fn call_at_listed_url(&self) {
+    pub(super) fn route_calls_to_listed_url(&self) {
         let urls = self.urls.borrow().clone();
-        let calls = self.standing.lock().calls.clone().filter(|calls| calls.route.is_among(&urls));
+        let calls = self.status.lock().calls.clone().filter(|calls| calls.route.is_among(&urls));
         let first = || urls.into_iter().find_map(|url| self.connect(&Route::Url(url)).ok());
         let calls = calls.or_else(first);
-        self.standing.lock().calls = calls;
+        self.status.lock().calls = calls;
     }
 
     /// Publishes who has answered, if this member has opened the connection.
-    pub(super) fn note_contact(&self, connection: &Connection, found: Found) {
+    pub(super) fn publish_contact(&self, connection: &Connection, found: Found) {
         if let Route::Url(_) = connection.route {
-            let (using, in_use) = watch::channel(());
+            let (in_use_sender, in_use) = watch::channel(());
             let contact = Contact { peer: self.id, found, client: connection.client(None), in_use };
-            self.standing.lock().contact = Some((contact, using));
+            self.status.lock().contact = Some((contact, in_use_sender));
             self.shared.new_contact.notify_one();
         }
     }

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use super::STALL_MAX;
+use super::STALL_TIMEOUT;
 use crate::os::task;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
 use crate::pb::kvorumpb::{SnapshotBegin, SnapshotChunk, SnapshotProgress};
@@ -27,7 +27,7 @@ use crate::storage::snapshot_stream::SnapshotError;
 /// its side.
 pub const INTERRUPTED_SNAPSHOT_KEPT_MAX: Duration = Duration::from_secs(90);
 /// Interval of keep-alive messages from the receiver while the sender waits for the result.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of responses that wait for the transport.
 const PROGRESS_MAX: usize = 4;
 
@@ -74,7 +74,7 @@ struct Slot {
     /// Locked by the current attempt.
     received_snapshot: Arc<AsyncMutex<Option<ReceivedSnapshot>>>,
     /// The time of the last activity.
-    touched: Mutex<Instant>,
+    last_activity: Mutex<Instant>,
 }
 
 impl Incoming {
@@ -99,7 +99,7 @@ impl Incoming {
         let (incoming, chunks) = (self.clone(), Box::pin(chunks));
         task::spawn(async move {
             let received = tokio::select! {
-                received = incoming.take(chunks, &progress) => received,
+                received = incoming.receive_and_install(chunks, &progress) => received,
                 // The sender has disconnected. The received data stays in its slot.
                 () = progress.closed() => Err(Status::cancelled("the sender is gone")),
             };
@@ -125,7 +125,7 @@ impl Incoming {
         ReceiverStream::new(receiver)
     }
 
-    async fn take(
+    async fn receive_and_install(
         &self,
         mut chunks: Chunks,
         progress: &mpsc::Sender<Result<SnapshotProgress, Status>>,
@@ -136,14 +136,14 @@ impl Incoming {
         let (incoming, id) = (self.clone(), begin.id);
         let slot = blocking(move || incoming.slot(id)).await??;
         let received_snapshot =
-            self.take_into(&slot, begin.stored_bytes, &mut chunks, progress).await?;
+            self.receive_into(&slot, begin.stored_bytes, &mut chunks, progress).await?;
         // From here on, another transfer of the same snapshot starts from the beginning.
         self.remove(&slot);
         let received = received_snapshot.len();
-        let (done, in_force) = oneshot::channel();
+        let (done, installed) = oneshot::channel();
         tracing::info!(bytes = received, index = begin.index, "received a snapshot");
         (self.inner.deliver)(Arrived { received_snapshot, begin, done });
-        with_signs_of_life(progress, received, in_force).await?.map_err(|_| {
+        with_keep_alives(progress, received, installed).await?.map_err(|_| {
             Status::unavailable("the snapshot was not installed: the member stops, or failed")
         })?;
         let _ = progress.send(Ok(SnapshotProgress { received, done: true })).await;
@@ -151,7 +151,7 @@ impl Incoming {
     }
 
     /// Receives the missing part of a snapshot, and checks that it is whole.
-    async fn take_into(
+    async fn receive_into(
         &self,
         slot: &Arc<Slot>,
         stored_bytes: u64,
@@ -164,33 +164,36 @@ impl Incoming {
             attempt = *attempts;
         });
         let mut attempts = slot.attempt.subscribe();
-        let overtaken = || Status::aborted("another attempt at the same snapshot took over");
+        let superseded = || Status::aborted("another attempt at the same snapshot took over");
         // The previous attempt ends now and releases the lock.
-        let mut held = tokio::select! {
-            held = Arc::clone(&slot.received_snapshot).lock_owned() => held,
-            _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(overtaken()),
+        let mut partial = tokio::select! {
+            partial = Arc::clone(&slot.received_snapshot).lock_owned() => partial,
+            _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(superseded()),
         };
-        let (incoming, own) = (self.clone(), Arc::clone(slot));
-        held = blocking(move || incoming.admit(&own, &mut held, stored_bytes).map(|()| held))
-            .await??;
-        let received = held.as_ref().ok_or_else(too_many)?.len();
+        let (incoming, own_slot) = (self.clone(), Arc::clone(slot));
+        partial = blocking(move || {
+            incoming.begin_or_resume(&own_slot, &mut partial, stored_bytes).map(|()| partial)
+        })
+        .await??;
+        let received = partial.as_ref().ok_or_else(too_many)?.len();
         tracing::info!(received, "receiving a snapshot");
         let _ = progress.send(Ok(SnapshotProgress { received, done: false })).await;
         loop {
             let part = tokio::select! {
                 part = next_part(chunks) => part?,
-                _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(overtaken()),
+                _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(superseded()),
             };
-            *slot.touched.lock() = Instant::now();
+            *slot.last_activity.lock() = Instant::now();
             match part {
                 Some(Part::Data(data)) => {
                     let (incoming, slot) = (self.clone(), Arc::clone(slot));
                     // If this future is dropped meanwhile, the received snapshot stays in the slot.
-                    let append = move || incoming.append(&slot, &mut held, data).map(|()| held);
-                    held = blocking(append).await??;
+                    let append =
+                        move || incoming.append(&slot, &mut partial, data).map(|()| partial);
+                    partial = blocking(append).await??;
                 }
                 Some(Part::End(len)) => {
-                    let mut received_snapshot = held.take().ok_or_else(too_many)?;
+                    let mut received_snapshot = partial.take().ok_or_else(too_many)?;
                     let received = received_snapshot.len();
                     let checked = blocking(move || {
                         if received != len {
@@ -200,11 +203,13 @@ impl Incoming {
                         }
                         match received_snapshot.verify() {
                             Ok(()) => Ok(received_snapshot),
-                            Err(SnapshotError::Io(cause)) => Err(disk(&io::Error::other(cause))),
+                            Err(SnapshotError::Io(cause)) => {
+                                Err(disk_error(&io::Error::other(cause)))
+                            }
                             Err(damage) => Err(Status::data_loss(damage.to_string())),
                         }
                     });
-                    return with_signs_of_life(progress, received, checked).await??;
+                    return with_keep_alives(progress, received, checked).await??;
                 }
                 Some(Part::Begin(_)) => {
                     return Err(invalid_message());
@@ -220,18 +225,18 @@ impl Incoming {
 
     /// Begins or resumes a snapshot that takes about `stored_bytes`, if the rest of it fits on the disk. Blocks
     /// on disk I/O.
-    fn admit(
+    fn begin_or_resume(
         &self,
         slot: &Arc<Slot>,
-        held: &mut Option<ReceivedSnapshot>,
+        partial: &mut Option<ReceivedSnapshot>,
         stored_bytes: u64,
     ) -> Result<(), Status> {
-        if held.is_none() {
-            *held = self.inner.received_snapshots.begin().map_err(|error| disk(&error))?;
+        if partial.is_none() {
+            *partial = self.inner.received_snapshots.begin().map_err(|error| disk_error(&error))?;
         }
-        let received_snapshot = held.as_ref().ok_or_else(too_many)?;
+        let received_snapshot = partial.as_ref().ok_or_else(too_many)?;
         let more_bytes = stored_bytes.saturating_sub(received_snapshot.stored_bytes());
-        self.check_room(received_snapshot, more_bytes).inspect_err(|_| self.give_up(slot, held))
+        self.check_room(received_snapshot, more_bytes).inspect_err(|_| self.discard(slot, partial))
     }
 
     /// If there is no room, removes the snapshots without a sender, so that the next attempt has their space.
@@ -253,8 +258,8 @@ impl Incoming {
     }
 
     /// Frees the space of partial data, which would otherwise be kept for a while.
-    fn give_up(&self, slot: &Arc<Slot>, held: &mut Option<ReceivedSnapshot>) {
-        *held = None;
+    fn discard(&self, slot: &Arc<Slot>, partial: &mut Option<ReceivedSnapshot>) {
+        *partial = None;
         self.remove(slot);
     }
 
@@ -262,13 +267,13 @@ impl Incoming {
     fn append(
         &self,
         slot: &Arc<Slot>,
-        held: &mut Option<ReceivedSnapshot>,
+        partial: &mut Option<ReceivedSnapshot>,
         data: Bytes,
     ) -> Result<(), Status> {
-        let received_snapshot = held.as_mut().ok_or_else(too_many)?;
+        let received_snapshot = partial.as_mut().ok_or_else(too_many)?;
         self.check_room(received_snapshot, data.len() as u64)
-            .and_then(|()| received_snapshot.append(data).map_err(|error| disk(&error)))
-            .inspect_err(|_| self.give_up(slot, held))
+            .and_then(|()| received_snapshot.append(data).map_err(|error| disk_error(&error)))
+            .inspect_err(|_| self.discard(slot, partial))
     }
 
     /// Returns the slot of a snapshot, or creates one. Blocks on disk I/O.
@@ -288,7 +293,7 @@ impl Incoming {
             id,
             attempt: watch::Sender::new(0),
             received_snapshot: Arc::default(),
-            touched: Mutex::new(Instant::now()),
+            last_activity: Mutex::new(Instant::now()),
         });
         slots.push(Arc::clone(&slot));
         // Tasks wait for the lock, so the file is removed without it.
@@ -304,7 +309,7 @@ impl Incoming {
     /// Removes partial snapshots whose transfer was not resumed within `time`. Blocks on disk I/O.
     fn remove_idle_for(&self, time: Duration) {
         let is_old = |slot: &mut Arc<Slot>| {
-            slot.received_snapshot.try_lock().is_ok() && slot.touched.lock().elapsed() >= time
+            slot.received_snapshot.try_lock().is_ok() && slot.last_activity.lock().elapsed() >= time
         };
         // Their files are removed after the lock is released.
         let _old: Vec<_> = self.inner.slots.lock().extract_if(.., is_old).collect();
@@ -320,10 +325,10 @@ async fn blocking<T: Send + 'static>(
 
 /// Returns the next part of a snapshot, or `None` if the sender has ended the call.
 async fn next_part(chunks: &mut Chunks) -> Result<Option<Part>, Status> {
-    match timeout(STALL_MAX, chunks.next()).await {
+    match timeout(STALL_TIMEOUT, chunks.next()).await {
         Err(_) => Err(Status::deadline_exceeded(format!(
             "received no data for {} s",
-            STALL_MAX.as_secs()
+            STALL_TIMEOUT.as_secs()
         ))),
         Ok(None) => Ok(None),
         Ok(Some(Err(status))) => Err(status),
@@ -333,19 +338,19 @@ async fn next_part(chunks: &mut Chunks) -> Result<Option<Part>, Status> {
 }
 
 /// Waits for `work`, and periodically sends keep-alive messages to the sender.
-async fn with_signs_of_life<W: Future>(
+async fn with_keep_alives<W: Future>(
     progress: &mpsc::Sender<Result<SnapshotProgress, Status>>,
     received: u64,
     work: W,
 ) -> Result<W::Output, Status> {
     let mut work = std::pin::pin!(work);
-    let mut signs = interval(SIGN_OF_LIFE);
+    let mut ticks = interval(KEEP_ALIVE_INTERVAL);
     loop {
         tokio::select! {
             finished = &mut work => return Ok(finished),
-            _ = signs.tick() => {
-                let sign = SnapshotProgress { received, done: false };
-                progress.send(Ok(sign)).await.map_err(|_| Status::cancelled("the sender is gone"))?;
+            _ = ticks.tick() => {
+                let keep_alive = SnapshotProgress { received, done: false };
+                progress.send(Ok(keep_alive)).await.map_err(|_| Status::cancelled("the sender is gone"))?;
             }
         }
     }
@@ -355,7 +360,7 @@ fn invalid_message() -> Status {
     Status::invalid_argument("invalid snapshot message: run the same kvorum version on all members")
 }
 
-fn disk(error: &io::Error) -> Status {
+fn disk_error(error: &io::Error) -> Status {
     Status::unavailable(format!("cannot keep the snapshot: {error}"))
 }
 

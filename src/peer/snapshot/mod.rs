@@ -13,7 +13,7 @@
 //!
 //! * **Interrupted transfers**: the receiver keeps partial data for
 //!   [`INTERRUPTED_SNAPSHOT_KEPT_MAX`], and the next attempt with the same id resumes there. Both
-//!   sides detect an interruption within [`STALL_MAX`]. If the receiver no longer has any data of a
+//!   sides detect an interruption within [`STALL_TIMEOUT`]. If the receiver no longer has any data of a
 //!   partly sent snapshot, that snapshot is not sent again: after a newer one, the receiver has
 //!   less to catch up with ([`SendError::Forgotten`]).
 //! * **Repeated transfers**: a snapshot that was already delivered is not sent again either. A
@@ -47,9 +47,9 @@ use crate::values::ReadError;
 /// Maximum number of chunks, of up to 320 KiB each, that wait to be sent.
 pub const CHUNKS_IN_FLIGHT: usize = 8;
 /// A transfer fails if the other side sends nothing for this time.
-pub const STALL_MAX: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum delay that a throttle makes up for after it was late or had nothing to send.
-const OVERDUE_MAX: Duration = Duration::from_millis(100);
+const THROTTLE_CATCH_UP_MAX: Duration = Duration::from_millis(100);
 
 /// Why a partly sent snapshot cannot be completed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -134,9 +134,9 @@ impl Throttle {
             return;
         }
         sleep_until(self.next).await;
-        let takes = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec as f64);
+        let send_time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec as f64);
         // A sleep lasts longer than requested. This makes up for the lost time.
-        self.next = self.next.max(Instant::now() - OVERDUE_MAX) + takes;
+        self.next = self.next.max(Instant::now() - THROTTLE_CATCH_UP_MAX) + send_time;
     }
 }
 

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
 use super::{
-    CHUNKS_IN_FLIGHT, STALL_MAX, SnapshotLost, SnapshotSource, Throttle, begin_of, next_data,
+    CHUNKS_IN_FLIGHT, STALL_TIMEOUT, SnapshotLost, SnapshotSource, Throttle, begin_of, next_data,
 };
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::snapshot_chunk::Part;
@@ -21,8 +21,8 @@ pub enum SendError {
     /// The receiver or the connection failed.
     #[error("sending the snapshot failed: {}", crate::peer::refusal::reason(.0))]
     Refused(#[from] Status),
-    /// The receiver sent nothing for [`STALL_MAX`].
-    #[error("sending the snapshot failed: no response for {} s", STALL_MAX.as_secs())]
+    /// The receiver sent nothing for [`STALL_TIMEOUT`].
+    #[error("sending the snapshot failed: no response for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
     /// The receiver ended the call before the end of the snapshot.
     #[error("sending the snapshot failed: the receiver ended the call")]
@@ -82,11 +82,11 @@ where
     let begin = begin_of(snapshot, message);
     let mut call = SnapshotCall { chunks, progress: None };
     call.push(Part::Begin(begin)).await?;
-    let answered = timeout(STALL_MAX, client.snapshot(ReceiverStream::new(queue))).await;
-    let answered = answered.map_err(|_| SendError::Stalled)??;
-    call.progress = Some(answered.into_inner());
+    let response = timeout(STALL_TIMEOUT, client.snapshot(ReceiverStream::new(queue))).await;
+    let response = response.map_err(|_| SendError::Stalled)??;
+    call.progress = Some(response.into_inner());
 
-    let received = heard(&mut call.progress).await?.received;
+    let received = next_progress(&mut call.progress).await?.received;
     if received == 0 && snapshot.offset() > 0 {
         return Err(SendError::Forgotten);
     }
@@ -98,7 +98,7 @@ where
         chunk = next_data(snapshot).await?;
     }
     call.push(Part::End(snapshot.offset())).await?;
-    while !heard(&mut call.progress).await?.done {}
+    while !next_progress(&mut call.progress).await?.done {}
     Ok(())
 }
 
@@ -134,36 +134,36 @@ impl SnapshotCall {
     /// error.
     async fn push(&mut self, part: Part) -> Result<(), SendError> {
         let SnapshotCall { chunks, progress } = self;
-        let room = timeout(STALL_MAX, async {
+        let permit = timeout(STALL_TIMEOUT, async {
             loop {
                 tokio::select! {
                     biased;
-                    room = chunks.reserve() => return Ok(room.ok()),
+                    permit = chunks.reserve() => return Ok(permit.ok()),
                     // A keep-alive message, or the end of the call.
-                    said = heard(progress), if progress.is_some() => said?,
+                    message = next_progress(progress), if progress.is_some() => message?,
                 };
             }
         });
-        match room.await {
+        match permit.await {
             Err(_) => Err(SendError::Stalled),
             Ok(Err(error)) => Err(error),
-            Ok(Ok(Some(room))) => {
-                room.send(SnapshotChunk { part: Some(part) });
+            Ok(Ok(Some(permit))) => {
+                permit.send(SnapshotChunk { part: Some(part) });
                 Ok(())
             }
             // The receiver takes no more chunks. Wait for its error.
             Ok(Ok(None)) => loop {
-                heard(progress).await?;
+                next_progress(progress).await?;
             },
         }
     }
 }
 
 /// The next message from the receiver.
-async fn heard(
+async fn next_progress(
     progress: &mut Option<tonic::Streaming<SnapshotProgress>>,
 ) -> Result<SnapshotProgress, SendError> {
     let Some(progress) = progress else { return Err(SendError::Ended) };
-    let next = timeout(STALL_MAX, progress.message()).await;
+    let next = timeout(STALL_TIMEOUT, progress.message()).await;
     next.map_err(|_| SendError::Stalled)??.ok_or(SendError::Ended)
 }

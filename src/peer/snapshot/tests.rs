@@ -351,7 +351,7 @@ async fn nobody_waits_for_ever_and_nothing_is_kept_for_ever() {
     assert_eq!(silent.received().await, Ok(0));
     let began = Instant::now();
     assert_eq!(silent.received().await, Err(Code::DeadlineExceeded));
-    assert_eq!(began.elapsed().as_secs(), STALL_MAX.as_secs());
+    assert_eq!(began.elapsed().as_secs(), STALL_TIMEOUT.as_secs());
     assert_eq!(kept(), 1);
     sleep(INTERRUPTED_SNAPSHOT_KEPT_MAX * 2).await;
     assert_eq!(kept(), 0);
