@@ -110,7 +110,8 @@ impl Log {
         let mut listing = Listing::of(dir.path())?;
         check_unique(&listing.segments)?;
         let run = listing.segments.split_off(last_run_start(&listing.segments));
-        let mut retired: Vec<PathBuf> = listing.segments.into_iter().map(|s| s.2).collect();
+        let mut retired: Vec<PathBuf> =
+            listing.segments.into_iter().map(|(_, _, path)| path).collect();
 
         let FoundLog { bounds, spans, mut segments, repaired } = recover::read(&dir, run, reaches)?;
         for path in &listing.temporaries {
@@ -169,8 +170,11 @@ impl Log {
         let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.open.path);
         for path in sealed.chain([&mut self.current.path]) {
             let numbers = path.file_name().and_then(|name| segment_numbers(name.to_str()?));
-            let new = numbers.map(|(sequence, index)| self.dir.segment(sequence, index));
-            let Some(new) = new.filter(|new| new != path) else { continue };
+            let Some((sequence, first_index)) = numbers else { continue };
+            let new = self.dir.segment(sequence, first_index);
+            if new == *path {
+                continue;
+            }
             fs::rename(&*path, &new).map_err(|e| LogError::io("rename", path, e))?;
             *path = new;
             self.dir.crash_point(CrashPoint::SegmentNamed);
@@ -258,9 +262,9 @@ impl Log {
         let began = Instant::now();
         let bytes = self.batch.len() as u64;
         // An empty segment that is too small grows, because a new one would be too small as well.
-        if self.current.end + bytes > self.current.capacity
-            && self.current.end > SEGMENT_HEADER_BYTES
-        {
+        let overflows = self.current.end + bytes > self.current.capacity;
+        let has_records = self.current.end > SEGMENT_HEADER_BYTES;
+        if overflows && has_records {
             self.roll()?;
         }
         let Segment { sequence, salt, end: offset, capacity, synced, .. } = self.current;
@@ -380,7 +384,8 @@ impl LogStore for Log {
             .sealed
             .iter()
             .map(|sealed| (sealed.sequence, &sealed.open.path, &sealed.open.file));
-        match sealed.chain([(*sequence, path, file)]).find(|(of, ..)| *of == span.sequence) {
+        let mut segments = sealed.chain([(*sequence, path, file)]);
+        match segments.find(|(sequence, ..)| *sequence == span.sequence) {
             Some((_, path, file)) => recover::read_span(path, file, span),
             None => Err(LogError::absent(span.first_index)),
         }
@@ -397,9 +402,11 @@ impl LogStore for Log {
     fn attest(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         let Segment { end, capacity, synced, .. } = self.current;
+        let is_all_synced = synced >= end && self.batch.is_empty();
         // If it does not fit, the next write starts a new segment, whose header contains the same
         // proof.
-        if synced < end || end + RECORD_HEADER_BYTES > capacity || !self.batch.is_empty() {
+        let fits = end + RECORD_HEADER_BYTES <= capacity;
+        if !is_all_synced || !fits {
             return Ok(());
         }
         self.push(None, None, false, &[])?;

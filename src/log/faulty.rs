@@ -69,7 +69,9 @@ impl<L: LogStore> FaultyLog<L> {
 
     /// Plans another fault. The calls are counted from now on.
     pub fn plan(&mut self, fault: Fault) {
-        (self.syncs, self.truncations, self.installs) = (0, 0, 0);
+        self.syncs = 0;
+        self.truncations = 0;
+        self.installs = 0;
         self.fault = Some(fault);
     }
 

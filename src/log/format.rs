@@ -67,7 +67,10 @@ pub(super) fn file_number(text: &str) -> Option<u64> {
 }
 
 fn hex(text: &str) -> Option<u64> {
-    u64::from_str_radix(text, 16).ok().filter(|_| text.len() == 16)
+    if text.len() != 16 {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok()
 }
 
 /// The first page of a segment: the complete state when the segment was created.
@@ -197,12 +200,10 @@ impl RecordHeader {
         let synced = rest.try_get_u64_le().ok()?;
         let payload_checksum = rest.try_get_u32_le().ok()?;
         let checksum = rest.try_get_u32_le().ok()?;
-        (checksum == header_checksum(bytes, position)).then_some(RecordHeader {
-            flags: word & FLAGS,
-            payload_bytes,
-            synced,
-            payload_checksum,
-        })
+        if checksum != header_checksum(bytes, position) {
+            return None;
+        }
+        Some(RecordHeader { flags: word & FLAGS, payload_bytes, synced, payload_checksum })
     }
 
     /// Whether this is not a record, but marks that the next segment exists.
@@ -253,7 +254,8 @@ impl RecordHeader {
                 record.entries.push(Entry { index, term, kind, data, context });
             }
         }
-        (payload.len() < RECORD_ALIGN_BYTES).then_some(record)
+        let is_only_padding_left = payload.len() < RECORD_ALIGN_BYTES;
+        if is_only_padding_left { Some(record) } else { None }
     }
 }
 

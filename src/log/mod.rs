@@ -244,8 +244,10 @@ impl Recovered {
 
     /// The term of the entry or the start at `index`, if the log has it.
     pub fn term(&self, index: u64) -> Option<u64> {
-        let start = (index == self.start.index).then_some(self.start.term);
-        start.or_else(|| term_at(&self.unread, &self.entries, index))
+        if index == self.start.index {
+            return Some(self.start.term);
+        }
+        term_at(&self.unread, &self.entries, index)
     }
 
     /// Whether the log contains anything except the start of a new cluster.
@@ -262,8 +264,10 @@ impl Recovered {
 /// The term of the entry at `index`, if it is in `unread` or in `entries`.
 pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
     let span = unread.iter().find(|span| (span.first_index..=span.last.index).contains(&index));
-    let entry = || entries.iter().find(|entry| entry.index == index);
-    span.map(|span| span.last.term).or_else(|| entry().map(|entry| entry.term))
+    if let Some(span) = span {
+        return Some(span.last.term);
+    }
+    entries.iter().find(|entry| entry.index == index).map(|entry| entry.term)
 }
 
 /// Moves the last spans of `unread` to the front of `entries`, while they are `wanted`.

@@ -151,22 +151,11 @@ pub(super) fn read(
         match sealed_end {
             Some(end) if offset == end || offset + RECORD_HEADER_BYTES == end => {}
             Some(_) => return Err(reader.damaged(offset, "invalid record")),
-            // The end of a sealed segment is known from the next one, so its file size does not
-            // matter.
-            None if reader.file_bytes < reader.header.file_bytes => {
-                let (is, was) = (reader.file_bytes, reader.header.file_bytes);
-                let what = format!("the file ends there, but had {was} bytes when it was created");
-                return Err(reader.damaged(is, &what));
+            None => {
+                reader.check_not_truncated(offset, bounds.last_index(), reaches)?;
+                let may_repair = reaches != REACHES_UNKNOWN;
+                repaired = reader.check_tail(dir, offset, may_repair)?;
             }
-            None if reaches != REACHES_UNKNOWN && bounds.last_index() < reaches => {
-                let last = bounds.last_index();
-                let what = format!(
-                    "the log ends there, at index {last}, but the checkpoint holds entries up \
-                     to index {reaches}, which the log once had"
-                );
-                return Err(reader.damaged(offset, &what));
-            }
-            None => repaired = reader.check_tail(dir, offset, reaches != REACHES_UNKNOWN)?,
         }
         if sealed_end.is_none() && dir.fsync() {
             reader.rewrite(known_synced, offset)?;
@@ -196,7 +185,9 @@ pub(super) fn read(
 pub(super) fn read_span(path: &Path, file: &File, span: &Span) -> Result<Vec<Entry>, LogError> {
     let file = file.try_clone().map_err(|e| LogError::io("read", path, e))?;
     let mut reader = Reader::of(path.to_owned(), file)?;
-    let (mut offset, mut next_index, mut entries) = (span.offset, span.first_index, Vec::new());
+    let mut offset = span.offset;
+    let mut next_index = span.first_index;
+    let mut entries = Vec::new();
     while next_index <= span.last.index {
         let read = reader.record(offset)?;
         let read = read.and_then(|(header, payload)| Some((header, header.record(payload)?)));
@@ -301,24 +292,43 @@ impl Reader {
             let mut payload = vec![0; length];
             let read = self.file.read_exact_at(&mut payload, at);
             read.map_err(|e| LogError::io("read", &self.path, e))?;
-            return Ok(header.matches(&payload).then(|| (header, payload.into())));
+            if !header.matches(&payload) {
+                return Ok(None);
+            }
+            return Ok(Some((header, payload.into())));
         }
         let bytes = self.bytes(offset, RECORD_HEADER + length)?;
         let Some(payload) = bytes.get(RECORD_HEADER..RECORD_HEADER + length) else {
             return Ok(None);
         };
+        if !header.matches(payload) {
+            return Ok(None);
+        }
         // A copy, so that an entry that stays in memory keeps only its own record alive.
-        Ok(header.matches(payload).then(|| (header, Bytes::copy_from_slice(payload))))
+        Ok(Some((header, Bytes::copy_from_slice(payload))))
     }
 
-    /// Called if there is no valid record at `end`. Removes a torn write, or returns an error for
-    /// damage.
-    fn check_tail(
-        &mut self,
-        dir: &Directory,
-        end: u64,
-        may_repair: bool,
-    ) -> Result<Option<String>, LogError> {
+    /// Checks that the last segment has not lost its end. Its records end at the offset `end`, with the index `last`.
+    /// A sealed segment needs no such check, because the next segment's header says where its records end.
+    fn check_not_truncated(&self, end: u64, last: u64, reaches: u64) -> Result<(), LogError> {
+        if self.file_bytes < self.header.file_bytes {
+            let was = self.header.file_bytes;
+            let what = format!("the file ends there, but had {was} bytes when it was created");
+            return Err(self.damaged(self.file_bytes, &what));
+        }
+        if reaches != REACHES_UNKNOWN && last < reaches {
+            let what = format!(
+                "the log ends there, at index {last}, but the checkpoint holds entries up \
+                 to index {reaches}, which the log once had"
+            );
+            return Err(self.damaged(end, &what));
+        }
+        Ok(())
+    }
+
+    /// Scans the file from `end`, where the valid records end, for the remains of a torn write. Fails if a later
+    /// record header proves that the data at `end` was synced, and is therefore damaged.
+    fn has_torn_write(&mut self, end: u64) -> Result<bool, LogError> {
         let ends_with_zeros =
             self.bytes(end, RECORD_HEADER)?.iter().take(RECORD_HEADER).all(|&byte| byte == 0);
         let mut has_torn_data = !ends_with_zeros;
@@ -349,7 +359,18 @@ impl Reader {
             }
             offset += starts.next_multiple_of(RECORD_ALIGN_BYTES) as u64;
         }
-        if !has_torn_data {
+        Ok(has_torn_data)
+    }
+
+    /// Called if there is no valid record at `end`. Removes a torn write, or returns an error for
+    /// damage.
+    fn check_tail(
+        &mut self,
+        dir: &Directory,
+        end: u64,
+        may_repair: bool,
+    ) -> Result<Option<String>, LogError> {
+        if !self.has_torn_write(end)? {
             return Ok(None);
         }
         if !may_repair {

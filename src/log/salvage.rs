@@ -47,7 +47,8 @@ pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> 
     let Some(mut expected_sequence) = segments.first().map(|(sequence, ..)| *sequence) else {
         return Ok(None);
     };
-    let (mut log, mut is_continued) = (Salvaged::default(), true);
+    let mut log = Salvaged::default();
+    let mut is_continued = true;
     for (sequence, first_index, path) in segments {
         log.lacks_end |= sequence != expected_sequence;
         log.last_index = first_index.saturating_sub(1);
@@ -93,8 +94,9 @@ impl Salvaged {
     fn add_segment(&mut self, bytes: &[u8], sequence: u64, from: u64) -> bool {
         let salt = bytes.get(SALT_OFFSET..).and_then(<[u8]>::first_chunk);
         let salt = salt.map_or(0, |salt| u64::from_le_bytes(*salt));
+        let mut at = SEGMENT_HEADER_BYTES as usize;
         // The first offset at which no valid record starts.
-        let (mut at, mut invalid_at) = (SEGMENT_HEADER_BYTES as usize, None);
+        let mut invalid_at: Option<u64> = None;
         while let Some((header, rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
             let offset = at as u64;
             let Some(header) =
@@ -105,8 +107,10 @@ impl Salvaged {
                 at += if is_zeroed { SECTOR_BYTES } else { RECORD_ALIGN_BYTES };
                 continue;
             };
-            self.lacks_end |=
-                invalid_at.take_if(|invalid_at| header.synced > *invalid_at).is_some();
+            if invalid_at.is_some_and(|invalid_at| header.synced > invalid_at) {
+                self.lacks_end = true;
+                invalid_at = None;
+            }
             if header.continues() {
                 return true;
             }
@@ -125,9 +129,13 @@ impl Salvaged {
     }
 
     fn add(&mut self, record: Record, from: u64) {
-        if let Some(start) = record.start.filter(|_| record.resets) {
+        if record.resets
+            && let Some(start) = record.start
+        {
             self.entries.clear();
-            (self.first_index, self.last_index, self.lacks_end) = (None, start.index, false);
+            self.first_index = None;
+            self.last_index = start.index;
+            self.lacks_end = false;
         }
         if let Some((first, last)) = record.entries.first().zip(record.entries.last()) {
             let is_other_term =
@@ -140,7 +148,8 @@ impl Salvaged {
             };
             self.entries.split_off(&first.index.min(discard_from));
             self.first_index.get_or_insert(first.index);
-            (self.last_index, self.lacks_end) = (last.index, false);
+            self.last_index = last.index;
+            self.lacks_end = false;
         }
         self.commit = record.hard_state.map_or(self.commit, |state| state.commit);
         let wanted = record.entries.into_iter().filter(|entry| entry.index >= from);

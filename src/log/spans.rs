@@ -34,8 +34,8 @@ impl Span {
     /// The spans of one record with these entries.
     pub(super) fn of(entries: &[Entry], sequence: u64, offset: u64) -> impl Iterator<Item = Span> {
         entries.chunk_by(|one, next| one.term == next.term).filter_map(move |entries| {
-            let (first_index, &Entry { index, term, .. }) =
-                (entries.first()?.index, entries.last()?);
+            let first_index = entries.first()?.index;
+            let &Entry { index, term, .. } = entries.last()?;
             let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
             Some(Span { first_index, last: LogId { index, term }, bytes, sequence, offset })
         })
@@ -83,14 +83,16 @@ impl Spans {
     /// Adds a span of the next record. It replaces the entries from its first one on.
     pub(super) fn push(&mut self, new: Span) {
         self.remove_from(new.first_index);
-        let continued = self.spans.back_mut().filter(|span| {
-            self.can_extend_last
-                && (span.sequence, span.last.term) == (new.sequence, new.last.term)
-                && span.weight() < SPAN_BYTES
-        });
-        match continued {
-            Some(span) => (span.last, span.bytes) = (new.last, span.bytes + new.bytes),
-            None => self.spans.push_back(new),
+        if self.can_extend_last
+            && let Some(span) = self.spans.back_mut()
+            && span.sequence == new.sequence
+            && span.last.term == new.last.term
+            && span.weight() < SPAN_BYTES
+        {
+            span.last = new.last;
+            span.bytes += new.bytes;
+        } else {
+            self.spans.push_back(new);
         }
         self.can_extend_last = true;
     }
@@ -98,7 +100,10 @@ impl Spans {
     /// The part of a span from the entry at `index` on.
     pub(super) fn at(&self, index: u64) -> Option<Span> {
         let span = self.spans.get(self.spans.partition_point(|span| span.last.index < index))?;
-        (span.first_index <= index).then_some(Span { first_index: index, ..*span })
+        if index < span.first_index {
+            return None;
+        }
+        Some(Span { first_index: index, ..*span })
     }
 
     /// Removes the entries from `index` on.
@@ -116,6 +121,9 @@ impl Spans {
     /// The spans of all entries of a log with these bounds; `None` if some entries are missing.
     pub(super) fn complete(self, bounds: &Bounds) -> Option<Vec<Span>> {
         let first = self.spans.front().map_or(bounds.next_index, |span| span.first_index);
-        (first <= bounds.start.index.saturating_add(1)).then(|| self.spans.into())
+        if first > bounds.start.index.saturating_add(1) {
+            return None;
+        }
+        Some(self.spans.into())
     }
 }

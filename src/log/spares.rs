@@ -205,16 +205,19 @@ impl SparesState {
 
     /// Renames the segments that can be reused, and removes the others.
     fn recycle(&self, segments: Vec<PathBuf>) -> Result<(), LogError> {
-        let (mut renamed, mut to_free) = (Vec::new(), Vec::new());
+        let mut renamed = Vec::new();
+        let mut to_free = Vec::new();
         for segment in segments {
             let metadata = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
             let number = {
                 let mut state = self.state.lock();
                 let has_room = state.ready.len() + renamed.len() < SPARES_MAX;
-                (has_room && metadata.len() == self.segment_bytes).then(|| {
+                if has_room && metadata.len() == self.segment_bytes {
                     state.next_number += 1;
-                    state.next_number - 1
-                })
+                    Some(state.next_number - 1)
+                } else {
+                    None
+                }
             };
             if let Some(number) = number {
                 let spare = self.dir.spare(number);

@@ -84,7 +84,8 @@ impl Peers {
         named: Named,
         permit: Option<OwnedSemaphorePermit>,
     ) -> JoinHandle<Result<(), String>> {
-        let (peers, limit) = (self.clone(), self.shared.timeouts.nested(CONFIRM_TIMEOUT));
+        let peers = self.clone();
+        let limit = self.shared.timeouts.nested(CONFIRM_TIMEOUT);
         task::spawn(async move {
             let _permit = permit;
             let confirmed = timeout(limit, peers.confirm(&named)).await;

@@ -107,7 +107,8 @@ impl Secret {
     /// Answers a member that has received a proof.
     pub fn confirm(&self, request: &Request<ConfirmRequest>) -> ConfirmResponse {
         let is_own = || {
-            let (key, asking) = (self.0.as_ref()?, Named::read(request.metadata())?);
+            let key = self.0.as_ref()?;
+            let asking = Named::read(request.metadata())?;
             let proof = request.get_ref().proof.as_ref().try_into().ok()?;
             Some(key.verify(&proof_message(asking.cluster_id, asking.to, asking.from), proof))
         };

@@ -297,8 +297,9 @@ impl Peers {
             let response = tokio::time::timeout(limit, response).await.ok()?.ok()?;
             let theirs = DirectoryIds::read(response.metadata()).unwrap_or_default();
             self.shared.directories.check(&theirs).ok()?;
-            Some(response.into_inner())
-                .filter(|of| of.cluster_id == self.shared.identity.cluster_id)
+            let response = response.into_inner();
+            let is_same_cluster = response.cluster_id == self.shared.identity.cluster_id;
+            if is_same_cluster { Some(response) } else { None }
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -314,7 +315,10 @@ impl Peers {
     /// unknown. The queue has no limit of its own: the caller limits the number of commands in
     /// progress in a term, and a command of a newer term removes those of older terms.
     pub fn propose(&self, to: u64, proposal: Proposal) -> bool {
-        self.links.read().get(&to).map(|link| link.propose(proposal)).is_some()
+        let links = self.links.read();
+        let Some(link) = links.get(&to) else { return false };
+        link.propose(proposal);
+        true
     }
 
     /// Updates the list of members. This member is ignored if it is in the list. Connects to new

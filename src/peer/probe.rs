@@ -19,10 +19,11 @@ impl Peers {
         let Some(urls) = self.links.read().get(&member).map(|link| link.urls()) else {
             return true;
         };
-        let is_connected = || self.active_since(member).is_some();
-        is_connected()
-            || join_all(urls.iter().map(|url| self.may_run_at(url, member))).await.contains(&true)
-            || is_connected()
+        if self.active_since(member).is_some() {
+            return true;
+        }
+        let results = join_all(urls.iter().map(|url| self.may_run_at(url, member))).await;
+        results.contains(&true) || self.active_since(member).is_some()
     }
 
     async fn may_run_at(&self, url: &str, member: u64) -> bool {
@@ -44,12 +45,14 @@ impl Peers {
     /// The TLS handshake with a paused process times out like a connection to a lost machine. Without TLS, the two differ.
     async fn times_out_without_tls(&self, url: &str) -> bool {
         let plain = url.replacen("https:", "http:", 1).replacen("unixs:", "unix:", 1);
-        let Some(channel) = (self.shared.connector)(&plain).ok().filter(|_| plain != url) else {
+        let Ok(channel) = (self.shared.connector)(&plain) else { return false };
+        let uses_tls = plain != url;
+        if !uses_tls {
             return false;
-        };
+        }
         // This client sends no proof.
-        let (mut client, limit) =
-            (PeerClient::new(channel), self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
+        let mut client = PeerClient::new(channel);
+        let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
         timeout(limit, client.members(MembersRequest::default())).await.is_err()
     }
 
@@ -84,8 +87,8 @@ impl Peers {
         if voter == self.shared.identity.member_id {
             return Some(self.may_run(member).await);
         }
-        let (mut client, limit) =
-            (self.client(voter)?, 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT));
+        let mut client = self.client(voter)?;
+        let limit = 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
         let response = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
         Some(response.into_inner().may_run)
     }

@@ -41,7 +41,8 @@ impl Proofs {
     pub(crate) fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
         let path = member_dir.map(|dir| dir.join(FILE_NAME));
         let stored = path.as_deref().and_then(|path| {
-            let stored = decode(&fs::read(path).ok()?).filter(|_| !is_new);
+            let bytes = fs::read(path).ok()?;
+            let stored = if is_new { None } else { decode(&bytes) };
             if stored.is_none() {
                 tracing::warn!(
                     path = %path.display(),
@@ -80,7 +81,8 @@ impl Proofs {
     pub(super) fn store(&self) -> io::Result<()> {
         let path = self.path.lock();
         let Some((path, key)) = path.as_ref().zip(self.key) else { return Ok(()) };
-        let (new, bytes) = (path.with_extension("new"), encode(key, &self.confirmed.lock()));
+        let new = path.with_extension("new");
+        let bytes = encode(key, &self.confirmed.lock());
         files::create(&new)?.write_all(&bytes)?;
         fs::rename(new, path)
     }

@@ -91,8 +91,9 @@ pub fn offer<I: SnapshotSource>(
         loop {
             let is_end = matches!(part, Part::End(_));
             let chunk = SnapshotChunk { part: Some(part) };
-            if !matches!(timeout(STALL_TIMEOUT, chunks.send(Ok(chunk))).await, Ok(Ok(()))) || is_end
-            {
+            let is_sent =
+                matches!(timeout(STALL_TIMEOUT, chunks.send(Ok(chunk))).await, Ok(Ok(())));
+            if !is_sent || is_end {
                 return;
             }
             part = match next_data(&mut snapshot).await {
@@ -145,7 +146,7 @@ where
             Some(Part::Begin(first)) if begin.is_none() => {
                 let needed = received_snapshot.space_needed(first.stored_bytes);
                 let has_room = HasRoom::clone(has_room);
-                let check = move || has_room(needed).then_some(received_snapshot);
+                let check = move || if has_room(needed) { Some(received_snapshot) } else { None };
                 received_snapshot = blocking(check).await?.ok_or(PullError::NoRoom)?;
                 begin = Some(first);
             }

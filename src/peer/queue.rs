@@ -81,7 +81,9 @@ impl Queue {
         let waker = waiting.waker.take();
         // The lock is released first, because the woken task needs it.
         drop(waiting);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         result
     }
 

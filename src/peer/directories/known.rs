@@ -202,7 +202,8 @@ impl Known {
         members: &[MemberRecord],
         has_promised: bool,
     ) -> Result<Stored, Refused> {
-        let (own, ids) = (self.own, &self.stored.ids);
+        let own = self.own;
+        let ids = &self.stored.ids;
         let own_id_conflicts = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
         if self.is_unused() && (own_id_conflicts || self.has_published(members)) {
             return Err(Refused::Replaced(own));

@@ -166,9 +166,10 @@ impl Directories {
         &self,
         decide: &(dyn Fn(&mut Known) -> Result<Stored, Refused> + Sync),
     ) -> Result<(), Refused> {
-        let pending_change = || {
+        let pending_change = || -> Result<Option<Stored>, Refused> {
             let mut known = self.known();
-            decide(&mut known).map(|new| (new != *known.stored()).then_some(new))
+            let new = decide(&mut known)?;
+            if new == *known.stored() { Ok(None) } else { Ok(Some(new)) }
         };
         if pending_change()?.is_none() {
             return Ok(());

@@ -215,7 +215,8 @@ impl LinkState {
 
     /// Reconnects until the link is dropped and all messages are sent.
     async fn keep_connected(&self) {
-        let (mut untried, mut last_working) = (VecDeque::new(), None);
+        let mut untried = VecDeque::new();
+        let mut last_working = None;
         let mut urls = self.urls.subscribe();
         let mut logged_errors = Vec::new();
         let mut backoff = FIRST_RECONNECT_BACKOFF;
@@ -258,7 +259,8 @@ impl LinkState {
                 &mut logged_errors,
             );
             if was_active {
-                (backoff, last_working) = (RECONNECT_BACKOFF, Some(route));
+                backoff = RECONNECT_BACKOFF;
+                last_working = Some(route);
                 untried.clear();
                 self.route_calls_to_listed_url();
             }
@@ -297,11 +299,13 @@ impl LinkState {
 
     /// Checks the peer, and opens a stream of messages to it.
     async fn open(&self, connection: &Connection) -> Result<MessageStream, LinkError> {
-        let (directories, mut client) = (&self.shared.directories, connection.client(None));
+        let directories = &self.shared.directories;
+        let mut client = connection.client(None);
         let opened = async {
             let (metadata, response, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
-            let (cluster_id, protocol) = (response.cluster_id, protocol_of(&response));
+            let cluster_id = response.cluster_id;
+            let protocol = protocol_of(&response);
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
@@ -316,7 +320,8 @@ impl LinkState {
                 }
             }
             let is_unused = directories.known().is_unused();
-            let end_flag = is_unused.then(|| Arc::clone(directories.has_promised()));
+            let end_flag =
+                if is_unused { Some(Arc::clone(directories.has_promised())) } else { None };
             match client.messages(self.queue.connect(self.metrics.clone(), end_flag)).await {
                 Ok(replies) => {
                     Ok(MessageStream { replies: replies.into_inner(), protocol, is_unused })
@@ -367,16 +372,18 @@ impl LinkState {
         let mut cluster_protocol = self.shared.protocol.subscribe();
         // The level may have changed while the stream was opened.
         cluster_protocol.mark_changed();
-        let (mut search, mut listed) = (Box::pin(self.find_listed_url(connection)), None);
+        let mut search = Box::pin(self.find_listed_url(connection));
+        let mut listed = None;
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut probe = (0, Instant::now());
+        let mut probe_id = 0;
+        let mut probe_sent_at = Instant::now();
         loop {
             tokio::select! {
                 reply = opened.replies.message() => {
                     let Some(reply) = reply? else { return Ok(listed) };
-                    if reply.probe != 0 && reply.probe == probe.0 {
-                        let seconds = probe.1.elapsed().as_secs_f64();
+                    if reply.probe != 0 && reply.probe == probe_id {
+                        let seconds = probe_sent_at.elapsed().as_secs_f64();
                         self.metrics.round_trip_time_seconds.observe(seconds);
                     }
                     for refusal in reply.refusals {
@@ -394,8 +401,9 @@ impl LinkState {
                     }
                 }
                 _ = probes.tick() => {
-                    probe = (probe.0 + 1, Instant::now());
-                    self.queue.probe(probe.0);
+                    probe_id += 1;
+                    probe_sent_at = Instant::now();
+                    self.queue.probe(probe_id);
                 }
             }
         }
@@ -415,7 +423,9 @@ impl LinkState {
     fn mark_inactive(&self) -> bool {
         let mut status = self.status.lock();
         let was_active = status.active_since.take().is_some();
-        status.contact.take_if(|_| was_active);
+        if was_active {
+            status.contact = None;
+        }
         if was_active && !status.dropped {
             self.metrics.active.set(0);
             self.metrics.disconnected.inc();

@@ -51,6 +51,19 @@ impl LinkState {
                 (self.shared.events)(PeerEvent::Removed);
             }
         }
+        self.log_failure(url, failure, was_active, dropped, logged_errors);
+        refused
+    }
+
+    /// Logs a failure. Each error is a warning only once until the connection works again, not ten times a second.
+    fn log_failure(
+        &self,
+        url: &str,
+        failure: &LinkError,
+        was_active: bool,
+        dropped: usize,
+        logged_errors: &mut Vec<String>,
+    ) {
         let peer = self.peer_id_hex();
         let error = failure.to_string();
         if was_active {
@@ -104,7 +117,6 @@ impl LinkState {
             logged_errors.truncate(LOGGED_ERRORS_MAX - 1);
             logged_errors.insert(0, error);
         }
-        refused
     }
 
     fn own_id_hex(&self) -> String {

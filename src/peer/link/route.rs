@@ -87,7 +87,8 @@ impl LinkState {
     /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. While
     /// `current` is listed, it keeps the channel for calls connected to the peer.
     pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
-        let (mut changes, mut logged) = (self.urls.subscribe(), Vec::new());
+        let mut changes = self.urls.subscribe();
+        let mut logged = Vec::new();
         loop {
             tokio::select! {
                 biased;

@@ -96,7 +96,8 @@ impl Incoming {
         chunks: impl Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static,
     ) -> ReceiverStream<Result<SnapshotProgress, Status>> {
         let (progress, receiver) = mpsc::channel(PROGRESS_MAX);
-        let (incoming, chunks) = (self.clone(), Box::pin(chunks));
+        let incoming = self.clone();
+        let chunks = Box::pin(chunks);
         task::spawn(async move {
             let received = tokio::select! {
                 received = incoming.receive_and_install(chunks, &progress) => received,
@@ -133,7 +134,8 @@ impl Incoming {
         let Some(Part::Begin(begin)) = next_part(&mut chunks).await? else {
             return Err(invalid_message());
         };
-        let (incoming, id) = (self.clone(), begin.id);
+        let incoming = self.clone();
+        let id = begin.id;
         let slot = blocking(move || incoming.slot(id)).await??;
         let received_snapshot =
             self.receive_into(&slot, begin.stored_bytes, &mut chunks, progress).await?;
@@ -170,7 +172,8 @@ impl Incoming {
             partial = Arc::clone(&slot.received_snapshot).lock_owned() => partial,
             _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(superseded()),
         };
-        let (incoming, own_slot) = (self.clone(), Arc::clone(slot));
+        let incoming = self.clone();
+        let own_slot = Arc::clone(slot);
         partial = blocking(move || {
             incoming.begin_or_resume(&own_slot, &mut partial, stored_bytes).map(|()| partial)
         })
@@ -186,29 +189,17 @@ impl Incoming {
             *slot.last_activity.lock() = Instant::now();
             match part {
                 Some(Part::Data(data)) => {
-                    let (incoming, slot) = (self.clone(), Arc::clone(slot));
+                    let incoming = self.clone();
+                    let slot = Arc::clone(slot);
                     // If this future is dropped meanwhile, the received snapshot stays in the slot.
                     let append =
                         move || incoming.append(&slot, &mut partial, data).map(|()| partial);
                     partial = blocking(append).await??;
                 }
                 Some(Part::End(len)) => {
-                    let mut received_snapshot = partial.take().ok_or_else(too_many)?;
+                    let received_snapshot = partial.take().ok_or_else(too_many)?;
                     let received = received_snapshot.len();
-                    let checked = blocking(move || {
-                        if received != len {
-                            return Err(Status::data_loss(format!(
-                                "{received} bytes of a snapshot of {len} have arrived"
-                            )));
-                        }
-                        match received_snapshot.verify() {
-                            Ok(()) => Ok(received_snapshot),
-                            Err(SnapshotError::Io(cause)) => {
-                                Err(disk_error(&io::Error::other(cause)))
-                            }
-                            Err(damage) => Err(Status::data_loss(damage.to_string())),
-                        }
-                    });
+                    let checked = blocking(move || verify(received_snapshot, len));
                     return with_keep_alives(progress, received, checked).await??;
                 }
                 Some(Part::Begin(_)) => {
@@ -313,6 +304,21 @@ impl Incoming {
         };
         // Their files are removed after the lock is released.
         let _old: Vec<_> = self.inner.slots.lock().extract_if(.., is_old).collect();
+    }
+}
+
+/// Checks that a snapshot has the length `len` that the sender reports, and is intact. Blocks on disk I/O.
+fn verify(mut received_snapshot: ReceivedSnapshot, len: u64) -> Result<ReceivedSnapshot, Status> {
+    let received = received_snapshot.len();
+    if received != len {
+        return Err(Status::data_loss(format!(
+            "{received} bytes of a snapshot of {len} have arrived"
+        )));
+    }
+    match received_snapshot.verify() {
+        Ok(()) => Ok(received_snapshot),
+        Err(SnapshotError::Io(cause)) => Err(disk_error(&io::Error::other(cause))),
+        Err(damage) => Err(Status::data_loss(damage.to_string())),
     }
 }
 
