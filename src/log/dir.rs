@@ -8,8 +8,8 @@
 //! kvorum.wal                                protects the directory from etcd, see [`super::guard`]
 //! ```
 //!
-//! No name is one that cleanup jobs delete or backup tools leave out. A data directory of format 1 has
-//! `.log` for `.segment`, and `.tmp` for `.filling`. Both are recognized, also side by side.
+//! The names avoid extensions that cleanup jobs delete or backup tools skip. A data directory of format 1 uses `.log`
+//! instead of `.segment`, and `.tmp` instead of `.filling`. Both forms are recognized, even in one directory.
 //!
 //! Other files are ignored. Directories are created with mode 0700, files with mode 0600.
 
@@ -98,7 +98,7 @@ impl Listing {
     }
 }
 
-/// The name of a file until it is complete. `name` begins with `segment-` or `spare-`.
+/// The name of a file while it is being written. `name` begins with `segment-` or `spare-`.
 pub(super) fn temporary_name(name: &str) -> String {
     format!("{name}.filling")
 }
@@ -168,7 +168,7 @@ impl Directory {
         file.sync_data().map_err(|e| LogError::io("sync", path, e))
     }
 
-    /// Tells the observer of a test that this step was reached.
+    /// Notifies a test's observer that this crash point was reached.
     #[cfg(test)]
     pub(super) fn crash_point(&self, point: CrashPoint) {
         if let Some(observer) = self.observer.lock().as_mut() {

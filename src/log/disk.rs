@@ -42,16 +42,17 @@ pub struct Log {
     segment_bytes: u64,
     /// The bounds including the records in `batch`.
     pub(super) appended: Bounds,
-    /// The bounds without them. The header of a new segment contains these values.
+    /// The bounds excluding the records in `batch`. The header of a new segment contains these values.
     written: Bounds,
     batch: Batch,
     /// The entries in `batch`, with offsets from its beginning. Their segment is not known yet.
     batch_spans: Vec<Span>,
-    /// The entries that are written.
+    /// The locations of the entries that have been written to segments.
     spans: Spans,
     pub(super) current: Segment,
     /// Older segments that are no longer written to, oldest first.
     sealed: VecDeque<Sealed>,
+    /// The first write or sync error. Every later write returns it.
     poison: Option<LogError>,
     open_segments: OpenSegments,
     // Fields are dropped in this order: the thread must stop before the lock is released.
@@ -79,6 +80,7 @@ pub(super) struct Segment {
     spare_requested: bool,
 }
 
+/// A segment that is no longer written to.
 #[derive(Debug)]
 struct Sealed {
     open: OpenSegment,
@@ -109,6 +111,7 @@ impl Log {
             .next_multiple_of(SEGMENT_HEADER_BYTES);
         let mut listing = Listing::of(dir.path())?;
         check_unique(&listing.segments)?;
+        // Segments before a gap in the sequence numbers are left over from an interrupted truncation.
         let run = listing.segments.split_off(last_run_start(&listing.segments));
         let mut retired: Vec<PathBuf> =
             listing.segments.into_iter().map(|(_, _, path)| path).collect();
@@ -122,6 +125,7 @@ impl Log {
         if let Some(repaired) = &repaired {
             tracing::warn!("{repaired}");
         }
+        // A new log has no segment yet.
         let last = match segments.pop() {
             Some(last) => last,
             None => create_segment(&dir, identity, 1, 0, &bounds, None, segment_bytes)?,
@@ -161,11 +165,11 @@ impl Log {
         ))
     }
 
-    /// Gives the current extension to the segments that have the old one. After a crash at any step the
-    /// log opens with all its data, and the next call renames the rest.
+    /// Renames `.log` segments to `.segment`. After a crash at any step, the log opens with all its data, and the next
+    /// call renames the rest.
     ///
-    /// The oldest segment is first, and each new name is durable before the next. So a version that knows
-    /// only the old extension finds the end of the log or nothing, and never a log without its end.
+    /// The oldest segment is renamed first, and each new name is durable before the next. So a version that knows only
+    /// the old extension finds the end of the log or nothing, and never a log without its end.
     pub fn rename_old_segments(&mut self) -> Result<(), LogError> {
         let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.open.path);
         for path in sealed.chain([&mut self.current.path]) {
@@ -211,15 +215,18 @@ impl Log {
         dir.join(guard::GUARD).exists()
     }
 
+    /// Fails if an earlier write or sync has failed.
     fn check_poison(&self) -> Result<(), LogError> {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
+    /// Updates the list of open segments that the file watch thread checks.
     fn publish_segments(&self) {
         let sealed = self.sealed.iter().map(|sealed| sealed.open.clone());
         *self.open_segments.lock() = sealed.chain([self.current.to_open_segment()]).collect();
     }
 
+    /// Asks the background thread to prepare the file for the next segment.
     fn request_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
@@ -287,6 +294,7 @@ impl Log {
         }
         let fsync_duration = began.elapsed();
 
+        // Prepare the next segment once this one is half full, so that it is ready in time.
         if end > capacity / 2 && !self.current.spare_requested {
             self.current.spare_requested = true;
             self.request_spare();
@@ -296,6 +304,7 @@ impl Log {
         if syncs && self.dir.fsync() {
             self.current.synced = end;
         }
+        // The position of the batch is known now, so its spans get their segment and their absolute offsets.
         for span in self.batch_spans.drain(..) {
             self.current.last_index = self.current.last_index.max(span.last.index);
             self.spans.push(Span { sequence, offset: offset + span.offset, ..span });
@@ -326,7 +335,7 @@ impl Log {
         let Segment { ref path, ref file, sequence, salt, end: offset, last_index, .. } = previous;
         self.sealed.push_back(Sealed { open: previous.to_open_segment(), sequence, last_index });
         self.publish_segments();
-        // From now on, the log is incomplete without the next segment.
+        // Write the continuation marker to the previous segment, so that recovery notices if the new one is lost.
         file.write_all_at(&continuation(RecordPosition { salt, sequence, offset }), offset)
             .map_err(|e| LogError::io("write", path, e))?;
         self.dir.sync_file(file, path)
@@ -402,9 +411,9 @@ impl LogStore for Log {
     fn attest(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         let Segment { end, capacity, synced, .. } = self.current;
+        // The proof is an empty record, whose `synced` field covers all earlier records.
         let is_all_synced = synced >= end && self.batch.is_empty();
-        // If it does not fit, the next write starts a new segment, whose header contains the same
-        // proof.
+        // If the record does not fit, the next write starts a new segment, whose header contains the same proof.
         let fits = end + RECORD_HEADER_BYTES <= capacity;
         if !is_all_synced || !fits {
             return Ok(());
@@ -416,7 +425,8 @@ impl LogStore for Log {
     fn close(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         self.write(true)?;
-        // This record does not have to be synced, but one more sync at shutdown does no harm.
+        // An empty record proves the sync above. The record itself needs no sync, but one more sync at shutdown does no
+        // harm.
         self.push(None, None, false, &[])?;
         self.write(true)?;
         Ok(())
@@ -444,7 +454,8 @@ impl Segment {
     }
 }
 
-/// The log usually has two to four segments. None of them should use a large part of a small disk.
+/// The maximum segment size on this disk. The log usually has two to four segments, and they should not use a large
+/// part of a small disk.
 fn largest_segment_bytes(space: Option<DiskSpace>) -> u64 {
     space.map_or(SEGMENT_BYTES_MAX, |space| {
         (space.total_bytes / SEGMENT_PART_OF_DISK).max(INLINE_SEGMENT_BYTES)
@@ -481,10 +492,10 @@ fn new_salt(dir: &Path) -> Result<u64, LogError> {
     })
 }
 
-/// Creates the segment with this `sequence` number, and reuses the file `spare` if there is one.
-/// The log has the `bounds`, and the previous segment ends at `previous_end`. On return, the
-/// header, the zeros and the file name are on disk. The segment's name does not exist before that,
-/// so a crash never leaves a segment without a valid header.
+/// Creates the segment with this `sequence` number, and reuses the file `spare` if there is one. `bounds` is the
+/// current state of the log, and the previous segment ends at `previous_end`. On return, the header, the zeros and the
+/// file name are on disk. The segment's name does not exist before that, so a crash never leaves a segment without a
+/// valid header.
 fn create_segment(
     dir: &Directory,
     identity: Identity,

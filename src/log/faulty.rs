@@ -79,12 +79,14 @@ impl<L: LogStore> FaultyLog<L> {
         self.poison.clone().map_or(Ok(()), Err)
     }
 
+    /// Poisons the log, and returns the injected error.
     fn fail<T>(&mut self, action: &'static str) -> Result<T, LogError> {
         let error = LogError::io(action, Path::new("faulty"), io::Error::other("planned fault"));
         self.poison = Some(error.clone());
         Err(error)
     }
 
+    /// Appends up to `records` waiting records to the wrapped log, oldest first.
     fn forward_to_inner(&mut self, records: usize) -> Result<(), LogError> {
         let records = records.min(self.waiting.len());
         for (entries, hard_state) in self.waiting.drain(..records) {

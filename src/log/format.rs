@@ -1,11 +1,10 @@
 //! The format of a segment: its file name, its header page and its records.
 //!
-//! This module converts between values and bytes, without I/O. The parent module shows the layout.
-//! Here it is decided which data is *valid*: a header page with the right checksum, and a record
-//! header with the right checksum over the segment's salt, its sequence number and the record's own
-//! offset. So data from a previous use of the file, from another file, or from another place in
-//! this file is never valid. A client cannot forge a record either, because it does not know the
-//! salt.
+//! This module converts between values and bytes, without I/O. The parent module shows the layout. This module also
+//! decides which data is *valid*: a header page with the right checksum, and a record header with the right checksum
+//! over the segment's salt, its sequence number and the record's own offset. So data from a previous use of the file,
+//! from another file, or from another place in this file is never valid. A client cannot forge a record either, because
+//! it does not know the salt.
 //!
 //! No input makes this module panic. The caller decides how to handle invalid data.
 
@@ -66,6 +65,7 @@ pub(super) fn file_number(text: &str) -> Option<u64> {
     hex(text).filter(|&number| number < NUMBER_MAX)
 }
 
+/// Parses exactly 16 hexadecimal digits.
 fn hex(text: &str) -> Option<u64> {
     if text.len() != 16 {
         return None;
@@ -206,7 +206,7 @@ impl RecordHeader {
         Some(RecordHeader { flags: word & FLAGS, payload_bytes, synced, payload_checksum })
     }
 
-    /// Whether this is not a record, but marks that the next segment exists.
+    /// Whether this header is the continuation marker, which says that a next segment exists.
     pub(super) fn continues(&self) -> bool {
         self.flags & CONTINUES != 0
     }
@@ -293,7 +293,7 @@ fn header_checksum(bytes: &[u8; RECORD_HEADER], position: RecordPosition) -> u32
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) hard_state: Option<HardState>,
-    /// The log now starts after this mark.
+    /// The log now starts after this log ID.
     pub(super) start: Option<LogId>,
     /// A snapshot replaced the log: all earlier records are obsolete.
     pub(super) resets: bool,
@@ -332,6 +332,7 @@ impl Batch {
     ) -> Result<(), LogError> {
         let data_bytes: usize =
             entries.iter().map(|e| ENTRY_HEADER_BYTES + e.context.len() + e.data.len()).sum();
+        // An upper bound: the hard state, the start, the count and first index, and the entries.
         let body_bytes = 24 + 16 + 16 + data_bytes;
         if body_bytes > RECORD_BYTES_MAX {
             return Err(LogError::Misuse(format!(
@@ -340,6 +341,7 @@ impl Batch {
         }
         self.bytes.reserve(RECORD_HEADER + body_bytes + RECORD_ALIGN_BYTES);
         let begin = self.bytes.len();
+        // Leave space for the header, which needs the payload's size and checksum.
         self.bytes.put_bytes(0, RECORD_HEADER);
         let mut flags = if resets { RESETS } else { 0 };
         if let Some(hard_state) = hard_state {
@@ -368,6 +370,7 @@ impl Batch {
             self.bytes.extend_from_slice(&entry.data);
         }
         self.bytes.resize(self.bytes.len().next_multiple_of(RECORD_ALIGN_BYTES), 0);
+        // Fill in the header. `seal` adds `synced` and the header's checksum once the position is known.
         let record = self.bytes.get_mut(begin..);
         let (header, payload) =
             record.and_then(<[u8]>::split_first_chunk_mut::<RECORD_HEADER>).must(HAS_HEADER);
@@ -385,6 +388,7 @@ impl Batch {
         let mut offset = position.offset;
         let mut rest = self.bytes.as_mut_slice();
         while let Some((header, tail)) = rest.split_first_chunk_mut::<RECORD_HEADER>() {
+            // Bytes 4..8 of a header are `payload_bytes`, and bytes 8..16 are `synced`.
             header[8..16].copy_from_slice(&synced.to_le_bytes());
             complete_header(header, RecordPosition { offset, ..position });
             let length = (&header[4..8]).get_u32_le() as usize;

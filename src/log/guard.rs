@@ -20,7 +20,7 @@ use crate::os::files;
 
 /// The name of the file. etcd looks for the suffix `.wal`.
 pub(super) const GUARD: &str = "kvorum.wal";
-/// How the text begins and ends, in every version.
+/// The prefix and suffix of the text, which are the same in every version. A file with both is complete.
 const TEXT_PREFIX_AND_SUFFIX: (&[u8], &[u8]) = (b"This directory holds the raft log of", b".\n");
 /// The content of the file.
 const TEXT: &str = "This directory holds the raft log of a kvorum member, or is reserved for it.\n\

@@ -10,9 +10,9 @@
 //! ───────────────────────────────────────────────►  pwrite(7 8 9) fdatasync   all durable
 //! ```
 //!
-//! The caller keeps the newest entries in memory. A start checks all records without keeping their entries
-//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time. After that,
-//! the log is read only for a member that catches up ([`LogStore::read_from`]).
+//! The caller keeps the newest entries in memory. Startup checks all records without keeping their entries
+//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time. After that, the log is
+//! read only for a member that catches up ([`LogStore::read_from`]).
 //!
 //! # On the disk
 //!
@@ -90,9 +90,12 @@
 //!
 //! # Limits
 //!
-//! The log does not interpret raft data: terms and kinds are only numbers. The only thing it knows
-//! about the checkpoint is how far the log must reach ([`Options::reaches`]). It does not limit the
-//! amount of unsynced data; [`AppendReceipt::waiting_bytes`] reports it.
+//! The log does not interpret raft data: terms and kinds are only numbers. The only thing it knows about the checkpoint
+//! is how far the log must reach ([`Options::reaches`]). It does not limit the amount of unsynced data;
+//! [`AppendReceipt::waiting_bytes`] reports it.
+//!
+//! A damaged log cannot be repaired from a peer, because it holds this member's votes. A member stops after a failed
+//! write or sync.
 
 mod dir;
 mod disk;
@@ -141,7 +144,7 @@ pub const BOOTSTRAP: LogId = LogId { index: 1, term: 1 };
 pub struct HardState {
     /// The current term of this member.
     pub term: u64,
-    /// The member it voted for in that term, or 0.
+    /// The candidate that this member voted for in that term, or 0.
     pub vote: u64,
     /// The commit index known to this member.
     pub commit: u64,
@@ -154,7 +157,7 @@ impl HardState {
     }
 }
 
-/// A position in the log. If it is the start of the log, the checkpoint contains everything up to
+/// The index and term that identify an entry. If it is the start of the log, the checkpoint contains everything up to
 /// and including `index`. (0, 0) is before the first entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogId {
@@ -219,14 +222,14 @@ pub struct Recovered {
     pub identity: Identity,
     /// The last hard state.
     pub hard_state: HardState,
-    /// The log contains only entries after this mark.
+    /// The log contains only entries after this log ID.
     pub start: LogId,
     /// The entries after `start` that are only on disk, without gaps.
     pub unread: Vec<Span>,
-    /// All entries after those, without gaps.
+    /// The entries after `unread`, which are in memory, without gaps.
     pub entries: Vec<Entry>,
-    /// What was removed from the end: a write that was in progress when the process or the machine
-    /// stopped. The log has already written a warning about it.
+    /// A description of the torn write that was removed from the end. That write was in progress when the process or
+    /// the machine stopped. The log has already written a warning about it.
     pub repaired: Option<String>,
 }
 
@@ -270,7 +273,8 @@ pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
     entries.iter().find(|entry| entry.index == index).map(|entry| entry.term)
 }
 
-/// Moves the last spans of `unread` to the front of `entries`, while they are `wanted`.
+/// Reads the tail of the log into memory. Takes spans from the end of `unread` as long as `wanted` accepts them, and
+/// prepends their entries to `entries`.
 pub fn read_last(
     log: &dyn LogStore,
     unread: &mut Vec<Span>,
@@ -344,7 +348,7 @@ pub trait LogStore: Send {
         Err(LogError::absent(span.first_index))
     }
 
-    /// Reads the synced entry at `index`, and those after it that cost no further read. Blocks.
+    /// Reads the synced entry at `index`, and the following entries that need no further read. Blocks.
     fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
         Err(LogError::absent(index))
     }
@@ -393,7 +397,7 @@ pub enum LogError {
         file: PathBuf,
         /// Offset of the first wrong byte, or of the record that contains it.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         what: String,
     },
     /// A segment is missing whose entries are not in the other segments.
@@ -427,7 +431,7 @@ pub enum LogError {
     Format {
         /// The segment file.
         file: PathBuf,
-        /// Its format.
+        /// The format version of the file.
         version: u32,
         /// The format that this version reads and writes.
         known: u32,

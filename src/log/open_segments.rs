@@ -1,7 +1,7 @@
 //! The segment files that a log has open, for a thread that checks them.
 //!
-//! A segment is in the list from the time it has its name until before it is recycled. The log changes
-//! the list only then, so a write does not wait for it.
+//! A segment is added once it has its final name, and removed before it is recycled. The log locks the list only at
+//! these times, so an ordinary write never waits for the lock.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
@@ -19,11 +19,11 @@ pub type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;
 /// A segment file.
 #[derive(Debug, Clone)]
 pub struct OpenSegment {
-    /// The name that the log gave it.
+    /// The path at which the log expects the file.
     pub path: PathBuf,
-    /// The file, even if it has lost that name.
+    /// The open file, which stays readable if another program removes or renames it.
     pub file: Arc<File>,
-    /// A size that the file has had. The log never makes it shorter.
+    /// A lower bound for the file's size. The log never shrinks a segment.
     pub bytes: u64,
 }
 
@@ -39,7 +39,7 @@ impl OpenSegment {
             copy.sync_all()?;
             fs::rename(&temporary, &self.path)
         });
-        // If it cannot be removed, the next start does that.
+        // If the temporary file cannot be removed now, the next start removes it.
         copied.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
         files::sync_parent(&self.path)
     }

@@ -108,6 +108,7 @@ pub(super) fn read(
     let first = readers.first().map(|reader| reader.header);
     let mut bounds = first.as_ref().map_or(Bounds::EMPTY, Bounds::of_header);
     let mut spans = Spans::default();
+    // The end offset of each sealed segment is in the header of the next one. The last segment has none.
     let ends: Vec<u64> = readers.iter().skip(1).map(|r| r.header.previous_end).collect();
     let mut ends = ends.into_iter();
     let mut found: Vec<FoundSegment> = Vec::new();
@@ -118,6 +119,7 @@ pub(super) fn read(
             return Err(reader.damaged(0, "the segment does not continue the previous one"));
         }
         let mut last_index = 0;
+        // The last valid record proves that the data before this offset was synced.
         let mut known_synced = SEGMENT_HEADER_BYTES;
         let mut offset = SEGMENT_HEADER_BYTES;
         let sealed_end = ends.next();
@@ -130,12 +132,14 @@ pub(super) fn read(
                 if sealed_end.is_some() {
                     break;
                 }
+                // The last segment says that it has a successor, so the end of the log is lost.
                 let sequence = reader.header.sequence.saturating_add(1);
                 return Err(LogError::Missing { dir: dir.path().to_owned(), sequence });
             }
             let Some(record) = header.record(payload) else {
                 return Err(reader.damaged(offset, "valid checksum, but invalid record content"));
             };
+            // A snapshot has replaced all earlier entries, so they no longer keep their segments in use.
             if record.resets {
                 last_index = 0;
                 found.iter_mut().for_each(|segment| segment.last_index = 0);
@@ -149,6 +153,7 @@ pub(super) fn read(
             offset += RECORD_HEADER_BYTES + u64::from(header.payload_bytes);
         }
         match sealed_end {
+            // A sealed segment may lack only the empty record of `attest`, which is not synced.
             Some(end) if offset == end || offset + RECORD_HEADER_BYTES == end => {}
             Some(_) => return Err(reader.damaged(offset, "invalid record")),
             None => {
@@ -157,6 +162,7 @@ pub(super) fn read(
                 repaired = reader.check_tail(dir, offset, may_repair)?;
             }
         }
+        // The sync of the last batch may have failed in the earlier process.
         if sealed_end.is_none() && dir.fsync() {
             reader.rewrite(known_synced, offset)?;
         }
@@ -213,6 +219,7 @@ struct Reader {
 }
 
 impl Reader {
+    /// Opens a segment, and checks its header against the numbers in its file name.
     fn open(path: PathBuf, sequence: u64, first_index: u64) -> Result<Reader, LogError> {
         let failed = |e| LogError::io("read", &path, e);
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(failed)?;
@@ -223,6 +230,7 @@ impl Reader {
         Ok(reader)
     }
 
+    /// Reads and validates the header of an open segment.
     fn of(path: PathBuf, file: File) -> Result<Reader, LogError> {
         let failed = |e| LogError::io("read", &path, e);
         let file_bytes = file.metadata().map_err(failed)?.len();
@@ -336,6 +344,7 @@ impl Reader {
         while offset + RECORD_HEADER_BYTES <= self.file_bytes {
             let position = self.position(0);
             let window = self.bytes(offset, RECORD_HEADER)?;
+            // The number of offsets in the window at which a whole header fits.
             let starts = (window.len() + 1).saturating_sub(RECORD_HEADER);
             let mut max_synced = 0;
             for block in (0..starts).step_by(SCAN_BLOCK_BYTES) {
@@ -362,8 +371,8 @@ impl Reader {
         Ok(has_torn_data)
     }
 
-    /// Called if there is no valid record at `end`. Removes a torn write, or returns an error for
-    /// damage.
+    /// Checks the data after the last valid record, which ends at `end`. Removes a torn write and returns its
+    /// description. Damage is an error, and so is a torn write unless `may_repair` is true.
     fn check_tail(
         &mut self,
         dir: &Directory,

@@ -131,6 +131,7 @@ impl Replay {
         if record.resets {
             self.entries.clear();
         }
+        // Drop the entries up to the start, and then the tail that the record overwrites.
         let count_before =
             |entries: &[Entry], index| entries.partition_point(|entry| entry.index < index);
         self.entries

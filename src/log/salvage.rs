@@ -17,15 +17,15 @@ use super::format::{
 };
 use super::{Entry, Identity, LogError};
 
-/// Where the salt is in a segment's header.
+/// The offset of the salt in a segment's header.
 const SALT_OFFSET: usize = 40;
 /// A file that cannot be read at once is read in pieces of this size, in bytes.
 const SECTOR_BYTES: usize = 4096;
 
-/// What is left of a log.
+/// The intact part of a log.
 #[derive(Debug, Default)]
 pub(crate) struct Salvaged {
-    /// The member whose log it is, if a header is intact.
+    /// The owner of the log, if any segment header is intact.
     pub(crate) identity: Option<Identity>,
     /// The intact entries by index. There may be gaps.
     pub(crate) entries: BTreeMap<u64, Entry>,
@@ -35,6 +35,7 @@ pub(crate) struct Salvaged {
     pub(crate) last_index: u64,
     /// Whether synced records after the last intact entry are lost.
     pub(crate) lacks_end: bool,
+    /// The commit index of the last intact hard state.
     commit: u64,
 }
 
@@ -59,18 +60,20 @@ pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> 
                 log.identity = Some(header.identity);
                 log.commit = header.hard_state.commit;
                 is_continued = log.add_segment(&bytes, sequence, from);
+                // A file that is shorter than at its creation was truncated.
                 log.lacks_end |= !is_continued && (bytes.len() as u64) < header.file_bytes;
             }
             Err(BadHeader::Version(version)) => {
                 return Err(LogError::Format { file: path, version, known: FORMAT_VERSION });
             }
-            // Its records can be read if the salt is intact.
+            // The segment's records can still be read if the salt in its header is intact.
             Err(BadHeader::NotASegment | BadHeader::Checksum) => {
                 log.lacks_end = true;
                 is_continued = log.add_segment(&bytes, sequence, from);
             }
         }
     }
+    // A continuation marker in the last segment means that its successor is lost.
     log.lacks_end |= is_continued;
     log.last_index = log.last_index.max(log.commit);
     Ok(Some(log))
@@ -82,7 +85,7 @@ fn read_lossy(path: &Path) -> std::io::Result<Vec<u8>> {
     let mut bytes = vec![0; file.metadata()?.len() as usize];
     if file.read_exact_at(&mut bytes, 0).is_err() {
         for (offset, sector) in (0..).step_by(SECTOR_BYTES).zip(bytes.chunks_mut(SECTOR_BYTES)) {
-            // The checksums find what is missing.
+            // The record checksums detect the sectors that stay zero.
             let _ = file.read_exact_at(sector, offset);
         }
     }
@@ -90,7 +93,7 @@ fn read_lossy(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 impl Salvaged {
-    /// Adds the records of a segment. Returns whether it says that a next segment exists.
+    /// Adds the records of a segment. Returns whether the segment ends with a continuation marker.
     fn add_segment(&mut self, bytes: &[u8], sequence: u64, from: u64) -> bool {
         let salt = bytes.get(SALT_OFFSET..).and_then(<[u8]>::first_chunk);
         let salt = salt.map_or(0, |salt| u64::from_le_bytes(*salt));
@@ -103,10 +106,12 @@ impl Salvaged {
                 RecordHeader::decode(header, RecordPosition { salt, sequence, offset })
             else {
                 invalid_at.get_or_insert(offset);
+                // Search for the next valid header, and skip zeros a sector at a time.
                 let is_zeroed = rest.starts_with(&[0; SECTOR_BYTES]) && *header == [0; 24];
                 at += if is_zeroed { SECTOR_BYTES } else { RECORD_ALIGN_BYTES };
                 continue;
             };
+            // If this header proves that the invalid data was synced, a record is lost.
             if invalid_at.is_some_and(|invalid_at| header.synced > invalid_at) {
                 self.lacks_end = true;
                 invalid_at = None;
@@ -128,6 +133,7 @@ impl Salvaged {
         false
     }
 
+    /// Replays one intact record. Keeps only its entries from index `from` on.
     fn add(&mut self, record: Record, from: u64) {
         if record.resets
             && let Some(start) = record.start

@@ -1,8 +1,7 @@
-//! Where the entries of a log are in its segments.
+//! The index from log entries to their locations in the segments.
 //!
-//! A start does not keep the entries that it checks. It keeps one [`Span`] for about every
-//! [`SPAN_BYTES`], and reads a span again when it needs its entries. An open log adds the spans of its
-//! writes.
+//! Startup does not keep the entries that it checks. It keeps one [`Span`] for about every [`SPAN_BYTES`], and reads a
+//! span again when it needs its entries. An open log adds the spans of its writes.
 
 use std::collections::VecDeque;
 
@@ -10,7 +9,7 @@ use super::format::Record;
 use super::replay::Bounds;
 use super::{Entry, LogId};
 
-/// A span of this [weight](Span::weight) takes no further record.
+/// A span is no longer extended once it has this [weight](Span::weight).
 const SPAN_BYTES: usize = 1 << 20;
 /// The memory that an entry needs beside its bytes, approximately.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
@@ -31,7 +30,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The spans of one record with these entries.
+    /// The spans of a record with these entries: one for each term.
     pub(super) fn of(entries: &[Entry], sequence: u64, offset: u64) -> impl Iterator<Item = Span> {
         entries.chunk_by(|one, next| one.term == next.term).filter_map(move |entries| {
             let first_index = entries.first()?.index;
@@ -80,7 +79,8 @@ impl Spans {
         }
     }
 
-    /// Adds a span of the next record. It replaces the entries from its first one on.
+    /// Adds a span of the next record, which replaces all entries from its first index on. Merges it into the last span
+    /// if possible.
     pub(super) fn push(&mut self, new: Span) {
         self.remove_from(new.first_index);
         if self.can_extend_last

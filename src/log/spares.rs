@@ -180,6 +180,8 @@ impl SparesState {
         }
     }
 
+    /// Waits for the next job. Returns `None` when the thread must stop. Recycling comes first, because a recycled
+    /// segment can make a new spare unnecessary.
     fn next_job(&self) -> Option<Job> {
         let mut state = self.state.lock();
         loop {
@@ -254,13 +256,13 @@ impl SparesState {
         if matches!(created, Ok(true)) {
             self.state.lock().ready.push(spare);
         } else {
-            // If it cannot be removed, the next start does that.
+            // If the temporary file cannot be removed now, the next start removes it.
             let _ = fs::remove_file(&temporary);
         }
         created.map(drop)
     }
 
-    /// Returns `false` if the thread was stopped before the end.
+    /// Creates a file of `bytes` zeros. Returns `false` if the thread was stopped before the file was complete.
     fn write_zeros(&self, path: &Path, bytes: u64) -> Result<bool, LogError> {
         let failed = |e| LogError::io("write", path, e);
         // The writer, the checkpoint and clients need the remaining space more than a spare does.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Span, SyncStats};
 use crate::faults::Faults;
 
-/// See the module documentation.
+/// A log wrapper that injects the disk faults of a test cluster.
 pub struct LogWithFaults {
     inner: Box<dyn LogStore>,
     faults: Faults,

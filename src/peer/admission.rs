@@ -1,4 +1,4 @@
-//! Decides whether a call comes from the member that it names, and whether that member may take part.
+//! Authenticates the member that makes a call, and checks that its protocol version is recent enough.
 //!
 //! Anybody can read the IDs of the members. So a member sends a proof with its calls
 //! ([`Secret`](super::identity::Secret)). The receiver asks the member whether the proof is its own, on a
@@ -28,21 +28,20 @@ use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
 
 /// Maximum number of proofs that are being confirmed. Further callers wait.
 pub(super) const CONFIRMATIONS_MAX: usize = 64;
-/// Time limit for a confirmation.
+/// Timeout of a confirmation, including its retries.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member that refuses the connection is asked again. A starting member calls its peers
-/// shortly before it listens.
+/// How long a failed confirmation is retried. A starting member calls its peers shortly before it listens.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
-/// Pause between these attempts.
+/// Backoff between two attempts to confirm a proof.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 
 impl Peers {
-    /// Whether [`Peers::admit`] would succeed without asking anybody.
+    /// Whether [`Peers::admit`] would succeed without a call to a peer.
     pub fn is_admitted(&self, named: &Named, needs_proof: bool) -> bool {
         !self.is_too_old(named) && (!needs_proof || self.shared.proofs.is_confirmed(named))
     }
 
-    /// Checks the level of a caller and, if it `needs_proof`, that it is the member that it names.
+    /// Checks the caller's protocol version and, if `needs_proof` is true, that it is the member that it claims to be.
     ///
     /// # Errors
     /// The response to the caller.
@@ -68,8 +67,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Has a proof confirmed that is not needed yet. It is needed after the loss of the leader, and the member
-    /// may have left its URLs by then.
+    /// Confirms a proof in the background before it is needed. The proof is needed once the leader is lost, and the
+    /// member may no longer be reachable at its URLs by then.
     pub(super) fn confirm_early(&self, named: Named) {
         if named.proof.is_some()
             && let Ok(permit) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
@@ -78,7 +77,7 @@ impl Peers {
         }
     }
 
-    /// The task continues if the caller gives up first. Its result then serves the next attempt.
+    /// Confirms a proof in a new task. The task continues if the call is cancelled, so a retry can use its result.
     fn spawn_confirmation(
         &self,
         named: Named,
@@ -93,14 +92,15 @@ impl Peers {
         })
     }
 
+    /// Whether the caller's protocol version is known to be lower than the version that the cluster uses.
     fn is_too_old(&self, named: &Named) -> bool {
         let protocol = named.protocol.or_else(|| self.links.read().get(&named.from)?.protocol());
         protocol.is_some_and(|protocol| protocol < *self.shared.protocol.borrow())
     }
 
-    /// Has the member confirm the proof, and remembers it. The error says why it did not.
+    /// Asks the claimed member to confirm the proof, and caches the proof if it does. The error is the reason.
     async fn confirm(&self, named: &Named) -> Result<(), String> {
-        // Another call may have had the same proof.
+        // A concurrent call may have confirmed the same proof.
         if self.shared.proofs.is_confirmed(named) {
             return Ok(());
         }
@@ -128,7 +128,7 @@ impl Peers {
         Ok(())
     }
 
-    /// The peer URLs of a member. If this member is behind, only the others know a new one.
+    /// Finds the peer URLs of a member. Asks the peers about an unknown member, because the local list may be stale.
     async fn urls_of(&self, id: u64) -> Option<Vec<String>> {
         let others: Vec<_> = {
             let links = self.links.read();
@@ -148,7 +148,8 @@ impl Peers {
         first_ok(requests).await.ok()
     }
 
-    /// Whether the member at this URL has made the call, or cannot tell because of its version.
+    /// Asks the member at `url` whether it made the call. Also returns true for a call without a proof, if that member
+    /// runs a kvorum that has no proofs.
     async fn confirm_at(&self, url: &str, named: &Named) -> Result<bool, String> {
         let failed = |status: Status| format!("{url}: {}", refusal::reason(&status));
         let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
@@ -156,7 +157,7 @@ impl Peers {
         let proof = named.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
         match client.confirm(ConfirmRequest { proof }).await {
             Ok(response) => Ok(response.into_inner().is_own),
-            // Other servers and proxies return this code too.
+            // An earlier kvorum lacks `Confirm`. Other servers and proxies return this code too, so check who responds.
             Err(status) if status.code() == Code::Unimplemented && named.proof.is_none() => {
                 let response = client.members(MembersRequest::default()).await;
                 let response = response.map_err(failed)?.into_inner();

@@ -24,7 +24,7 @@ const PROTOCOL_HEADER: &str = "kvorum-level";
 const PROOF: &str = "kvorum-proof-bin";
 const CLIENT: &str = "kvorum-client-bin";
 
-/// The members named in the metadata of a call. It has no `Debug`, so that no proof gets into a log.
+/// The IDs and the proof in the metadata of a call. This type has no `Debug`, so that no proof gets into a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Named {
     /// The cluster of the caller.
@@ -33,7 +33,7 @@ pub struct Named {
     pub from: u64,
     /// The intended receiver.
     pub to: u64,
-    /// The level of the caller. An earlier kvorum sends none.
+    /// The protocol version of the caller. An earlier kvorum sends none.
     pub protocol: Option<ProtocolVersion>,
     /// See [`Secret`]. An earlier kvorum sends none.
     pub proof: Option<Hash>,
@@ -45,7 +45,7 @@ impl Named {
         let number = |key| metadata.get(key)?.to_str().ok()?.parse::<u64>().ok();
         let proof = metadata.get_bin(PROOF).and_then(|proof| proof.to_bytes().ok());
         let proof = proof.and_then(|proof| proof.as_ref().try_into().ok());
-        // Who may call without a proof has no level to tell.
+        // Ignore the protocol version of a call without a proof: a kvorum that sends no proof sends no version.
         let protocol = proof
             .and(number(PROTOCOL_HEADER))
             .and_then(|protocol| protocol.try_into().ok())
@@ -66,7 +66,8 @@ pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Stat
     client.map(Some).ok_or_else(|| Status::invalid_argument(CLIENT))
 }
 
-/// The level of the member that has sent this answer.
+/// The protocol version of the member that sent this response. An earlier kvorum reports 0, so its version is inferred
+/// from the fields that it sets.
 pub(super) fn protocol_of(response: &MembersResponse) -> ProtocolVersion {
     match response.level {
         0 if response.server_version.is_empty() => ProtocolVersion::FIRST,
@@ -75,7 +76,7 @@ pub(super) fn protocol_of(response: &MembersResponse) -> ProtocolVersion {
     }
 }
 
-/// The member that has sent this answer to a call for the member `called`. An earlier kvorum does not say so.
+/// The ID of the member that sent this response. An earlier kvorum does not report it, so `called` is assumed.
 pub(crate) fn responder_of(response: &MembersResponse, called: u64) -> u64 {
     response.responder.as_ref().map_or(called, |responder| responder.member_id)
 }
@@ -83,14 +84,14 @@ pub(crate) fn responder_of(response: &MembersResponse, called: u64) -> u64 {
 /// The bytes of a [`Secret`].
 pub(super) type KeyBytes = [u8; HASH_BYTES];
 
-/// `None` if the system has no random numbers.
+/// Generates a key; `None` if the system has no random numbers.
 pub(super) fn random_key() -> Option<KeyBytes> {
     let mut key = [0; HASH_BYTES];
     getrandom::fill(&mut key).ok().map(|()| key)
 }
 
-/// A random key that a member sends to nobody. It makes a different proof for each receiver, so
-/// that a receiver cannot use a proof elsewhere. Clones are the same key.
+/// A random key that never leaves its member. The proof derived from it differs for each receiver, so a receiver cannot
+/// replay a proof elsewhere. Clones share the key.
 #[derive(Clone)]
 pub struct Secret(Option<Arc<Key>>);
 
@@ -104,19 +105,20 @@ impl Secret {
         Secret(key.map(|key| Arc::new(Key::new(&key))))
     }
 
-    /// Answers a member that has received a proof.
+    /// Handles `Confirm`: checks whether this member created the proof for the member that asks.
     pub fn confirm(&self, request: &Request<ConfirmRequest>) -> ConfirmResponse {
         let is_own = || {
             let key = self.0.as_ref()?;
             let asking = Named::read(request.metadata())?;
             let proof = request.get_ref().proof.as_ref().try_into().ok()?;
+            // The proof belongs to a call in the opposite direction, so `from` and `to` are swapped.
             Some(key.verify(&proof_message(asking.cluster_id, asking.to, asking.from), proof))
         };
         ConfirmResponse { is_own: is_own().unwrap_or(false) }
     }
 }
 
-/// What a proof signs.
+/// The message that a proof signs.
 fn proof_message(cluster_id: u64, from: u64, to: u64) -> Vec<u8> {
     [cluster_id, from, to].map(u64::to_be_bytes).concat()
 }
@@ -154,13 +156,13 @@ impl Caller {
         }
     }
 
-    /// The same, with the IDs of the data directories that the caller knows at the time of each call.
+    /// Adds the directory IDs that the caller knows at the time of each call.
     #[must_use]
     pub fn with(self, directories: Directories) -> Caller {
         Caller { directories, ..self }
     }
 
-    /// The same for calls on behalf of a client.
+    /// Adds the identity of the client on whose behalf the calls are made.
     #[must_use]
     pub fn for_client(self, client: Option<&kvorumpb::Identity>) -> Caller {
         let client = client.map(|client| BinaryMetadataValue::from_bytes(&client.encode_to_vec()));

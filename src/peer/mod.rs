@@ -92,13 +92,12 @@ pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// entry in the leader's log, all writes would block. No command comes near this size, see
 /// `PENDING_BYTES_MAX`.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Pause between two attempts to connect to a peer.
+/// Backoff between two attempts to connect to a peer.
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
-/// Pause after the first attempt. It doubles up to [`RECONNECT_BACKOFF`] until the first connection. The
+/// Backoff after the first attempt. The backoff doubles up to [`RECONNECT_BACKOFF`] until the first connection. The
 /// members of a new cluster start at about the same time, and wait for the last one.
 pub const FIRST_RECONNECT_BACKOFF: Duration = Duration::from_millis(5);
-/// Pause after the peer refused the connection. It will refuse again until an operator changes
-/// something.
+/// Backoff after the peer rejected the connection. Retries will fail until an operator changes something.
 pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// Time between two measurements of the round-trip time to a peer.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -116,7 +115,7 @@ pub type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
 pub struct BadUrl {
     /// The URL.
     pub url: String,
-    /// What is wrong with it.
+    /// The problem with the URL.
     pub reason: String,
 }
 
@@ -134,7 +133,7 @@ pub enum PeerEvent {
     Refused {
         /// The sequence number in its [`Proposal`].
         sequence: u64,
-        /// Why it was refused.
+        /// The reason for the refusal.
         reason: Reason,
     },
     /// A peer reports that this member was permanently removed from the cluster. Reported each
@@ -146,17 +145,18 @@ pub enum PeerEvent {
     RemovedByForce,
 }
 
-/// A connection that a link has to a URL of its peer.
+/// An outgoing connection to a peer's URL. The server uses it to offer a reverse connection, or to stop a peer that has
+/// created a second cluster.
 #[derive(Clone)]
 pub(crate) struct Contact {
     pub(crate) peer: u64,
     pub(crate) found: Found,
     pub(crate) client: Client,
-    /// Its sender is dropped when the link leaves this connection.
+    /// The sender of this channel is dropped when the link leaves this connection.
     pub(crate) in_use: watch::Receiver<()>,
 }
 
-/// Who answers at the URL of a peer.
+/// The kind of server that responds at a peer's URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Found {
     /// The peer, which accepts messages.
@@ -175,7 +175,7 @@ pub enum Lane {
     Urgent,
     /// Entries and their acknowledgements.
     Bulk,
-    /// Like [`Lane::Bulk`] and in its order, but it waits until something else is sent.
+    /// Messages that share the queue of [`Lane::Bulk`], but do not wake the stream. They go out with the next batch.
     Deferred,
 }
 
@@ -203,7 +203,7 @@ struct LinkContext {
     confirmations: Arc<Semaphore>,
     timeouts: Timeouts,
     new_contact: Notify,
-    /// The level that is in use.
+    /// The protocol version that the cluster uses.
     protocol: watch::Sender<ProtocolVersion>,
 }
 
@@ -255,7 +255,7 @@ impl Peers {
         &self.shared.directories
     }
 
-    /// The time limits for calls to other members.
+    /// The timeouts for calls to other members.
     pub(crate) fn timeouts(&self) -> Timeouts {
         self.shared.timeouts
     }
@@ -270,7 +270,8 @@ impl Peers {
         self.shared.new_contact.notified().await;
     }
 
-    /// Keeps the connection that an admitted caller offers. One that is not known yet offers it again later.
+    /// Keeps the reverse connection that an admitted caller offers. If the caller is not a known member yet, the
+    /// connection is dropped, and the caller retries later.
     pub(crate) fn keep_reverse(&self, caller: Named, reverse: Reverse) {
         if let Some(link) = self.links.read().get(&caller.from) {
             link.keep_reverse(reverse);
@@ -278,8 +279,8 @@ impl Peers {
         }
     }
 
-    /// Call this before queueing anything that another member will rely on. Each peer then learns the ID of
-    /// this member's directory before it gets another message. Never blocks.
+    /// Must be called before queueing a message that a peer will rely on, such as a vote or an acknowledgement. Each
+    /// peer then learns the ID of this member's directory before it gets another message. Never blocks.
     pub(crate) fn promise(&self) {
         // Each append and acknowledgement comes here, so the usual case only reads.
         let has_promised = self.shared.directories.has_promised();
@@ -288,7 +289,8 @@ impl Peers {
         }
     }
 
-    /// What the peers answer to `Members`, unless they belong to another cluster.
+    /// Calls `Members` on all peers. Omits peers that fail, time out, belong to another cluster, or know conflicting
+    /// directory IDs.
     pub(crate) async fn ask_members(&self) -> Vec<MembersResponse> {
         let clients: Vec<_> = self.links.read().values().filter_map(|to| to.client(None)).collect();
         let requests = clients.into_iter().map(|mut client| async move {
@@ -311,9 +313,9 @@ impl Peers {
         self.links.read().get(&to).is_some_and(|link| link.send(message, lane))
     }
 
-    /// Queues a command for the leader `to`. Never blocks. Returns `false` if the member is
-    /// unknown. The queue has no limit of its own: the caller limits the number of commands in
-    /// progress in a term, and a command of a newer term removes those of older terms.
+    /// Queues a command for the leader `to`. Never blocks. Returns `false` if the member is unknown. The queue has no
+    /// limit of its own: the caller limits the number of commands in flight in a term, and a command of a newer term
+    /// removes those of older terms.
     pub fn propose(&self, to: u64, proposal: Proposal) -> bool {
         let links = self.links.read();
         let Some(link) = links.get(&to) else { return false };

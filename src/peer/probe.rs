@@ -1,4 +1,5 @@
-//! Looks for a sign that a member runs, before a joining node takes its place.
+//! Liveness checks for a join: whether a member still runs before a node replaces it, and whether that node is
+//! reachable.
 
 use std::error::Error as _;
 use std::io;
@@ -14,7 +15,7 @@ use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest, ProbeRequest, RollingHashesRequest};
 
 impl Peers {
-    /// False only if this member knows the other one, has no connection to it, and cannot open one.
+    /// Whether `member` may be running. False only if the member is known, is not connected, and cannot be reached.
     pub(crate) async fn may_run(&self, member: u64) -> bool {
         let Some(urls) = self.links.read().get(&member).map(|link| link.urls()) else {
             return true;
@@ -23,26 +24,30 @@ impl Peers {
             return true;
         }
         let results = join_all(urls.iter().map(|url| self.may_run_at(url, member))).await;
+        // The link may have connected during the probes.
         results.contains(&true) || self.active_since(member).is_some()
     }
 
+    /// Whether `member` may be running at `url`.
     async fn may_run_at(&self, url: &str, member: u64) -> bool {
         let Ok(channel) = (self.shared.connector)(url) else { return false };
         let mut client = super::client(channel, self.shared.caller(member));
         // Any call that names its receiver would do.
         let call = client.rolling_hashes(RollingHashesRequest::default());
         match timeout(self.shared.timeouts.exchange(ACCEPT_TIMEOUT), call).await {
-            // A paused process accepts the connection, and says nothing.
+            // A paused process accepts the connection, but never responds.
             Err(_) | Ok(Ok(_)) => true,
-            // Another member at this URL answers with that code.
+            // A status without a source is a server's response. Another member at this URL returns this code.
             Ok(Err(status)) if status.source().is_none() => {
                 status.code() != Code::FailedPrecondition
             }
+            // A transport error can still come from a live process.
             Ok(Err(status)) => is_tls_error(&status) || self.times_out_without_tls(url).await,
         }
     }
 
-    /// The TLS handshake with a paused process times out like a connection to a lost machine. Without TLS, the two differ.
+    /// Whether a plaintext call to a TLS URL gets no response. With TLS, a paused process and a lost machine both time
+    /// out while connecting. Without TLS, only the paused process accepts the connection and then hangs.
     async fn times_out_without_tls(&self, url: &str) -> bool {
         let plain = url.replacen("https:", "http:", 1).replacen("unixs:", "unix:", 1);
         let Ok(channel) = (self.shared.connector)(&plain) else { return false };
@@ -59,7 +64,7 @@ impl Peers {
     /// Checks that one of these URLs leads to the node that has sent `proof` with its request to join.
     ///
     /// # Errors
-    /// What was found at each URL.
+    /// The failure at each URL.
     pub(crate) async fn reach_node(&self, urls: &[String], proof: &Bytes) -> Result<(), String> {
         let results = join_all(urls.iter().map(|url| self.reach_node_at(url, proof))).await;
         let mut errors = Vec::new();
@@ -82,7 +87,7 @@ impl Peers {
         }
     }
 
-    /// The result of [`Peers::may_run`] on `voter`, if it answers.
+    /// Asks `voter` for its result of [`Peers::may_run`]. `None` if the call fails or times out.
     pub(crate) async fn ask_may_run(&self, voter: u64, member: u64) -> Option<bool> {
         if voter == self.shared.identity.member_id {
             return Some(self.may_run(member).await);

@@ -21,14 +21,14 @@ use crate::os::files;
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "peer-proofs";
-/// With more proofs than this, a member forgets those of removed members.
+/// At this number of proofs, a member evicts the proofs of removed members.
 const PROOFS_MAX: usize = 128;
 
 /// The last proof of each member, or `None` if it has none. Hashed, so that neither the file nor the time of a
 /// comparison reveals it.
 type Confirmed = BTreeMap<u64, Option<Hash>>;
 
-/// See the module documentation.
+/// This member's key, and the cache of its peers' confirmed proofs.
 pub struct Proofs {
     key: Option<KeyBytes>,
     confirmed: Mutex<Confirmed>,
@@ -37,7 +37,7 @@ pub struct Proofs {
 }
 
 impl Proofs {
-    /// Reads the file. If the member `is_new`, a file is left from another one, and is removed. Blocks.
+    /// Reads the file. If the member `is_new`, an existing file belongs to an earlier member, and is removed. Blocks.
     pub(crate) fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
         let path = member_dir.map(|dir| dir.join(FILE_NAME));
         let stored = path.as_deref().and_then(|path| {
@@ -62,13 +62,13 @@ impl Proofs {
         Secret::of(self.key)
     }
 
-    /// Whether the caller has the proof that the member that it names has confirmed last.
+    /// Whether the caller's proof is the last one that the claimed member has confirmed.
     pub(super) fn is_confirmed(&self, named: &Named) -> bool {
         let hashed = hashed(named);
         self.confirmed.lock().get(&named.from) == Some(&hashed)
     }
 
-    /// Notes a proof that was confirmed, in memory.
+    /// Caches a confirmed proof in memory. [`Proofs::store`] writes it to the file.
     pub(super) fn add(&self, named: &Named, is_member: impl Fn(u64) -> bool) {
         let mut confirmed = self.confirmed.lock();
         if confirmed.len() >= PROOFS_MAX {
@@ -97,7 +97,7 @@ fn hashed(named: &Named) -> Option<Hash> {
     named.proof.map(|proof| sha256(&proof))
 }
 
-/// Leaves out the members without a proof: they may have been upgraded by the next start.
+/// Encodes the file. Omits the members without a proof: they may have been upgraded by the next start.
 fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
     let mut bytes = key.to_vec();
     for (member, hash) in confirmed {

@@ -1,11 +1,11 @@
 //! Keeps commands away from members that would ignore them.
 //!
-//! A link asks its peer for its [`ProtocolVersion`] before each connection, and remembers the answer while the peer
+//! A link asks its peer for its [`ProtocolVersion`] before each connection, and remembers the response while the peer
 //! is down.
 //!
-//! - The first command of a level is proposed only if all members have that level.
-//! - From then on the level is *in use*, which the state shows. Its commands are proposed also while a
-//!   member is down. A member of a lower level that joins or returns is sent nothing, and its calls are
+//! - The first command of a version is proposed only if all members have that version.
+//! - From then on the version is *in use*, which the state shows. Its commands are proposed also while a
+//!   member is down. A member of a lower version that joins or returns is sent nothing, and its calls are
 //!   refused, until it is updated.
 
 use super::Peers;
@@ -13,12 +13,12 @@ use crate::error::Error;
 use crate::version::ProtocolVersion;
 
 impl Peers {
-    /// Sets the level that is in use.
+    /// Sets the protocol version that is in use.
     pub fn set_protocol(&self, protocol: ProtocolVersion) {
         self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }
 
-    /// Checks that a command of this level may be proposed.
+    /// Checks that a command of this protocol version may be proposed.
     ///
     /// # Errors
     /// [`Error::MemberTooOld`].
@@ -30,7 +30,7 @@ impl Peers {
             let problem = match link.protocol() {
                 Some(known) if known >= protocol => continue,
                 Some(_) => "runs an earlier kvorum, which does not support this request: update it",
-                // It has no log yet, and cannot join with a lower level.
+                // The member has no log yet, and cannot join with a lower protocol version.
                 None if !link.has_started => continue,
                 None => {
                     "does not answer, and may run an earlier kvorum, which does not support this \

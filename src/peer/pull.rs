@@ -103,7 +103,7 @@ pub fn offer<I: SnapshotSource>(
                 }
                 Ok(None) => Part::End(snapshot.offset()),
                 Err(lost) => {
-                    // Free its memory at once: the receiver may not read the error soon, or at all.
+                    // Free the snapshot's memory at once: the receiver may not read the error soon, or at all.
                     drop(snapshot);
                     let lost = Err(Status::aborted(lost.to_string()));
                     let _ = timeout(STALL_TIMEOUT, chunks.send(lost)).await;

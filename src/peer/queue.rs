@@ -74,7 +74,7 @@ impl Queue {
         Queue { waiting: Mutex::new(waiting) }
     }
 
-    /// Changes what waits, and then wakes the stream.
+    /// Updates the queue under its lock, and then wakes the stream.
     fn update_and_wake<T>(&self, update: impl FnOnce(&mut Waiting) -> T) -> T {
         let mut waiting = self.waiting.lock();
         let result = update(&mut waiting);
@@ -96,8 +96,8 @@ impl Queue {
         }
     }
 
-    /// Queues a command. Removes and returns the commands of earlier terms, whose leaders no longer
-    /// lead. The caller limits the number of commands in progress in one term.
+    /// Queues a command. Removes and returns the commands of earlier terms, whose leaders no longer lead. The caller
+    /// limits the number of commands in flight in one term.
     pub(super) fn propose(&self, proposal: Proposal) -> Vec<Proposal> {
         self.update_and_wake(|waiting| {
             let current = waiting.proposals.partition_point(|old| old.term < proposal.term);
@@ -112,8 +112,8 @@ impl Queue {
         self.update_and_wake(|waiting| waiting.probe = probe);
     }
 
-    /// Returns the stream for a new connection, and ends an earlier one. If `end_flag` is set, the stream ends,
-    /// and leaves the messages that were queued since for the next one.
+    /// Returns the stream for a new connection, and ends the previous stream. The new stream ends as soon as `end_flag`
+    /// becomes true, and leaves the queued messages for the next one.
     pub(super) fn connect(
         self: &Arc<Queue>,
         metrics: PeerMetrics,
@@ -131,7 +131,7 @@ impl Queue {
         self.update_and_wake(|waiting| waiting.connection += 1);
     }
 
-    /// Lets the stream check whether it has to end.
+    /// Wakes the stream, so that it checks its end flag.
     pub(super) fn wake(&self) {
         self.update_and_wake(|_| ());
     }
@@ -160,7 +160,7 @@ pub(super) struct Dropped {
     pub(super) proposals: VecDeque<Proposal>,
 }
 
-/// One lane.
+/// The bounded queue of one lane.
 struct LaneQueue {
     messages: VecDeque<Bytes>,
     bytes: usize,
@@ -173,6 +173,7 @@ impl LaneQueue {
         LaneQueue { messages: VecDeque::new(), bytes: 0, max_messages, max_bytes }
     }
 
+    /// Queues a message. Returns `false` if the lane is full. An empty lane accepts a message of any size.
     fn push(&mut self, message: Bytes) -> bool {
         let full = self.messages.len() >= self.max_messages
             || self.bytes.saturating_add(message.len()) > self.max_bytes;
@@ -193,6 +194,7 @@ impl LaneQueue {
         }
     }
 
+    /// Drops all messages, and returns their number.
     fn clear(&mut self) -> usize {
         let dropped = self.messages.len();
         // This also frees the memory, because a peer can be away for a long time.
@@ -250,6 +252,7 @@ impl Stream for Outgoing {
                 waiting.waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
+            // Fill the batch in order of priority: urgent messages, bulk messages, commands.
             let mut messages = Vec::with_capacity(message_count);
             waiting.urgent.take(&mut messages, &mut budget);
             waiting.bulk.take(&mut messages, &mut budget);

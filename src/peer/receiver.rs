@@ -25,30 +25,29 @@ use crate::pb::kvorumpb::{
 /// Progress messages that are sent while a snapshot is being received.
 pub type SnapshotReplies = Pin<Box<dyn Stream<Item = Result<SnapshotProgress, Status>> + Send>>;
 
-/// Receives the refusals of commands. Their number is limited by the caller, which limits its
-/// commands in progress.
+/// Receives the refusals of commands. Their number is limited by the caller, which limits its commands in flight.
 pub type Refusals = mpsc::UnboundedSender<Refusal>;
 
-/// Who makes a call.
+/// The origin of an incoming call.
 #[derive(Clone)]
 pub struct Call {
-    /// What the caller says about itself.
+    /// The IDs and the proof that the caller has sent.
     pub named: Named,
-    /// The client on whose behalf it calls.
+    /// The client on whose behalf the call is made.
     pub client: Option<kvorumpb::Identity>,
-    /// The common name in its verified certificate.
+    /// The common name in the caller's verified certificate.
     pub certificate: Option<String>,
-    /// Whether it calls over a connection that this member has opened to a URL of the member that it names.
+    /// Whether the call arrived over a reverse connection, which this member opened to a URL of the claimed member.
     pub is_reverse: bool,
-    /// Its address, for the log.
+    /// The caller's address, for the log.
     pub remote: Option<SocketAddr>,
     /// The method, for the log.
     pub method: &'static str,
 }
 
-/// A member, as seen by other members. Before a method is called, it was checked that the caller
-/// belongs to this cluster, was not removed, meant to call this member, and is admitted. Only
-/// [`Receiver::members`], [`Receiver::join`] and [`Receiver::downgrade_enabled`] are called without these checks.
+/// A member, as seen by other members. Before a method is called, the peer port checks that the caller belongs to this
+/// cluster, was not removed, meant to call this member, and is admitted. Only [`Receiver::members`], [`Receiver::join`]
+/// and [`Receiver::downgrade_enabled`] are called without these checks.
 #[tonic::async_trait]
 pub trait Receiver: Send + Sync + 'static {
     /// The identity of this member.
@@ -56,7 +55,7 @@ pub trait Receiver: Send + Sync + 'static {
     /// Whether a member was permanently removed from the cluster. Called for each batch of
     /// messages.
     fn is_removed(&self, member: u64) -> bool;
-    /// Whether a majority confirms that this cluster has no such member.
+    /// Whether a quorum confirms that this cluster has no such member.
     async fn lacks_member(&self, member: u64) -> bool;
     /// The key of the proofs in this member's own calls.
     fn secret(&self) -> Secret;
@@ -64,7 +63,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn directories(&self) -> Directories {
         Directories::default()
     }
-    /// Answers a node that wants to join from this address.
+    /// Handles a node's request to join the cluster.
     async fn join(
         &self,
         _node: JoinRequest,
@@ -72,13 +71,14 @@ pub trait Receiver: Send + Sync + 'static {
     ) -> Result<JoinResponse, Error> {
         Err(Error::UnknownMethod)
     }
-    /// Whether there is a sign that another member runs.
+    /// Whether another member may still be running.
     async fn may_run(&self, _member: u64) -> bool {
         true
     }
-    /// Stops this member, if it can trust a caller that says that its earlier cluster has a leader.
+    /// Stops this member, which has created a second cluster by mistake, if the caller can be trusted. The caller
+    /// reports that the original cluster has a leader.
     async fn stop_as_second_cluster(&self, _call: &Call) {}
-    /// Checks that the caller is the member that it names, if that is necessary, and may take part.
+    /// Authenticates the caller if necessary, and checks its protocol version.
     async fn admit(&self, call: &Call) -> Result<(), Status>;
     /// Whether [`Receiver::admit`] would succeed at once. Called for each batch of messages.
     fn is_admitted(&self, call: &Call) -> bool;
@@ -112,8 +112,8 @@ pub trait Receiver: Send + Sync + 'static {
     /// This member's rolling hashes at the requested indexes, as far as it still has them.
     fn rolling_hashes(&self, request: RollingHashesRequest) -> RollingHashesResponse;
     /// The cluster and its members, as known to this member. If `linearizable`, this member first
-    /// tries to catch up with a majority. If that fails, it returns its own list.
+    /// tries to catch up with a quorum. If that fails, it returns its own list.
     async fn members(&self, linearizable: bool) -> Result<MembersResponse, Error>;
-    /// Whether a downgrade is enabled, as confirmed by a majority.
+    /// Whether a downgrade is enabled, as confirmed by a quorum.
     async fn downgrade_enabled(&self) -> Result<bool, Error>;
 }

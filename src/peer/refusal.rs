@@ -14,13 +14,13 @@ use crate::error::Error;
 
 /// Metadata key of the response to a member that was removed from the cluster.
 const REMOVED: &str = "kvorum-removed";
-/// A further key of that response, if `--force-new-cluster` has removed it.
+/// A further key of that response, if `--force-new-cluster` has removed the member.
 const FORCED: &str = "kvorum-forced";
 
 /// The error that a member returned. `None` if it did not respond, or with an unknown error: then
 /// it is unknown whether it processed the request.
 pub(crate) fn error(status: &Status) -> Option<Error> {
-    // These two are about the call, and not about the request in it.
+    // These two errors are about the call, and not about the request in it.
     Error::from_text(status.message())
         .filter(|error| !matches!(error, Error::MemberRemoved | Error::DeadlineExceeded))
 }
@@ -73,7 +73,7 @@ pub(super) fn is_removed_by_force(status: &Status) -> bool {
     status.metadata().contains_key(FORCED)
 }
 
-/// Why a member of a lower level than the one in use cannot take part.
+/// The rejection of a member whose protocol version is lower than the version in use.
 pub(crate) fn too_old(member: u64) -> Status {
     Status::failed_precondition(format!(
         "kvorum: member {member:x} runs an earlier kvorum, which does not support features that \

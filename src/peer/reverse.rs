@@ -1,8 +1,8 @@
 //! A connection to a peer inside a connection that this peer has opened.
 //!
-//! As in etcd, two members work together if either can connect to the other. For that, a member that has
-//! connected to a peer keeps the call `Reverse` open. It is idle until that peer fails at all URLs of the caller.
-//! Then it carries an HTTP/2 connection to the caller's peer port, with the usual calls and checks:
+//! As in etcd, two members work together if either can connect to the other. For that, a member that has connected to a
+//! peer keeps the call `Reverse` open. The call is idle until that peer cannot reach any URL of the caller. Then the
+//! call tunnels an HTTP/2 connection to the caller's peer port, with the usual calls and checks:
 //!
 //! ```text
 //! A ── Messages, Reverse ──▶ URL of B
@@ -15,7 +15,7 @@
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
-/// See the module documentation. Dropping it ends the call.
+/// A channel that is tunnelled through a peer's `Reverse` call. Dropping it ends the call.
 pub struct Reverse {
     pub(super) channel: Channel,
     /// The task that copies the bytes.

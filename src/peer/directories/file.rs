@@ -17,7 +17,7 @@ use crate::os::files;
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "directory-ids";
 
-/// See the module documentation.
+/// The file that stores the directory IDs.
 #[derive(Debug, Clone)]
 pub(super) struct IdFile {
     pub(super) path: PathBuf,
@@ -29,8 +29,8 @@ impl IdFile {
         IdFile { path: member_dir.join(FILE_NAME), fsync }
     }
 
-    /// `None` if the file is missing. A file that cannot be used is logged, and counts as missing: the
-    /// other members know its content. A damaged one is removed, so that it is logged only once.
+    /// Reads the file; `None` if it is missing. A file that cannot be used is logged, and counts as missing: the other
+    /// members know its content. A damaged one is removed, so that it is logged only once.
     pub(super) fn read(&self) -> Option<Stored> {
         let read = files::if_there(fs::read(&self.path)).transpose()?;
         let stored = read.and_then(|bytes| {
@@ -73,6 +73,7 @@ fn encode(Stored { ids, usage }: &Stored) -> String {
     format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
+/// Parses the file. Encoding the IDs again with each usage both finds the usage and verifies the checksum.
 fn decode(text: &str) -> Option<Stored> {
     let ids = DirectoryIds::parse(text.lines().next()?)?;
     let usages = [Usage::Unused, Usage::Alone, Usage::Used].into_iter();

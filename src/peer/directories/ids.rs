@@ -20,14 +20,14 @@ impl DirectoryIds {
         pairs.collect::<Option<_>>().map(DirectoryIds)
     }
 
-    /// The members for which the two know different directories.
+    /// The members for which `self` and `other` have different directory IDs.
     pub(crate) fn conflicts(&self, other: &DirectoryIds) -> Vec<u64> {
         let differs =
             |member: &u64| other.get(*member).is_some_and(|id| self.get(*member) != Some(id));
         self.0.keys().copied().filter(differs).collect()
     }
 
-    /// Adds what another member knows.
+    /// Merges in the IDs that another member knows.
     ///
     /// # Errors
     /// The [`DirectoryIds::conflicts`]. Nothing was added.
@@ -40,7 +40,7 @@ impl DirectoryIds {
         Ok(())
     }
 
-    /// Whether the two know the same directory for any member. Then they were one cluster at some time.
+    /// Whether `self` and `other` agree on the directory ID of any member. If so, they come from the same cluster.
     pub(super) fn overlaps(&self, other: &DirectoryIds) -> bool {
         self.0.iter().any(|(member, id)| other.get(*member) == Some(*id))
     }
@@ -55,13 +55,13 @@ impl DirectoryIds {
         self.0.entry(member).or_insert(directory);
     }
 
-    /// The same without the directory of a member.
+    /// Returns the IDs without the entry of `member`.
     pub(super) fn without(mut self, member: u64) -> DirectoryIds {
         self.0.remove(&member);
         self
     }
 
-    /// If there are more than `limit`, forgets all but those of the current members.
+    /// Evicts the IDs of former members if there are more than `limit` IDs.
     pub(super) fn limit(&mut self, limit: usize, is_member: impl Fn(u64) -> bool) {
         if self.0.len() > limit {
             self.0.retain(|member, _| is_member(*member));

@@ -1,5 +1,8 @@
-//! What one member knows about the data directories, and what it decides from that. There is no I/O here,
-//! so the simulation runs the same rules.
+//! The rules by which a member compares and merges directory IDs. This module does no I/O, so `simulation/operator`
+//! runs the same rules against random actions of an operator.
+//!
+//! A member is *forced* if it was started with `--force-new-cluster`. Its directory then gets a new ID, and the old
+//! members are told that they were removed.
 //!
 //! Invariant: no other member learns the ID of a directory before it is stored as used.
 
@@ -9,29 +12,30 @@ use super::ids::DirectoryIds;
 use crate::advice::re_add;
 use crate::pb::kvorumpb::MemberRecord;
 
-/// With more IDs than this, a member forgets those of removed members. They must fit into a header.
+/// Above this number of IDs, a member evicts the IDs of removed members. All IDs must fit into one header.
 pub(super) const IDS_MAX: usize = 128;
 
-/// What a member has done with its directory.
+/// How far a member has used its data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Usage {
-    /// No other member relies on it, so an empty directory can take its place.
+    /// No other member relies on the directory, so an empty one can replace it.
     Unused,
-    /// It has created an empty cluster of one, and has not connected to another member since.
+    /// The member has created an empty cluster of one, and has not connected to another member since.
     Alone,
-    /// Other members may rely on its votes and entries.
+    /// Other members may rely on the votes and entries in the directory.
     #[default]
     Used,
 }
 
 impl Usage {
-    /// Of a new directory. `may_be_mistake`: a lost directory can be the only reason for it, unlike a restore.
+    /// The initial usage of a new directory. `may_be_mistake` is true if the directory may have been created only
+    /// because an earlier one was lost, which is not the case after a restore.
     pub(crate) fn first(members: &[MemberRecord], may_be_mistake: bool) -> Usage {
         if members.len() == 1 && may_be_mistake { Usage::Alone } else { Usage::Unused }
     }
 }
 
-/// The part that survives a restart.
+/// The persistent state: the content of the file `directory-ids`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) ids: DirectoryIds,
@@ -39,7 +43,7 @@ pub(crate) struct Stored {
 }
 
 impl Stored {
-    /// Of a directory that was just created or restored.
+    /// The state of a directory that was just created or restored.
     pub(crate) fn new(member: u64, directory: u64, usage: Usage) -> Stored {
         let mut ids = DirectoryIds::default();
         ids.add(member, directory);
@@ -50,7 +54,7 @@ impl Stored {
 /// Why two members cannot exchange data.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    /// They know different directories for these members.
+    /// The two members know different directories for these members.
     #[error(
         "kvorum: data directory mismatch: the two members know different data directories for these members: \
          {}. One side has started with empty or restored directories, or with --force-new-cluster. Keep all \
@@ -60,7 +64,7 @@ pub(crate) enum Refused {
         .0.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", "), re_add(0)
     )]
     Mismatch(Vec<u64>),
-    /// This member has run before with another directory, and has not used this one. It stops.
+    /// This member has run before with another directory, and has not used this one. The member stops.
     #[error(
         "member {0:x} has already been bootstrapped with another data directory: check --data-dir. If that \
          directory is lost, {again}. To restore the cluster or create it again, first stop all of its old \
@@ -75,16 +79,17 @@ pub(crate) enum Refused {
     WriteFailed(String),
 }
 
-/// See the module documentation. Methods that return [`Stored`] do not change it here: the caller first
-/// writes it to disk, and then calls [`Known::set_stored`].
+/// One member's view of the data directories. A method that returns [`Stored`] only computes the new state. The caller
+/// first writes that state to disk, and then calls [`Known::set_stored`].
 #[derive(Debug, Default)]
 pub(crate) struct Known {
+    /// The ID of this member.
     own: u64,
     /// The ID that this member gives to its directory if nobody knows one, or if it is forced.
     random: u64,
     stored: Stored,
     members: Vec<MemberRecord>,
-    /// The members that have told their IDs in this run, while this one had none for its own directory.
+    /// The members that have reported their IDs since the start, while this one had none for its own directory.
     responded: BTreeSet<u64>,
 }
 
@@ -97,8 +102,9 @@ impl Known {
         &self.stored
     }
 
+    /// Adopts a state that the caller has written.
     pub(crate) fn set_stored(&mut self, new: Stored) {
-        // `follow` may have run during the write.
+        // A change of the members may have marked the directory as used during the write. Do not undo that.
         let usage = if new.usage == Usage::Unused { self.stored.usage } else { new.usage };
         self.stored = Stored { usage, ..new };
     }
@@ -107,21 +113,22 @@ impl Known {
         self.stored.usage == Usage::Unused
     }
 
-    /// The IDs that this member tells the others.
+    /// The IDs that this member sends to its peers. The ID of its own directory is withheld while that is unused.
     pub(crate) fn told(&self) -> DirectoryIds {
         let ids = self.stored.ids.clone();
         if self.is_unused() { ids.without(self.own) } else { ids }
     }
 
-    /// Notes the current members.
+    /// Updates the member list. Marks the directory as used if this member has published its client URLs.
     pub(crate) fn follow(&mut self, members: &[MemberRecord]) {
         self.members = members.to_vec();
-        // A member that is alone publishes its URLs without a message.
+        // The only member of a cluster publishes its URLs without any message to a peer, so `connect` never runs.
         if self.is_unused() && self.has_published(members) {
             self.stored.usage = Usage::Used;
         }
     }
 
+    /// Whether `members` has client URLs for this member, which proves that it has run.
     fn has_published(&self, members: &[MemberRecord]) -> bool {
         members.iter().any(|member| member.id == self.own && !member.client_urls.is_empty())
     }
@@ -142,13 +149,13 @@ impl Known {
             && self.stored.ids.conflicts(theirs).contains(&self.own)
     }
 
-    /// What to store at a start with `--force-new-cluster`. The directory gets a new ID, because its log no
-    /// longer matches those of the old members. So it exchanges nothing with them, even before it has applied
-    /// their removal.
+    /// Returns the state to store at a start with `--force-new-cluster`. The directory gets a new ID, because its log
+    /// no longer matches those of the old members. So it exchanges nothing with them, even before it has applied their
+    /// removal.
     pub(crate) fn forced(&self) -> Stored {
         let mut ids = self.stored.ids.clone();
-        // Without any IDs, it could not recognize the old members. They then get the usual refusal of a
-        // removed member.
+        // A member without any IDs cannot recognize the old members. They then get the usual rejection of a removed
+        // member.
         if ids != DirectoryIds::default() {
             ids = ids.without(self.own);
             ids.add(self.own, self.random);
@@ -156,8 +163,8 @@ impl Known {
         Stored { ids, usage: Usage::Used }
     }
 
-    /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced.
-    /// If it is no member here, the force has removed it.
+    /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced. If
+    /// `caller` is not in the member list, `--force-new-cluster` has removed it.
     pub(crate) fn is_split_by_force(&self, caller: u64, theirs: &DirectoryIds) -> bool {
         let conflicts = self.stored.ids.conflicts(theirs);
         !conflicts.is_empty() && !conflicts.contains(&caller) && self.stored.ids.overlaps(theirs)
@@ -169,7 +176,7 @@ impl Known {
         !self.stored.ids.conflicts(theirs).is_empty() && !self.stored.ids.overlaps(theirs)
     }
 
-    /// Whether `member`, which tells these IDs, was in one cluster with this one, and has been forced since.
+    /// Whether `member`, which reports `theirs`, was in one cluster with this one, and has been forced since.
     pub(crate) fn was_forced(&self, member: u64, theirs: &DirectoryIds) -> bool {
         self.stored.ids.conflicts(theirs).contains(&member) && self.stored.ids.overlaps(theirs)
     }
@@ -179,7 +186,7 @@ impl Known {
         self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()
     }
 
-    /// What to store before this member handles a call.
+    /// Merges a caller's IDs with the known ones. The result must be stored before the call is handled.
     ///
     /// # Errors
     /// [`Refused::Mismatch`].
@@ -190,8 +197,8 @@ impl Known {
         Ok(new)
     }
 
-    /// What to store before this member sends raft messages to `peer`, which has answered with its IDs and
-    /// its members. `has_promised`: it wants to send one that the peer will rely on.
+    /// Returns the state to store before this member sends raft messages to `peer`. `theirs` and `members` are from the
+    /// peer's response. `has_promised` is true if this member has queued a message that a peer will rely on.
     ///
     /// # Errors
     /// [`Refused`].
@@ -205,6 +212,7 @@ impl Known {
         let own = self.own;
         let ids = &self.stored.ids;
         let own_id_conflicts = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
+        // The peer knows that this member has run before. This directory is unused, so the earlier one is lost.
         if self.is_unused() && (own_id_conflicts || self.has_published(members)) {
             return Err(Refused::Replaced(own));
         }
@@ -216,7 +224,8 @@ impl Known {
         if has_promised || !self.is_unused() {
             new.usage = Usage::Used;
         }
-        // Any one member may be the last that knows the ID of this directory.
+        // This directory has no ID. Choose a new one only after all members have responded, because any of them may be
+        // the last that knows the old ID.
         if theirs.is_some() && new.ids.get(own).is_none() {
             self.responded.extend([own, peer]);
             if self.members.iter().chain(members).all(|member| self.responded.contains(&member.id))

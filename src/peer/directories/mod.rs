@@ -1,23 +1,22 @@
 //! Keeps a member that has lost its data directory from taking part under its old member ID.
 //!
-//! Member IDs and the cluster ID are computed from the flags, so an empty directory gets the same ones
-//! again. But that member has lost its votes and the entries that it acknowledged. So each data directory
-//! has a random ID. Every call between members has all directory IDs that the caller knows, and the
-//! receiver stores them before it handles the call. Two members that know different directories for any
-//! member refuse each other. This also separates a cluster that was created again from a survivor of the
-//! old one, because any two majorities have a member in common.
+//! Member IDs and the cluster ID are computed from the flags, so an empty directory gets the same ones again. But that
+//! member has lost its votes and the entries that it acknowledged. So each data directory has a random ID. Every call
+//! between members has all directory IDs that the caller knows, and the receiver stores them before it handles the
+//! call. Two members that know different directories for any member refuse each other. This also separates a cluster
+//! that was created again from a survivor of the old one, because any two quorums have a member in common.
 //!
-//! A member tells the ID of a new directory only with its first *promise*: a message that others rely on,
-//! such as a vote or an acknowledgement. Its links open their streams again for that. Until then, a failed
-//! start can be repeated with an empty directory.
+//! A member reveals the ID of a new directory only with its first *promise*: a message that others rely on, such as a
+//! vote or an acknowledgement. Its links open their streams again for that. Until then, a failed start can be retried
+//! with an empty directory.
 //!
 //! The IDs are in a file, not in the raft log. So a member knows the directory of a peer before it counts
 //! that peer's first vote, and while its own checkpoint is damaged.
 //!
-//! A directory with data and without the file was written by an earlier version, or has lost only this
-//! file. It takes the ID that a peer knows for it, or a new one if no peer knows any. An earlier version
-//! sends no IDs and is never refused. It does tell who has published URLs, and a member with an unused
-//! directory stops if it is among them.
+//! A directory with data and without the file was written by an earlier version, or has lost only this file. It takes
+//! the ID that a peer knows for it, or a new one if no peer knows any. An earlier version sends no IDs and is never
+//! refused. Its member list does show which members have published URLs, and a member with an unused directory stops if
+//! it is among them.
 
 mod file;
 mod ids;
@@ -43,14 +42,14 @@ use crate::pb::kvorumpb::MemberRecord;
 /// The metadata key of the IDs, in calls and in the response to `Members`.
 const KEY: &str = "kvorum-directories";
 
-/// What a starting member has found in its data directory.
+/// The condition in which a starting member finds its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Age {
-    /// This start has created it.
+    /// This start has created the directory.
     New(Usage),
-    /// A restore or an earlier start has created it. Its log has no entry and no vote.
+    /// A restore or an earlier start has created the directory. Its log has no entry and no vote.
     Unwritten(Usage),
-    /// The member has run with it.
+    /// The member has run with the directory.
     Written,
 }
 
@@ -111,18 +110,19 @@ impl Directories {
         Directories(Arc::new(Inner { file, known, ..Inner::default() }))
     }
 
-    /// What [`Directories::open`] would know, without storing a new ID. Blocks on the disk.
+    /// Returns the view that [`Directories::open`] would have, without storing a new ID. Blocks on the disk.
     pub(crate) fn peek(member_dir: Option<&Path>, member_id: u64, age: Age, random: u64) -> Known {
         let file = member_dir.map(|dir| IdFile::of(dir, false));
         let (stored, _) = read_or_create(file.as_ref(), member_id, age, random);
         Known::new(member_id, random, stored)
     }
 
-    /// What this member knows at the moment.
+    /// Locks and returns this member's current view.
     pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
         self.0.known.lock()
     }
 
+    /// The flag that is set once this member queues a message that peers rely on, such as a vote.
     pub(super) fn has_promised(&self) -> &Arc<AtomicBool> {
         &self.0.has_promised
     }
@@ -162,6 +162,7 @@ impl Directories {
         self.update(&|known| known.connect(peer, theirs, members, has_promised)).await
     }
 
+    /// Computes a new state with `decide`, and stores it if it differs from the current one.
     async fn update(
         &self,
         decide: &(dyn Fn(&mut Known) -> Result<Stored, Refused> + Sync),
@@ -171,13 +172,15 @@ impl Directories {
             let new = decide(&mut known)?;
             if new == *known.stored() { Ok(None) } else { Ok(Some(new)) }
         };
+        // Most calls change nothing, and need not wait for a write in progress.
         if pending_change()?.is_none() {
             return Ok(());
         }
         let write_guard = Arc::clone(&self.0.writing).lock_owned().await;
+        // Decide again, because another write may have finished meanwhile.
         let Some(new) = pending_change()? else { return Ok(()) };
         let this = self.clone();
-        // This continues if the call is cancelled, so the file and the memory stay the same.
+        // The task continues if the call is cancelled, so the file and the memory stay consistent.
         let stored = task::spawn_blocking(move || {
             let _write_guard = write_guard;
             this.store(new)
@@ -203,7 +206,7 @@ impl Directories {
     }
 }
 
-/// What a starting member knows, and whether its directory has just got its ID.
+/// Reads the stored state, or creates it. The flag is true if the directory was just given its ID.
 fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
     let found = match age {
         Age::New(_) => None,
@@ -214,7 +217,7 @@ fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) 
         (None, Age::New(usage) | Age::Unwritten(usage)) => {
             (Stored::new(member_id, random, usage), true)
         }
-        // The peers know its ID, if it has had one.
+        // The peers know the directory's ID, if it ever had one.
         (None, Age::Written) => (Stored::default(), false),
     }
 }

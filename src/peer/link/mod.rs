@@ -12,7 +12,7 @@
 //! handles the response stream: its start means that the peer accepts messages, its end means that
 //! it no longer does, and in between it contains the responses to probes.
 //!
-//! Before it opens the stream, it asks the peer for its level and its directory IDs on the same
+//! Before the task opens the stream, it asks the peer for its protocol version and its directory IDs on the same
 //! connection.
 //!
 //! While there is no connection, messages wait for the current or next attempt, and are dropped if
@@ -65,13 +65,14 @@ struct LinkState {
     shared: Arc<LinkContext>,
     /// The member ID of the peer.
     id: u64,
-    /// Its URLs in the member list.
+    /// The peer's URLs in the member list.
     urls: watch::Sender<Vec<String>>,
     queue: Arc<Queue>,
     metrics: PeerMetrics,
     status: Mutex<LinkStatus>,
 }
 
+/// The mutable state of a link.
 #[derive(Default)]
 struct LinkStatus {
     /// The time since which messages reach the peer.
@@ -80,8 +81,9 @@ struct LinkStatus {
     calls: Option<Connection>,
     /// The connection that the peer has offered, until the link uses it.
     reverse: Option<Reverse>,
+    /// The published contact, and the sender whose drop tells its users that the link has left the connection.
     contact: Option<(Contact, watch::Sender<()>)>,
-    /// The level that the peer had when it was last heard.
+    /// The last known protocol version of the peer.
     protocol: Option<ProtocolVersion>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
     /// may use them.
@@ -91,9 +93,10 @@ struct LinkStatus {
 /// A stream of messages that the peer has accepted.
 struct MessageStream {
     replies: Streaming<RaftMessagesReply>,
-    /// The level of the peer.
+    /// The protocol version of the peer.
     protocol: ProtocolVersion,
-    /// Whether the call lacks the ID of this member's directory. Then it ends before the first promise.
+    /// Whether this member's directory was unused, so that the call lacks its ID. Such a stream ends before the first
+    /// vote or acknowledgement that peers rely on.
     is_unused: bool,
 }
 
@@ -133,6 +136,7 @@ impl Link {
         Link { state, closing, has_started: false }
     }
 
+    /// Queues a raft message. Returns `false` if its lane is full.
     pub(super) fn send(&self, message: Bytes, lane: Lane) -> bool {
         let queued = self.state.queue.push(message, lane);
         if !queued {
@@ -141,6 +145,7 @@ impl Link {
         queued
     }
 
+    /// Queues a command, and reports the queued commands of earlier terms as refused.
     pub(super) fn propose(&self, proposal: Proposal) {
         self.state.refuse(self.state.queue.propose(proposal));
     }
@@ -175,7 +180,7 @@ impl Link {
         self.state.status.lock().protocol
     }
 
-    /// Notes the level in a call of the peer, unless the peer has answered this link.
+    /// Records the protocol version from an incoming call of the peer, unless a version is already known.
     pub(super) fn note_protocol(&self, protocol: ProtocolVersion) {
         self.state.status.lock().protocol.get_or_insert(protocol);
     }
@@ -200,6 +205,7 @@ impl Drop for Link {
 }
 
 impl LinkState {
+    /// The link's task. Ends at the latest when the linger time has passed after the link was dropped.
     async fn run(self: Arc<LinkState>, mut closed: watch::Receiver<bool>) {
         let linger_expired = async {
             let _ = closed.wait_for(|closed| *closed).await;
@@ -221,11 +227,13 @@ impl LinkState {
         let mut logged_errors = Vec::new();
         let mut backoff = FIRST_RECONNECT_BACKOFF;
         loop {
+            // Start a new round of attempts if the URLs have changed, or all routes have been tried.
             if urls.borrow_and_update().has_changed() || untried.is_empty() {
                 untried = self.routes(last_working.as_ref());
             }
             self.route_calls_to_listed_url();
             self.status.lock().contact = None;
+            // Try the next route. Without any route, wait until the URLs change.
             let attempt = async {
                 let Some(route) = untried.pop_front() else { return std::future::pending().await };
                 (self.open_on(&route).await, route)
@@ -237,6 +245,7 @@ impl LinkState {
                     continue;
                 }
             };
+            // Use the connection until it fails.
             let (failure, route) = match opened {
                 Ok((mut connection, opened)) => {
                     let ended = self.run_streams(&mut connection, opened).await;
@@ -248,6 +257,7 @@ impl LinkState {
             if self.status.lock().dropped {
                 return;
             }
+            // Drop the queued messages, report the failure, and back off.
             let dropped = self.drop_waiting();
             let event = if was_active { PeerEvent::Broken } else { PeerEvent::Unreachable };
             (self.shared.events)(event(self.id));
@@ -311,7 +321,7 @@ impl LinkState {
                 let theirs = DirectoryIds::read(&metadata);
                 let responder = responder_of(&response, self.id);
                 directories.connect(responder, theirs.as_ref(), &response.members).await?;
-                // Another member at this address refuses the stream below, and says why.
+                // Another member at this address rejects the stream below, and gives the reason.
                 if responder == self.id {
                     self.status.lock().protocol = Some(protocol);
                     if protocol < *self.shared.protocol.borrow() {
@@ -319,6 +329,8 @@ impl LinkState {
                     }
                 }
             }
+            // The call does not carry the ID of an unused directory. So the stream must end before the first promise,
+            // and be reopened with the ID.
             let is_unused = directories.known().is_unused();
             let end_flag =
                 if is_unused { Some(Arc::clone(directories.has_promised())) } else { None };
@@ -334,8 +346,8 @@ impl LinkState {
         timeout(limit, opened).await.map_err(|_| LinkError::Timeout(limit))?
     }
 
-    /// Runs until messages no longer reach the peer. A stream that this member ends is followed by the next one,
-    /// and no message is lost between them.
+    /// Runs message streams until the peer is no longer reachable. If this member ends a stream itself, it opens the
+    /// next one, and no message is lost in between.
     async fn run_streams(
         &self,
         connection: &mut Connection,
@@ -346,7 +358,9 @@ impl LinkState {
         loop {
             let listed = self.read_replies(&mut opened, connection).await?;
             let has_promised = self.shared.directories.has_promised().load(Ordering::SeqCst);
+            // This member ends a stream for two reasons: to change the route, or to send the ID of its directory.
             if let Some(listed) = listed {
+                // A URL in the member list works now, so switch to it.
                 *connection = listed;
                 opened = self.open(connection).await?;
                 self.mark_active(connection);
@@ -363,14 +377,15 @@ impl LinkState {
         }
     }
 
-    /// Reads the replies until the stream ends. If it finds a better route, it ends the stream and returns that.
+    /// Reads responses and sends probes until the stream ends. If the route is not in the member list and a listed URL
+    /// starts to work, ends the stream and returns the connection to that URL.
     async fn read_replies(
         &self,
         opened: &mut MessageStream,
         connection: &Connection,
     ) -> Result<Option<Connection>, LinkError> {
         let mut cluster_protocol = self.shared.protocol.subscribe();
-        // The level may have changed while the stream was opened.
+        // The protocol version may have changed while the stream was opened.
         cluster_protocol.mark_changed();
         let mut search = Box::pin(self.find_listed_url(connection));
         let mut listed = None;
@@ -409,6 +424,7 @@ impl LinkState {
         }
     }
 
+    /// Marks the peer as active, and routes calls the same way as `connection`.
     fn mark_active(&self, connection: &Connection) {
         self.route_calls_like(connection);
         self.publish_contact(connection, Found::Member);

@@ -26,9 +26,8 @@ impl LinkState {
         );
     }
 
-    /// Logs an error as a warning only once until the connection works again, instead of ten times
-    /// a second. Returns whether the peer refused the connection, so that an early retry is
-    /// useless.
+    /// Logs a failure, and emits an event if the failure means that this member must stop. Returns whether the
+    /// connection was rejected, so that an early retry is useless.
     pub(super) fn report_failure(
         &self,
         url: &str,

@@ -3,8 +3,9 @@
 //! A link prefers the URLs in the member list. It keeps any other connection that works, to an earlier URL or a
 //! reverse one, until one of these URLs works. It makes no new connection to an earlier URL.
 //!
-//! Calls have a channel of their own. It connects again by itself, and can then reach the next owner of the address.
-//! That one refuses each call but keeps the connection, so the link checks this channel regularly.
+//! Calls have a separate channel. That channel reconnects by itself, and can then reach another server that has taken
+//! over the address. Such a server rejects each call but keeps the connection open, so the link checks the channel
+//! regularly.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -31,7 +32,7 @@ impl Route {
         matches!(self, Route::Url(url) if urls.contains(url))
     }
 
-    /// For the log.
+    /// The name of the route in log messages.
     pub(super) fn name(&self) -> &str {
         match self {
             Route::Url(url) => url,
@@ -56,8 +57,8 @@ impl Connection {
 }
 
 impl LinkState {
-    /// The routes in the order in which to try them. The URL that `last_working` last is the first. A reverse connection
-    /// that arrives later is left for the next round: its member may just have begun to listen.
+    /// The routes in the order in which to try them, beginning with the URL that worked last. A reverse connection that
+    /// arrives later waits for the next round, because its member may just have begun to listen.
     pub(super) fn routes(&self, last_working: Option<&Route>) -> VecDeque<Route> {
         let mut routes: VecDeque<Route> =
             self.urls.borrow().iter().cloned().map(Route::Url).collect();
@@ -69,14 +70,15 @@ impl LinkState {
         routes
     }
 
-    /// Each connection has a new channel, so that problems of the previous one do not persist.
+    /// Creates a connection on `route`. Each one has a new channel, so that problems of the previous one do not
+    /// persist.
     pub(super) fn connect(&self, route: &Route) -> Result<Connection, LinkError> {
         let shared = &self.shared;
         let (channel, caller) = match route {
             Route::Url(url) => ((shared.connector)(url)?, shared.caller(self.id)),
             Route::Reverse => {
                 let reverse = self.status.lock().reverse.take().ok_or(LinkError::Ended)?;
-                // Without authentication, anybody may have offered it, and must not learn the real proof.
+                // Without authentication, anybody may have offered the connection, and must not learn the real proof.
                 let caller = Caller::new(shared.identity, &Secret::random(), self.id);
                 (reverse.channel, caller.with(shared.directories.clone()))
             }
@@ -84,8 +86,8 @@ impl LinkState {
         Ok(Connection { route: route.clone(), channel, caller })
     }
 
-    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. While
-    /// `current` is listed, it keeps the channel for calls connected to the peer.
+    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. While `current` is
+    /// listed, keeps the channel for calls connected to the peer.
     pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
         let mut changes = self.urls.subscribe();
         let mut logged = Vec::new();
@@ -96,7 +98,8 @@ impl LinkState {
                 _ = changes.wait_for(|urls| !current.route.is_among(urls)) => {}
                 never = self.monitor_call_channel(current) => match never {},
             }
-            // The channel for calls could connect again, and reach the next owner of that address.
+            // Send calls over `current` too. Their own channel could reconnect, and reach the next owner of the
+            // address.
             self.status.lock().calls = Some(current.clone());
             let urls = changes.borrow().clone();
             for url in &urls {
@@ -118,7 +121,8 @@ impl LinkState {
         }
     }
 
-    /// Replaces the channel for calls whenever it does not lead to the peer. `messages` does lead there.
+    /// Checks the channel for calls periodically, and replaces it if it does not reach the peer. Falls back to
+    /// `messages`, the connection of the raft messages, which is known to work.
     async fn monitor_call_channel(&self, messages: &Connection) -> Infallible {
         let mut calls = self.status.lock().calls.clone();
         loop {
@@ -134,6 +138,7 @@ impl LinkState {
         }
     }
 
+    /// Connects to `url`, and checks that the peer accepts calls there.
     async fn try_url(&self, url: &str) -> Result<Connection, LinkError> {
         let connection = self.connect(&Route::Url(url.to_owned()))?;
         self.check(&connection).await?;
@@ -150,7 +155,7 @@ impl LinkState {
         Ok(())
     }
 
-    /// Lets calls take the route of the messages. At a URL, they get a new channel: the earlier one may be
+    /// Sends calls on the same route as the raft messages. At a URL, calls get a new channel: the earlier one may be
     /// connected to whoever had the address while the peer was away.
     pub(super) fn route_calls_like(&self, messages: &Connection) {
         let calls = match messages.route {
@@ -163,13 +168,14 @@ impl LinkState {
     /// While no messages reach the peer, directs calls to a URL in the member list.
     pub(super) fn route_calls_to_listed_url(&self) {
         let urls = self.urls.borrow().clone();
+        // Keep the current channel if its URL is listed. Otherwise, use the first valid URL.
         let calls = self.status.lock().calls.clone().filter(|calls| calls.route.is_among(&urls));
         let first = || urls.into_iter().find_map(|url| self.connect(&Route::Url(url)).ok());
         let calls = calls.or_else(first);
         self.status.lock().calls = calls;
     }
 
-    /// Publishes who has answered, if this member has opened the connection.
+    /// Publishes a [`Contact`] that says who responded at the peer's URL. Does nothing for a reverse connection.
     pub(super) fn publish_contact(&self, connection: &Connection, found: Found) {
         if let Route::Url(_) = connection.route {
             let (in_use_sender, in_use) = watch::channel(());

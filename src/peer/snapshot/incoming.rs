@@ -36,7 +36,7 @@ const PROGRESS_MAX: usize = 4;
 pub struct Arrived {
     /// The data of the snapshot.
     pub received_snapshot: ReceivedSnapshot,
-    /// Its id, the index and term of its last entry, and the raft message that belongs to it.
+    /// The snapshot's ID, the index and term of its last entry, and the raft message that belongs to it.
     pub begin: SnapshotBegin,
     /// Send a value once the snapshot is installed, or ignored because this member's state is
     /// newer. If this is dropped, the snapshot was not installed, and the sender is told to try
@@ -78,8 +78,8 @@ struct Slot {
 }
 
 impl Incoming {
-    /// Stores snapshots in received snapshots in `dir`, or in memory if it is `None`. Removes files
-    /// left by an earlier process. Blocks on disk I/O.
+    /// Creates a receiver that stores snapshots in `dir`, or in memory if it is `None`. Removes files left by an
+    /// earlier process. Blocks on disk I/O.
     ///
     /// # Errors
     /// An I/O error.
@@ -126,6 +126,7 @@ impl Incoming {
         ReceiverStream::new(receiver)
     }
 
+    /// Receives a snapshot, delivers it to the member, and waits until it is installed.
     async fn receive_and_install(
         &self,
         mut chunks: Chunks,
@@ -160,6 +161,7 @@ impl Incoming {
         chunks: &mut Chunks,
         progress: &mpsc::Sender<Result<SnapshotProgress, Status>>,
     ) -> Result<ReceivedSnapshot, Status> {
+        // Take the next attempt number, which supersedes any earlier attempt.
         let mut attempt = 0;
         slot.attempt.send_modify(|attempts| {
             *attempts += 1;
@@ -230,7 +232,8 @@ impl Incoming {
         self.check_room(received_snapshot, more_bytes).inspect_err(|_| self.discard(slot, partial))
     }
 
-    /// If there is no room, removes the snapshots without a sender, so that the next attempt has their space.
+    /// Checks that `more_bytes` fit on the disk. If not, evicts the partial snapshots without an active sender, so that
+    /// a retry can use their space.
     fn check_room(
         &self,
         received_snapshot: &ReceivedSnapshot,
@@ -254,7 +257,7 @@ impl Incoming {
         self.remove(slot);
     }
 
-    /// Blocks on disk I/O.
+    /// Appends a chunk to the partial snapshot, or discards the snapshot on failure. Blocks on disk I/O.
     fn append(
         &self,
         slot: &Arc<Slot>,
@@ -287,7 +290,7 @@ impl Incoming {
             last_activity: Mutex::new(Instant::now()),
         });
         slots.push(Arc::clone(&slot));
-        // Tasks wait for the lock, so the file is removed without it.
+        // Async tasks wait for this lock, so release it before the evicted slot's file is removed.
         drop(slots);
         drop(removed);
         Ok(slot)

@@ -9,7 +9,8 @@
 //!           ◀───────────────────────────── done: the snapshot is installed
 //! ```
 //!
-//! This module only counts and forwards bytes; `storage::snapshot_stream` defines their format.
+//! This module only counts and forwards bytes; `storage::snapshot_stream` defines their format. `snapshot::transfer`
+//! reads them from the state, `storage::received_snapshot` stores them, and `runtime` installs the snapshot.
 //!
 //! * **Interrupted transfers**: the receiver keeps partial data for
 //!   [`INTERRUPTED_SNAPSHOT_KEPT_MAX`], and the next attempt with the same id resumes there. Both
@@ -54,10 +55,10 @@ const THROTTLE_CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// Why a partly sent snapshot cannot be completed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotLost {
-    /// The state it was created from no longer exists.
+    /// The state from which the snapshot was created no longer exists.
     #[error("the state was replaced while its snapshot was being sent")]
     Replaced,
-    /// It was sent so slowly that the memory it uses is needed for other purposes.
+    /// The snapshot was sent so slowly that the memory it uses is needed for other purposes.
     #[error(
         "the snapshot was cancelled because it kept too much compacted data in memory; receive it \
          faster, or compact less often during the transfer"
@@ -76,7 +77,7 @@ pub trait SnapshotSource: Send + 'static {
     fn index(&self) -> u64;
     /// The term of that entry.
     fn term(&self) -> u64;
-    /// About how much disk space it takes at the receiver; 0 if that is unknown.
+    /// The estimated disk space of the snapshot at the receiver; 0 if unknown.
     fn stored_bytes(&self) -> u64 {
         0
     }
@@ -123,7 +124,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// `bytes_per_sec`: 0 means no limit.
+    /// Creates a throttle. A rate of 0 means no limit.
     pub(super) fn new(bytes_per_sec: u64) -> Throttle {
         Throttle { bytes_per_sec, next: Instant::now() }
     }

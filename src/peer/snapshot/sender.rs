@@ -40,7 +40,7 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Whether the receiver has no room for the snapshot. It keeps nothing of it then.
+    /// Whether the receiver has no room for the snapshot. The receiver then discards the partial data.
     pub fn is_lack_of_room(&self) -> bool {
         matches!(self, SendError::Refused(status) if status.code() == Code::ResourceExhausted)
     }
@@ -86,6 +86,7 @@ where
     let response = response.map_err(|_| SendError::Stalled)??;
     call.progress = Some(response.into_inner());
 
+    // The first response says how many bytes the receiver has from an earlier attempt.
     let received = next_progress(&mut call.progress).await?.received;
     if received == 0 && snapshot.offset() > 0 {
         return Err(SendError::Forgotten);
@@ -98,6 +99,7 @@ where
         chunk = next_data(snapshot).await?;
     }
     call.push(Part::End(snapshot.offset())).await?;
+    // Skip the keep-alive messages until the snapshot is installed.
     while !next_progress(&mut call.progress).await?.done {}
     Ok(())
 }
@@ -113,6 +115,7 @@ async fn seek<I: SnapshotSource>(
     }
     while snapshot.offset() < offset {
         let Some(chunk) = snapshot.chunk().await? else { return Err(SendError::Mismatch) };
+        // If this chunk crosses `offset`, return the part after it.
         if let Some(beyond @ 1..) = snapshot.offset().checked_sub(offset) {
             let beyond = usize::try_from(beyond).unwrap_or(usize::MAX);
             return Ok(Some(chunk.slice(chunk.len().saturating_sub(beyond)..)));
@@ -159,7 +162,7 @@ impl SnapshotCall {
     }
 }
 
-/// The next message from the receiver.
+/// Waits for the next response of the receiver, for at most [`STALL_TIMEOUT`].
 async fn next_progress(
     progress: &mut Option<tonic::Streaming<SnapshotProgress>>,
 ) -> Result<SnapshotProgress, SendError> {
