@@ -13,7 +13,7 @@ use crate::auth::tokens::fingerprint;
 use crate::error::Error;
 use crate::os::task;
 use crate::pb::kvorumpb::Identity;
-use crate::peer::Call;
+use crate::peer::PeerCall;
 
 /// Denied requests that are logged per [`INTERVAL`]. Further ones are only counted, so that a client
 /// without permission cannot fill the disk with log messages.
@@ -56,7 +56,7 @@ impl Audit {
         &self,
         method: &str,
         remote: Option<SocketAddr>,
-        call: Option<&Call>,
+        call: Option<&PeerCall>,
         error: &str,
     ) {
         let (is_logged, omitted) = self.count();
@@ -66,7 +66,7 @@ impl Audit {
         tracing::warn!(
             target: "kvorum::audit",
             method,
-            member = call.map(|call| format!("{:x}", call.named.from)),
+            member = call.map(|call| format!("{:x}", call.claims.from)),
             user = user(call.and_then(|call| call.client.as_ref())),
             certificate = call.and_then(|call| call.certificate.as_deref()),
             remote = remote.map(tracing::field::display),

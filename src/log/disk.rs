@@ -19,7 +19,7 @@ use super::spans::Spans;
 use super::spares::Spares;
 use super::{
     AppendReceipt, Entry, HardState, Identity, LogError, LogId, LogStore, OpenSegment,
-    OpenSegments, Options, Recovered, Span, SyncStats, read_last,
+    OpenSegments, Options, Recovered, Span, SyncStats, read_tail,
 };
 use crate::invariant::invariant;
 use crate::os::disk_space::DiskSpace;
@@ -92,7 +92,7 @@ impl Log {
     /// Like [`Log::open_unread`], and reads all entries into memory.
     pub fn open(options: Options) -> Result<(Log, Recovered), LogError> {
         let (log, mut recovered) = Log::open_unread(options)?;
-        read_last(&log, &mut recovered.unread, &mut recovered.entries, |_| true)?;
+        read_tail(&log, &mut recovered.unread, &mut recovered.entries, |_| true)?;
         Ok((log, recovered))
     }
 
@@ -199,7 +199,7 @@ impl Log {
     }
 
     /// Whether the directory `dir` contains only files of a log.
-    pub fn is_all_of(dir: &Path) -> Result<bool, LogError> {
+    pub fn has_only_log_files(dir: &Path) -> Result<bool, LogError> {
         Ok(!Listing::of(dir)?.has_others)
     }
 

@@ -275,7 +275,7 @@ pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
 
 /// Reads the tail of the log into memory. Takes spans from the end of `unread` as long as `wanted` accepts them, and
 /// prepends their entries to `entries`.
-pub fn read_last(
+pub fn read_tail(
     log: &dyn LogStore,
     unread: &mut Vec<Span>,
     entries: &mut Vec<Entry>,

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use super::identity::{Named, protocol_of};
+use super::identity::{CallerClaims, protocol_of};
 use super::{Peers, refusal};
 use crate::os::task;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
@@ -37,22 +37,22 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 
 impl Peers {
     /// Whether [`Peers::admit`] would succeed without a call to a peer.
-    pub fn is_admitted(&self, named: &Named, needs_proof: bool) -> bool {
-        !self.is_too_old(named) && (!needs_proof || self.shared.proofs.is_confirmed(named))
+    pub fn is_admitted(&self, claims: &CallerClaims, needs_proof: bool) -> bool {
+        !self.is_too_old(claims) && (!needs_proof || self.shared.proofs.is_confirmed(claims))
     }
 
     /// Checks the caller's protocol version and, if `needs_proof` is true, that it is the member that it claims to be.
     ///
     /// # Errors
     /// The response to the caller.
-    pub async fn admit(&self, named: Named, needs_proof: bool) -> Result<(), Status> {
-        let from = named.from;
-        if self.is_too_old(&named) {
+    pub async fn admit(&self, claims: CallerClaims, needs_proof: bool) -> Result<(), Status> {
+        let from = claims.from;
+        if self.is_too_old(&claims) {
             return Err(refusal::too_old(from));
         }
-        if needs_proof && !self.shared.proofs.is_confirmed(&named) {
+        if needs_proof && !self.shared.proofs.is_confirmed(&claims) {
             let permit = Arc::clone(&self.shared.confirmations).acquire_owned().await;
-            let confirmed = self.spawn_confirmation(named, permit.ok());
+            let confirmed = self.spawn_confirmation(claims, permit.ok());
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
                 Status::permission_denied(format!(
                     "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
@@ -61,7 +61,7 @@ impl Peers {
                 ))
             })?;
         }
-        if let Some((protocol, link)) = named.protocol.zip(self.links.read().get(&from)) {
+        if let Some((protocol, link)) = claims.protocol.zip(self.links.read().get(&from)) {
             link.note_protocol(protocol);
         }
         Ok(())
@@ -69,52 +69,52 @@ impl Peers {
 
     /// Confirms a proof in the background before it is needed. The proof is needed once the leader is lost, and the
     /// member may no longer be reachable at its URLs by then.
-    pub(super) fn confirm_early(&self, named: Named) {
-        if named.proof.is_some()
+    pub(super) fn confirm_early(&self, claims: CallerClaims) {
+        if claims.proof.is_some()
             && let Ok(permit) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
         {
-            let _detached = self.spawn_confirmation(named, Some(permit));
+            let _detached = self.spawn_confirmation(claims, Some(permit));
         }
     }
 
     /// Confirms a proof in a new task. The task continues if the call is cancelled, so a retry can use its result.
     fn spawn_confirmation(
         &self,
-        named: Named,
+        claims: CallerClaims,
         permit: Option<OwnedSemaphorePermit>,
     ) -> JoinHandle<Result<(), String>> {
         let peers = self.clone();
         let limit = self.shared.timeouts.nested(CONFIRM_TIMEOUT);
         task::spawn(async move {
             let _permit = permit;
-            let confirmed = timeout(limit, peers.confirm(&named)).await;
+            let confirmed = timeout(limit, peers.confirm(&claims)).await;
             confirmed.unwrap_or_else(|_| Err(format!("no answer within {limit:?}")))
         })
     }
 
     /// Whether the caller's protocol version is known to be lower than the version that the cluster uses.
-    fn is_too_old(&self, named: &Named) -> bool {
-        let protocol = named.protocol.or_else(|| self.links.read().get(&named.from)?.protocol());
+    fn is_too_old(&self, claims: &CallerClaims) -> bool {
+        let protocol = claims.protocol.or_else(|| self.links.read().get(&claims.from)?.protocol());
         protocol.is_some_and(|protocol| protocol < *self.shared.protocol.borrow())
     }
 
     /// Asks the claimed member to confirm the proof, and caches the proof if it does. The error is the reason.
-    async fn confirm(&self, named: &Named) -> Result<(), String> {
+    async fn confirm(&self, claims: &CallerClaims) -> Result<(), String> {
         // A concurrent call may have confirmed the same proof.
-        if self.shared.proofs.is_confirmed(named) {
+        if self.shared.proofs.is_confirmed(claims) {
             return Ok(());
         }
-        let urls = self.urls_of(named.from).await.ok_or("there is no such member")?;
+        let urls = self.urls_of(claims.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
         loop {
-            match first_ok(urls.iter().map(|url| self.confirm_at(url, named))).await {
+            match first_ok(urls.iter().map(|url| self.confirm_at(url, claims))).await {
                 Ok(true) => break,
                 Ok(false) => return Err("that member does not confirm the call".to_owned()),
                 Err(error) if began.elapsed() >= RETRY_WINDOW => return Err(error),
                 Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
-        self.shared.proofs.add(named, |id| self.links.read().contains_key(&id));
+        self.shared.proofs.add(claims, |id| self.links.read().contains_key(&id));
         let shared = Arc::clone(&self.shared);
         let _detached = task::spawn_blocking(move || {
             if let Err(error) = shared.proofs.store() {
@@ -150,18 +150,18 @@ impl Peers {
 
     /// Asks the member at `url` whether it made the call. Also returns true for a call without a proof, if that member
     /// runs a kvorum that has no proofs.
-    async fn confirm_at(&self, url: &str, named: &Named) -> Result<bool, String> {
+    async fn confirm_at(&self, url: &str, claims: &CallerClaims) -> Result<bool, String> {
         let failed = |status: Status| format!("{url}: {}", refusal::reason(&status));
         let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
-        let mut client = super::client(channel, self.shared.caller(named.from));
-        let proof = named.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
+        let mut client = super::client(channel, self.shared.caller(claims.from));
+        let proof = claims.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
         match client.confirm(ConfirmRequest { proof }).await {
             Ok(response) => Ok(response.into_inner().is_own),
             // An earlier kvorum lacks `Confirm`. Other servers and proxies return this code too, so check who responds.
-            Err(status) if status.code() == Code::Unimplemented && named.proof.is_none() => {
+            Err(status) if status.code() == Code::Unimplemented && claims.proof.is_none() => {
                 let response = client.members(MembersRequest::default()).await;
                 let response = response.map_err(failed)?.into_inner();
-                Ok(response.cluster_id == named.cluster_id
+                Ok(response.cluster_id == claims.cluster_id
                     && response.level == 0
                     && protocol_of(&response) >= *self.shared.protocol.borrow())
             }

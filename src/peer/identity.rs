@@ -26,7 +26,7 @@ const CLIENT: &str = "kvorum-client-bin";
 
 /// The IDs and the proof in the metadata of a call. This type has no `Debug`, so that no proof gets into a log.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Named {
+pub struct CallerClaims {
     /// The cluster of the caller.
     pub cluster_id: u64,
     /// The calling member.
@@ -39,9 +39,9 @@ pub struct Named {
     pub proof: Option<Hash>,
 }
 
-impl Named {
+impl CallerClaims {
     /// Reads the metadata; `None` if any of the three IDs is missing or invalid.
-    pub fn read(metadata: &MetadataMap) -> Option<Named> {
+    pub fn read(metadata: &MetadataMap) -> Option<CallerClaims> {
         let number = |key| metadata.get(key)?.to_str().ok()?.parse::<u64>().ok();
         let proof = metadata.get_bin(PROOF).and_then(|proof| proof.to_bytes().ok());
         let proof = proof.and_then(|proof| proof.as_ref().try_into().ok());
@@ -51,7 +51,7 @@ impl Named {
             .and_then(|protocol| protocol.try_into().ok())
             .map(ProtocolVersion);
         let (cluster_id, from, to) = (number(CLUSTER)?, number(FROM)?, number(TO)?);
-        Some(Named { cluster_id, from, to, protocol, proof })
+        Some(CallerClaims { cluster_id, from, to, protocol, proof })
     }
 }
 
@@ -109,7 +109,7 @@ impl Secret {
     pub fn confirm(&self, request: &Request<ConfirmRequest>) -> ConfirmResponse {
         let is_own = || {
             let key = self.0.as_ref()?;
-            let asking = Named::read(request.metadata())?;
+            let asking = CallerClaims::read(request.metadata())?;
             let proof = request.get_ref().proof.as_ref().try_into().ok()?;
             // The proof belongs to a call in the opposite direction, so `from` and `to` are swapped.
             Some(key.verify(&proof_message(asking.cluster_id, asking.to, asking.from), proof))
@@ -177,7 +177,7 @@ impl Interceptor for Caller {
         metadata.insert(FROM, self.from.clone());
         metadata.insert(TO, self.to.clone());
         metadata.insert(PROTOCOL_HEADER, self.protocol.clone());
-        self.directories.tell(metadata);
+        self.directories.add_to_metadata(metadata);
         for (key, value) in [(PROOF, &self.proof), (CLIENT, &self.client)] {
             if let Some(value) = value {
                 metadata.insert_bin(key, value.clone());
@@ -198,8 +198,8 @@ mod tests {
             let sent = sent.map(|user| kvorumpb::Identity { user: user.into(), auth_revision: 0 });
             let mut caller = Caller::new(identity, &Secret::random(), 8).for_client(sent.as_ref());
             let request = caller.call(Request::new(())).unwrap();
-            let Named { cluster_id, from, to, protocol, .. } =
-                Named::read(request.metadata()).unwrap();
+            let CallerClaims { cluster_id, from, to, protocol, .. } =
+                CallerClaims::read(request.metadata()).unwrap();
             assert_eq!(
                 (cluster_id, from, to, protocol),
                 (u64::MAX, 7, 8, Some(ProtocolVersion::OWN))
@@ -215,7 +215,7 @@ mod tests {
             caller.call(Request::new(())).unwrap().into_parts().0
         };
         let (own, other) = (Secret::random(), Secret::random());
-        let proof = Named::read(&metadata(&own, 7, 8)).unwrap().proof.unwrap();
+        let proof = CallerClaims::read(&metadata(&own, 7, 8)).unwrap().proof.unwrap();
         let confirms = |secret: &Secret, asking, proof: &[u8]| {
             let request = ConfirmRequest { proof: proof.to_vec().into() };
             let metadata = metadata(&other, asking, 7);
@@ -229,10 +229,10 @@ mod tests {
     #[test]
     fn metadata_that_names_not_all_three_names_nobody() {
         let mut request = Request::new(());
-        assert!(Named::read(request.metadata()).is_none());
+        assert!(CallerClaims::read(request.metadata()).is_none());
         for (key, value) in [(CLUSTER, "1"), (FROM, "2"), (TO, "three")] {
             request.metadata_mut().insert(key, value.parse().unwrap());
         }
-        assert!(Named::read(request.metadata()).is_none());
+        assert!(CallerClaims::read(request.metadata()).is_none());
     }
 }

@@ -67,7 +67,7 @@ use tonic::transport::Channel;
 
 use self::admission::CONFIRMATIONS_MAX;
 use self::directories::{Directories, DirectoryIds};
-use self::identity::{Caller, Identity, Named, Secret};
+use self::identity::{Caller, CallerClaims, Identity, Secret};
 use self::link::Link;
 use self::proofs::Proofs;
 use self::reverse::Reverse;
@@ -80,7 +80,7 @@ use crate::version::ProtocolVersion;
 pub use self::queue::{
     BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
 };
-pub use self::receiver::{Call, Receiver, Refusals, SnapshotReplies};
+pub use self::receiver::{PeerCall, Receiver, Refusals, SnapshotReplies};
 pub use self::timeouts::Timeouts;
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
@@ -98,7 +98,7 @@ pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 /// members of a new cluster start at about the same time, and wait for the last one.
 pub const FIRST_RECONNECT_BACKOFF: Duration = Duration::from_millis(5);
 /// Backoff after the peer rejected the connection. Retries will fail until an operator changes something.
-pub const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+pub const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// Time between two measurements of the round-trip time to a peer.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to keep sending queued messages to a peer that was removed from the list. They may
@@ -150,7 +150,7 @@ pub enum PeerEvent {
 #[derive(Clone)]
 pub(crate) struct Contact {
     pub(crate) peer: u64,
-    pub(crate) found: Found,
+    pub(crate) found: ContactKind,
     pub(crate) client: Client,
     /// The sender of this channel is dropped when the link leaves this connection.
     pub(crate) in_use: watch::Receiver<()>,
@@ -158,7 +158,7 @@ pub(crate) struct Contact {
 
 /// The kind of server that responds at a peer's URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Found {
+pub(crate) enum ContactKind {
     /// The peer, which accepts messages.
     Member,
     /// A member that knows another data directory for the peer.
@@ -272,7 +272,7 @@ impl Peers {
 
     /// Keeps the reverse connection that an admitted caller offers. If the caller is not a known member yet, the
     /// connection is dropped, and the caller retries later.
-    pub(crate) fn keep_reverse(&self, caller: Named, reverse: Reverse) {
+    pub(crate) fn keep_reverse(&self, caller: CallerClaims, reverse: Reverse) {
         if let Some(link) = self.links.read().get(&caller.from) {
             link.keep_reverse(reverse);
             self.confirm_early(caller);
@@ -328,7 +328,7 @@ impl Peers {
     /// to an earlier URL stays until a new URL works. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
     pub fn update(&self, peers: &[MemberRecord]) {
-        self.shared.directories.known().follow(peers);
+        self.shared.directories.known().set_members(peers);
         let mut links = self.links.write();
         links.retain(|id, _| {
             let is_member = peers.iter().any(|peer| peer.id == *id);

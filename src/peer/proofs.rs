@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use super::identity::{KeyBytes, Named, Secret, random_key};
+use super::identity::{CallerClaims, KeyBytes, Secret, random_key};
 use crate::auth::sha256::{HASH_BYTES, Hash, sha256};
 use crate::os::files;
 
@@ -63,18 +63,18 @@ impl Proofs {
     }
 
     /// Whether the caller's proof is the last one that the claimed member has confirmed.
-    pub(super) fn is_confirmed(&self, named: &Named) -> bool {
-        let hashed = hashed(named);
-        self.confirmed.lock().get(&named.from) == Some(&hashed)
+    pub(super) fn is_confirmed(&self, claims: &CallerClaims) -> bool {
+        let hashed = hashed(claims);
+        self.confirmed.lock().get(&claims.from) == Some(&hashed)
     }
 
     /// Caches a confirmed proof in memory. [`Proofs::store`] writes it to the file.
-    pub(super) fn add(&self, named: &Named, is_member: impl Fn(u64) -> bool) {
+    pub(super) fn add(&self, claims: &CallerClaims, is_member: impl Fn(u64) -> bool) {
         let mut confirmed = self.confirmed.lock();
         if confirmed.len() >= PROOFS_MAX {
             confirmed.retain(|id, _| is_member(*id));
         }
-        confirmed.insert(named.from, hashed(named));
+        confirmed.insert(claims.from, hashed(claims));
     }
 
     /// Replaces the file. Blocks.
@@ -93,8 +93,8 @@ impl Proofs {
     }
 }
 
-fn hashed(named: &Named) -> Option<Hash> {
-    named.proof.map(|proof| sha256(&proof))
+fn hashed(claims: &CallerClaims) -> Option<Hash> {
+    claims.proof.map(|proof| sha256(&proof))
 }
 
 /// Encodes the file. Omits the members without a proof: they may have been upgraded by the next start.
@@ -127,8 +127,8 @@ fn decode(bytes: &[u8]) -> Option<(KeyBytes, Confirmed)> {
 mod tests {
     use super::*;
 
-    fn named(from: u64, proof: Option<u8>) -> Named {
-        Named {
+    fn claims(from: u64, proof: Option<u8>) -> CallerClaims {
+        CallerClaims {
             cluster_id: 1,
             from,
             to: 9,
@@ -141,13 +141,14 @@ mod tests {
     fn only_the_key_and_the_last_proofs_of_an_intact_file_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let open = |is_new| Proofs::open(Some(dir.path()), is_new);
-        let (first, callers) = (open(true), [named(1, Some(1)), named(1, Some(2)), named(2, None)]);
+        let (first, callers) =
+            (open(true), [claims(1, Some(1)), claims(1, Some(2)), claims(2, None)]);
         callers.iter().for_each(|caller| first.add(caller, |_| true));
         first.store().unwrap();
         let second = open(false);
         assert_eq!(second.key, first.key);
         assert_eq!(callers.map(|caller| second.is_confirmed(&caller)), [false, true, false]);
-        assert!(!second.is_confirmed(&named(2, Some(2))));
+        assert!(!second.is_confirmed(&claims(2, Some(2))));
 
         let path = dir.path().join(FILE_NAME);
         let intact = fs::read(&path).unwrap();

@@ -9,7 +9,7 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use super::directories::Directories;
-use super::identity::{Identity, Named, Secret};
+use super::identity::{CallerClaims, Identity, Secret};
 use super::pull::ImageChunks;
 use super::reverse::Reverse;
 use crate::error::Error;
@@ -30,9 +30,9 @@ pub type Refusals = mpsc::UnboundedSender<Refusal>;
 
 /// The origin of an incoming call.
 #[derive(Clone)]
-pub struct Call {
+pub struct PeerCall {
     /// The IDs and the proof that the caller has sent.
-    pub named: Named,
+    pub claims: CallerClaims,
     /// The client on whose behalf the call is made.
     pub client: Option<kvorumpb::Identity>,
     /// The common name in the caller's verified certificate.
@@ -77,13 +77,13 @@ pub trait Receiver: Send + Sync + 'static {
     }
     /// Stops this member, which has created a second cluster by mistake, if the caller can be trusted. The caller
     /// reports that the original cluster has a leader.
-    async fn stop_as_second_cluster(&self, _call: &Call) {}
+    async fn stop_as_second_cluster(&self, _call: &PeerCall) {}
     /// Authenticates the caller if necessary, and checks its protocol version.
-    async fn admit(&self, call: &Call) -> Result<(), Status>;
+    async fn admit(&self, call: &PeerCall) -> Result<(), Status>;
     /// Whether [`Receiver::admit`] would succeed at once. Called for each batch of messages.
-    fn is_admitted(&self, call: &Call) -> bool;
+    fn is_admitted(&self, call: &PeerCall) -> bool;
     /// Keeps a connection to the caller, for use when its URLs fail.
-    fn keep_reverse(&self, call: &Call, reverse: Reverse);
+    fn keep_reverse(&self, call: &PeerCall, reverse: Reverse);
     /// Handles raft messages from the member `from`, in the order in which they were sent. Never
     /// blocks.
     fn messages(&self, from: u64, messages: Vec<Bytes>);
@@ -95,18 +95,25 @@ pub trait Receiver: Send + Sync + 'static {
     fn snapshot(&self, from: u64, chunks: Streaming<SnapshotChunk>) -> SnapshotReplies;
     /// Returns a snapshot of this member's state to the caller, if it reaches at least the
     /// entry `at_least`.
-    async fn pull_image(&self, call: &Call, at_least: u64) -> Result<ImageChunks, Status>;
+    async fn pull_image(&self, call: &PeerCall, at_least: u64) -> Result<ImageChunks, Status>;
     /// Keeps a lease alive, if this member is the leader.
-    async fn lease_keep_alive(&self, call: &Call, id: i64)
-    -> Result<LeaseKeepAliveResponse, Error>;
+    async fn lease_keep_alive(
+        &self,
+        call: &PeerCall,
+        id: i64,
+    ) -> Result<LeaseKeepAliveResponse, Error>;
     /// Returns the remaining time of a lease, if this member is the leader.
     async fn lease_time_to_live(
         &self,
-        call: &Call,
+        call: &PeerCall,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error>;
     /// Promotes a learner to a voter, if this member is the leader.
-    async fn member_promote(&self, call: &Call, id: u64) -> Result<MemberPromoteResponse, Error>;
+    async fn member_promote(
+        &self,
+        call: &PeerCall,
+        id: u64,
+    ) -> Result<MemberPromoteResponse, Error>;
     /// This member's hash of the keys.
     async fn hash_kv(&self, request: HashKvRequest) -> Result<HashKvResponse, Error>;
     /// This member's rolling hashes at the requested indexes, as far as it still has them.

@@ -268,7 +268,7 @@ fn read_for_followers(
         configuration.voters.len() + configuration.learners.len(),
     );
     let mut bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-    log::read_last(log, unread, entries, |span: &Span| {
+    log::read_tail(log, unread, entries, |span: &Span| {
         bytes += span.weight();
         span.last.index > after && bytes <= bytes_max
     })

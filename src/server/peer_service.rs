@@ -29,7 +29,7 @@ use crate::peer::identity::{Identity, Secret};
 use crate::peer::pull::{self, ImageChunks};
 use crate::peer::reverse::Reverse;
 use crate::peer::snapshot::{Incoming, SnapshotSource as _};
-use crate::peer::{Call, Receiver, Refusals, SnapshotReplies};
+use crate::peer::{PeerCall, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
@@ -140,7 +140,7 @@ impl Receiver for PeerService {
         self.engine.peers().may_run(member).await
     }
 
-    async fn stop_as_second_cluster(&self, call: &Call) {
+    async fn stop_as_second_cluster(&self, call: &PeerCall) {
         // This member knows no address at which it could check a proof. Without authentication, whoever
         // reaches this port can send it raft messages anyway.
         let is_trusted = call.certificate.is_some()
@@ -150,7 +150,7 @@ impl Receiver for PeerService {
         }
         let (member_dir, fatal) = (self.member_dir.clone(), self.fatal.clone());
         let at = call.remote.map(|remote| format!(" at {}", remote.ip())).unwrap_or_default();
-        let (caller, own) = (call.named.from, self.engine.member_id());
+        let (caller, own) = (call.claims.from, self.engine.member_id());
         let _detached = task::spawn_blocking(move || {
             let stop = StopFile::SecondCluster;
             stop.write(member_dir.as_deref());
@@ -159,16 +159,16 @@ impl Receiver for PeerService {
         });
     }
 
-    async fn admit(&self, call: &Call) -> Result<(), Status> {
-        self.engine.peers().admit(call.named, self.needs_proof(call)).await
+    async fn admit(&self, call: &PeerCall) -> Result<(), Status> {
+        self.engine.peers().admit(call.claims, self.needs_proof(call)).await
     }
 
-    fn is_admitted(&self, call: &Call) -> bool {
-        self.engine.peers().is_admitted(&call.named, self.needs_proof(call))
+    fn is_admitted(&self, call: &PeerCall) -> bool {
+        self.engine.peers().is_admitted(&call.claims, self.needs_proof(call))
     }
 
-    fn keep_reverse(&self, call: &Call, reverse: Reverse) {
-        self.engine.peers().keep_reverse(call.named, reverse);
+    fn keep_reverse(&self, call: &PeerCall, reverse: Reverse) {
+        self.engine.peers().keep_reverse(call.claims, reverse);
     }
 
     fn messages(&self, _from: u64, messages: Vec<Bytes>) {
@@ -221,8 +221,8 @@ impl Receiver for PeerService {
         }))
     }
 
-    async fn pull_image(&self, call: &Call, at_least: u64) -> Result<ImageChunks, Status> {
-        let from = call.named.from;
+    async fn pull_image(&self, call: &PeerCall, at_least: u64) -> Result<ImageChunks, Status> {
+        let from = call.claims.from;
         self.admit_to_data(call).await?;
         self.engine.serializable_check().map_err(|error| Status::unavailable(error.to_string()))?;
         if !self.engine.member_records().iter().any(|member| member.id == from) {
@@ -271,7 +271,7 @@ impl Receiver for PeerService {
 
     async fn lease_keep_alive(
         &self,
-        call: &Call,
+        call: &PeerCall,
         id: i64,
     ) -> Result<LeaseKeepAliveResponse, Error> {
         self.engine.authorize_forwarded(call.client.as_ref(), Access::WriteLease(id)).await?;
@@ -280,7 +280,7 @@ impl Receiver for PeerService {
 
     async fn lease_time_to_live(
         &self,
-        call: &Call,
+        call: &PeerCall,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let access = Engine::time_to_live_access(request);
@@ -288,7 +288,11 @@ impl Receiver for PeerService {
         self.engine.time_to_live_here(request).await
     }
 
-    async fn member_promote(&self, call: &Call, id: u64) -> Result<MemberPromoteResponse, Error> {
+    async fn member_promote(
+        &self,
+        call: &PeerCall,
+        id: u64,
+    ) -> Result<MemberPromoteResponse, Error> {
         self.engine.authorize_forwarded(call.client.as_ref(), Access::Root).await?;
         self.engine.promote_here(call.client.clone(), id).await
     }
@@ -328,18 +332,18 @@ impl PeerService {
     }
 
     /// Whether the caller must prove that it is a member. A member can do all that root can do.
-    fn needs_proof(&self, call: &Call) -> bool {
+    fn needs_proof(&self, call: &PeerCall) -> bool {
         call.certificate.is_none() && !call.is_reverse && self.engine.may_have_auth()
     }
 
     /// Checks that the caller may read all data. Only a majority can tell that authentication is off: this
     /// member may have yet to receive the entry that enables it.
-    async fn admit_to_data(&self, call: &Call) -> Result<(), Status> {
+    async fn admit_to_data(&self, call: &PeerCall) -> Result<(), Status> {
         if call.certificate.is_some() {
             return Ok(());
         }
-        if call.named.proof.is_some() {
-            return self.engine.peers().admit(call.named, true).await;
+        if call.claims.proof.is_some() {
+            return self.engine.peers().admit(call.claims, true).await;
         }
         // Anybody can call in the name of a member that has no proof.
         if self.is_up_to_date().await && !self.engine.may_have_auth() {
@@ -348,7 +352,7 @@ impl PeerService {
         Err(Status::permission_denied(format!(
             "authentication may be enabled, and member {:x} runs an earlier kvorum, which cannot prove \
              who it is: update it",
-            call.named.from
+            call.claims.from
         )))
     }
 

@@ -139,7 +139,8 @@ fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
     if let Some(dir) = wal_dir
         && !is_empty(dir)
     {
-        let is_from_earlier_attempt = staging.exists() && matches!(Log::is_all_of(dir), Ok(true));
+        let is_from_earlier_attempt =
+            staging.exists() && matches!(Log::has_only_log_files(dir), Ok(true));
         if !is_from_earlier_attempt {
             return Err(RestoreError::WalDir(dir.to_owned()));
         }

@@ -17,7 +17,7 @@ use kvorum::pb::kvorumpb::*;
 use kvorum::peer::identity::{Identity, Secret};
 use kvorum::peer::pull::ImageChunks;
 use kvorum::peer::snapshot::{Arrived, Incoming};
-use kvorum::peer::{Call, PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies};
+use kvorum::peer::{PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies};
 use kvorum::server::peer_port::peer_router;
 use kvorum::state::Effects;
 use kvorum::storage::Table;
@@ -50,17 +50,17 @@ impl Receiver for Port {
         false
     }
 
-    fn keep_reverse(&self, _: &Call, _: kvorum::peer::reverse::Reverse) {}
+    fn keep_reverse(&self, _: &PeerCall, _: kvorum::peer::reverse::Reverse) {}
 
     fn secret(&self) -> Secret {
         Secret::random()
     }
 
-    async fn admit(&self, _: &Call) -> Result<(), Status> {
+    async fn admit(&self, _: &PeerCall) -> Result<(), Status> {
         Ok(())
     }
 
-    fn is_admitted(&self, _: &Call) -> bool {
+    fn is_admitted(&self, _: &PeerCall) -> bool {
         true
     }
 
@@ -76,24 +76,28 @@ impl Receiver for Port {
         Box::pin(self.incoming.receive(chunks))
     }
 
-    async fn pull_image(&self, _: &Call, at_least: u64) -> Result<ImageChunks, Status> {
+    async fn pull_image(&self, _: &PeerCall, at_least: u64) -> Result<ImageChunks, Status> {
         let chunk = SnapshotChunk { part: Some(Part::End(at_least)) };
         Ok(Box::pin(tokio_stream::once(Ok(chunk))))
     }
 
-    async fn lease_keep_alive(&self, _: &Call, _: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn lease_keep_alive(
+        &self,
+        _: &PeerCall,
+        _: i64,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
         Ok(LeaseKeepAliveResponse::default())
     }
 
     async fn lease_time_to_live(
         &self,
-        _: &Call,
+        _: &PeerCall,
         _: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         Ok(LeaseTimeToLiveResponse::default())
     }
 
-    async fn member_promote(&self, _: &Call, _: u64) -> Result<MemberPromoteResponse, Error> {
+    async fn member_promote(&self, _: &PeerCall, _: u64) -> Result<MemberPromoteResponse, Error> {
         Ok(MemberPromoteResponse::default())
     }
 

@@ -80,9 +80,9 @@ pub(crate) enum Refused {
 }
 
 /// One member's view of the data directories. A method that returns [`Stored`] only computes the new state. The caller
-/// first writes that state to disk, and then calls [`Known::set_stored`].
+/// first writes that state to disk, and then calls [`KnownDirectories::set_stored`].
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownDirectories {
     /// The ID of this member.
     own: u64,
     /// The ID that this member gives to its directory if nobody knows one, or if it is forced.
@@ -93,9 +93,9 @@ pub(crate) struct Known {
     responded: BTreeSet<u64>,
 }
 
-impl Known {
-    pub(crate) fn new(own: u64, random: u64, stored: Stored) -> Known {
-        Known { own, random, stored, ..Known::default() }
+impl KnownDirectories {
+    pub(crate) fn new(own: u64, random: u64, stored: Stored) -> KnownDirectories {
+        KnownDirectories { own, random, stored, ..KnownDirectories::default() }
     }
 
     pub(crate) fn stored(&self) -> &Stored {
@@ -114,13 +114,13 @@ impl Known {
     }
 
     /// The IDs that this member sends to its peers. The ID of its own directory is withheld while that is unused.
-    pub(crate) fn told(&self) -> DirectoryIds {
+    pub(crate) fn advertised_ids(&self) -> DirectoryIds {
         let ids = self.stored.ids.clone();
         if self.is_unused() { ids.without(self.own) } else { ids }
     }
 
     /// Updates the member list. Marks the directory as used if this member has published its client URLs.
-    pub(crate) fn follow(&mut self, members: &[MemberRecord]) {
+    pub(crate) fn set_members(&mut self, members: &[MemberRecord]) {
         self.members = members.to_vec();
         // The only member of a cluster publishes its URLs without any message to a peer, so `connect` never runs.
         if self.is_unused() && self.has_published(members) {

@@ -35,7 +35,7 @@ use tonic::metadata::MetadataMap;
 pub(crate) use self::file::FILE_NAME;
 use self::file::IdFile;
 pub use self::ids::DirectoryIds;
-pub(crate) use self::known::{Known, Refused, Stored, Usage};
+pub(crate) use self::known::{KnownDirectories, Refused, Stored, Usage};
 use crate::os::task;
 use crate::pb::kvorumpb::MemberRecord;
 
@@ -62,7 +62,7 @@ pub struct Directories(Arc<Inner>);
 struct Inner {
     /// `None` for a member in memory.
     file: Option<IdFile>,
-    known: Mutex<Known>,
+    known: Mutex<KnownDirectories>,
     /// Whether this member has queued a promise in this run.
     has_promised: Arc<AtomicBool>,
     /// Held while a change is written.
@@ -106,19 +106,24 @@ impl Directories {
             // The first promise to a peer writes the file again, and reports an error.
             let _ = file.write(&stored);
         }
-        let known = Mutex::new(Known::new(member_id, random, stored));
+        let known = Mutex::new(KnownDirectories::new(member_id, random, stored));
         Directories(Arc::new(Inner { file, known, ..Inner::default() }))
     }
 
     /// Returns the view that [`Directories::open`] would have, without storing a new ID. Blocks on the disk.
-    pub(crate) fn peek(member_dir: Option<&Path>, member_id: u64, age: Age, random: u64) -> Known {
+    pub(crate) fn peek(
+        member_dir: Option<&Path>,
+        member_id: u64,
+        age: Age,
+        random: u64,
+    ) -> KnownDirectories {
         let file = member_dir.map(|dir| IdFile::of(dir, false));
         let (stored, _) = read_or_create(file.as_ref(), member_id, age, random);
-        Known::new(member_id, random, stored)
+        KnownDirectories::new(member_id, random, stored)
     }
 
     /// Locks and returns this member's current view.
-    pub(crate) fn known(&self) -> MutexGuard<'_, Known> {
+    pub(crate) fn known(&self) -> MutexGuard<'_, KnownDirectories> {
         self.0.known.lock()
     }
 
@@ -128,9 +133,9 @@ impl Directories {
     }
 
     /// Adds the IDs to the metadata of a call or a response.
-    pub(crate) fn tell(&self, metadata: &mut MetadataMap) {
-        let told = self.known().told();
-        told.write(metadata);
+    pub(crate) fn add_to_metadata(&self, metadata: &mut MetadataMap) {
+        let advertised_ids = self.known().advertised_ids();
+        advertised_ids.write(metadata);
     }
 
     /// Checks that another member knows the same directories.
@@ -141,17 +146,17 @@ impl Directories {
         self.known().receive(theirs).map(drop)
     }
 
-    /// Stores the result of [`Known::forced`].
+    /// Stores the result of [`KnownDirectories::forced`].
     pub(crate) async fn force(&self) -> Result<(), Refused> {
         self.update(&|known| Ok(known.forced())).await
     }
 
-    /// Stores the result of [`Known::receive`].
+    /// Stores the result of [`KnownDirectories::receive`].
     pub(crate) async fn receive(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
         self.update(&|known| known.receive(theirs)).await
     }
 
-    /// Stores the result of [`Known::connect`].
+    /// Stores the result of [`KnownDirectories::connect`].
     pub(super) async fn connect(
         &self,
         peer: u64,
@@ -165,7 +170,7 @@ impl Directories {
     /// Computes a new state with `decide`, and stores it if it differs from the current one.
     async fn update(
         &self,
-        decide: &(dyn Fn(&mut Known) -> Result<Stored, Refused> + Sync),
+        decide: &(dyn Fn(&mut KnownDirectories) -> Result<Stored, Refused> + Sync),
     ) -> Result<(), Refused> {
         let pending_change = || -> Result<Option<Stored>, Refused> {
             let mut known = self.known();

@@ -24,7 +24,7 @@ fn new(member: u64, seed: u64) -> Member {
 
 fn told(by: &Member) -> DirectoryIds {
     let mut metadata = MetadataMap::new();
-    by.1.tell(&mut metadata);
+    by.1.add_to_metadata(&mut metadata);
     DirectoryIds::read(&metadata).unwrap()
 }
 
@@ -114,7 +114,7 @@ async fn an_unused_directory_is_found_by_the_member_list_of_an_earlier_version()
         assert!(matches!(refused, Err(Refused::Replaced(1))), "{age:?}");
     }
     let alone = open(&dir, 1, Age::Written, 10);
-    alone.1.known().follow(&[published(1)]);
+    alone.1.known().set_members(&[published(1)]);
     alone.1.connect(2, None, &[published(1)]).await.unwrap();
 
     connect(&open(&dir, 1, NEW, 10), &new(2, 20)).await.unwrap();
@@ -135,7 +135,7 @@ async fn only_an_unused_member_needs_to_write_the_file() {
 #[tokio::test]
 async fn only_removed_members_are_forgotten() {
     let member = new(1, 10);
-    member.1.known().follow(&[published(1), published(2)]);
+    member.1.known().set_members(&[published(1), published(2)]);
     for id in 2..=IDS_MAX as u64 {
         connect(&new(id, id), &member).await.unwrap();
     }
@@ -152,7 +152,7 @@ async fn two_members_that_have_lost_the_file_wait_for_the_third() {
     }
     let [first, second] = [1, 2].map(|id| in_memory(id, Age::Written, 10 + id));
     for (from, to) in [(&first, &second), (&second, &first), (&first, &third), (&second, &third)] {
-        from.1.known().follow(&[1, 2, 3].map(published));
+        from.1.known().set_members(&[1, 2, 3].map(published));
         connect(from, to).await.unwrap();
     }
     assert_eq!(told(&first).get(1), Some(scramble(1)));
@@ -161,7 +161,7 @@ async fn two_members_that_have_lost_the_file_wait_for_the_third() {
 #[tokio::test]
 async fn a_directory_of_an_earlier_version_gets_an_id_when_no_peer_knows_one() {
     let upgraded = in_memory(1, Age::Written, 10);
-    upgraded.1.known().follow(&[1, 2, 3].map(published));
+    upgraded.1.known().set_members(&[1, 2, 3].map(published));
     for (peer, id) in [(2, None), (3, Some(scramble(10)))] {
         connect(&upgraded, &new(peer, peer)).await.unwrap();
         assert_eq!(told(&upgraded).get(1), id);
@@ -188,8 +188,8 @@ fn only_one_of_two_voters_may_forget_its_vote() {
         (vec![learner(1), published(2)], false),
         (vec![published(1), published(3)], false),
     ] {
-        let mut known = Known::new(1, 10, Stored::default());
-        known.follow(&members);
+        let mut known = KnownDirectories::new(1, 10, Stored::default());
+        known.set_members(&members);
         assert_eq!(known.may_forget_vote(2), may_forget, "{members:?}");
     }
 }

@@ -42,8 +42,8 @@ use super::identity::{protocol_of, responder_of};
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, Contact, FIRST_RECONNECT_BACKOFF, Found, LINGER, Lane,
-    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_BACKOFF, REFUSED_PAUSE, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, Contact, ContactKind, FIRST_RECONNECT_BACKOFF, LINGER, Lane,
+    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_BACKOFF, REFUSED_BACKOFF, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::os::task;
@@ -274,7 +274,7 @@ impl LinkState {
                 untried.clear();
                 self.route_calls_to_listed_url();
             }
-            sleep(if refused { REFUSED_PAUSE } else { backoff }).await;
+            sleep(if refused { REFUSED_BACKOFF } else { backoff }).await;
             backoff = RECONNECT_BACKOFF.min(2 * backoff);
         }
     }
@@ -302,7 +302,7 @@ impl LinkState {
         if let Err(LinkError::Directories(Refused::Mismatch(members))) = &opened
             && members.contains(&self.id)
         {
-            self.publish_contact(&connection, Found::OtherDirectory);
+            self.publish_contact(&connection, ContactKind::OtherDirectory);
         }
         Ok((connection, opened?))
     }
@@ -427,7 +427,7 @@ impl LinkState {
     /// Marks the peer as active, and routes calls the same way as `connection`.
     fn mark_active(&self, connection: &Connection) {
         self.route_calls_like(connection);
-        self.publish_contact(connection, Found::Member);
+        self.publish_contact(connection, ContactKind::Member);
         let mut status = self.status.lock();
         status.active_since.get_or_insert_with(Instant::now);
         if !status.dropped {

@@ -18,7 +18,9 @@ use super::{LinkError, LinkState};
 use crate::pb::kvorumpb::{Identity, RollingHashesRequest};
 use crate::peer::identity::{Caller, Secret};
 use crate::peer::reverse::Reverse;
-use crate::peer::{ACCEPT_TIMEOUT, Client, Contact, Found, PROBE_INTERVAL, REFUSED_PAUSE, client};
+use crate::peer::{
+    ACCEPT_TIMEOUT, Client, Contact, ContactKind, PROBE_INTERVAL, REFUSED_BACKOFF, client,
+};
 
 /// How a link reaches its peer.
 #[derive(Clone, PartialEq, Eq)]
@@ -117,7 +119,7 @@ impl LinkState {
                 }
             }
             logged = urls;
-            sleep(REFUSED_PAUSE).await;
+            sleep(REFUSED_BACKOFF).await;
         }
     }
 
@@ -134,7 +136,7 @@ impl LinkState {
             }
             calls = self.try_url(messages.route.name()).await.ok();
             self.status.lock().calls = Some(calls.as_ref().unwrap_or(messages).clone());
-            sleep(REFUSED_PAUSE).await;
+            sleep(REFUSED_BACKOFF).await;
         }
     }
 
@@ -176,7 +178,7 @@ impl LinkState {
     }
 
     /// Publishes a [`Contact`] that says who responded at the peer's URL. Does nothing for a reverse connection.
-    pub(super) fn publish_contact(&self, connection: &Connection, found: Found) {
+    pub(super) fn publish_contact(&self, connection: &Connection, found: ContactKind) {
         if let Route::Url(_) = connection.route {
             let (in_use_sender, in_use) = watch::channel(());
             let contact = Contact { peer: self.id, found, client: connection.client(None), in_use };

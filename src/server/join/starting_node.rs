@@ -13,7 +13,7 @@ use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
 
 use crate::pb::kvorumpb::{ConfirmRequest, ConfirmResponse, MembersRequest};
-use crate::peer::identity::Named;
+use crate::peer::identity::CallerClaims;
 use crate::startup::decision::Answer;
 
 const PROOF_BYTES: usize = 16;
@@ -47,7 +47,7 @@ impl StartingNode {
         let members = move |request: Request<MembersRequest>| {
             let answer = answer.lock();
             // A member opens its link to a peer with this call. It must not take this node for that peer.
-            if Named::read(request.metadata()).is_some() {
+            if CallerClaims::read(request.metadata()).is_some() {
                 return Err(not_running(&answer));
             }
             // The list in a checkpoint can be too old for a node that joins or repairs.

@@ -14,8 +14,8 @@ use tonic::{Extensions, Request, Status};
 use crate::engine::Audit;
 use crate::pb::kvorumpb::MembersRequest;
 use crate::peer::directories::DirectoryIds;
-use crate::peer::identity::{self, Named};
-use crate::peer::{Call, Receiver, refusal};
+use crate::peer::identity::{self, CallerClaims};
+use crate::peer::{PeerCall, Receiver, refusal};
 use crate::transport::listener::Connection;
 
 /// See the module documentation.
@@ -32,13 +32,13 @@ pub(super) struct Callers {
 pub(super) struct OpenedTo(pub(super) u64);
 
 /// Who makes a call; `None` if it does not say so.
-fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -> Option<Call> {
-    let (named, client) = (Named::read(metadata)?, identity::client(metadata).ok()?);
+fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -> Option<PeerCall> {
+    let (claims, client) = (CallerClaims::read(metadata)?, identity::client(metadata).ok()?);
     let connection = extensions.get::<Arc<Connection>>();
     let remote = connection.and_then(|connection| connection.remote);
     let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
-    let is_reverse = extensions.get() == Some(&OpenedTo(named.from));
-    Some(Call { named, client, certificate, is_reverse, remote, method })
+    let is_reverse = extensions.get() == Some(&OpenedTo(claims.from));
+    Some(PeerCall { claims, client, certificate, is_reverse, remote, method })
 }
 
 impl Callers {
@@ -51,7 +51,7 @@ impl Callers {
         &self,
         method: &'static str,
         request: Request<T>,
-    ) -> Result<(Call, T), Status> {
+    ) -> Result<(PeerCall, T), Status> {
         let (metadata, extensions, message) = request.into_parts();
         let Some(call) = call(method, &metadata, &extensions) else {
             let remote = extensions.get::<Arc<Connection>>().and_then(|of| of.remote);
@@ -79,13 +79,14 @@ impl Callers {
         request: &Request<MembersRequest>,
     ) -> Result<(), Status> {
         let call = call("/kvorumpb.Peer/Members", request.metadata(), request.extensions());
-        let call = call.filter(|call| call.named.cluster_id == self.receiver.identity().cluster_id);
+        let call =
+            call.filter(|call| call.claims.cluster_id == self.receiver.identity().cluster_id);
         let Some((call, theirs)) = call.zip(DirectoryIds::read(request.metadata())) else {
             return Ok(());
         };
-        let (from, directories) = (call.named.from, self.receiver.directories());
+        let (from, directories) = (call.claims.from, self.receiver.directories());
         let is_split = directories.known().is_split_by_force(from, &theirs);
-        if is_split && self.is_no_member(call.named).await {
+        if is_split && self.is_no_member(call.claims).await {
             self.log_removed(from);
             return Err(refusal::removed_by_force());
         }
@@ -99,26 +100,26 @@ impl Callers {
     }
 
     /// A forced member that was behind has not removed the members that it never knew.
-    async fn is_no_member(&self, Named { from, to, .. }: Named) -> bool {
+    async fn is_no_member(&self, CallerClaims { from, to, .. }: CallerClaims) -> bool {
         let is_addressed = to == self.receiver.identity().member_id;
         self.receiver.is_removed(from) || is_addressed && self.receiver.lacks_member(from).await
     }
 
     /// Checks that the caller of an open stream may still send and receive data.
-    pub(super) async fn check_again(&self, call: &Call) -> Result<(), Status> {
-        if self.receiver.is_removed(call.named.from) {
+    pub(super) async fn check_again(&self, call: &PeerCall) -> Result<(), Status> {
+        if self.receiver.is_removed(call.claims.from) {
             return Err(refusal::removed());
         }
         if self.receiver.is_admitted(call) { Ok(()) } else { self.admit_again(call).await }
     }
 
     /// The checks whose result can change while a stream is open.
-    pub(super) async fn admit_again(&self, call: &Call) -> Result<(), Status> {
+    pub(super) async fn admit_again(&self, call: &PeerCall) -> Result<(), Status> {
         self.receiver.admit(call).await.map_err(|status| self.denied(call, status))
     }
 
     /// Writes the audit line for a refused call.
-    pub(super) fn denied(&self, call: &Call, status: Status) -> Status {
+    pub(super) fn denied(&self, call: &PeerCall, status: Status) -> Status {
         self.audit.log_denied_peer(call.method, call.remote, Some(call), status.message());
         status
     }
@@ -135,8 +136,9 @@ impl Callers {
         }
     }
 
-    fn check_ids(&self, call: &Call, theirs: Option<&DirectoryIds>) -> Result<(), Status> {
-        let (own, Named { cluster_id, from, to, .. }) = (self.receiver.identity(), call.named);
+    fn check_ids(&self, call: &PeerCall, theirs: Option<&DirectoryIds>) -> Result<(), Status> {
+        let (own, CallerClaims { cluster_id, from, to, .. }) =
+            (self.receiver.identity(), call.claims);
         let hex = |id: u64| format!("{id:x}");
         if cluster_id != own.cluster_id {
             if self.audit.may_log_denial() {
@@ -190,9 +192,9 @@ impl Callers {
     }
 }
 
-fn warn_of_leftover(call: &Call) {
+fn warn_of_leftover(call: &PeerCall) {
     tracing::warn!(
-        member = format!("{:x}", call.named.from),
+        member = format!("{:x}", call.claims.from),
         remote = call.remote.map(tracing::field::display),
         "a member of an earlier cluster at this address still runs, and this member has started with an \
          empty data directory. If you expected the earlier data, stop this member and check --data-dir. \

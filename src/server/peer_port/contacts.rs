@@ -15,7 +15,7 @@ use super::reverse;
 use crate::api::status::status;
 use crate::engine::Engine;
 use crate::pb::kvorumpb::MembersRequest;
-use crate::peer::{Client, Contact, Found, REFUSED_PAUSE};
+use crate::peer::{Client, Contact, ContactKind, REFUSED_BACKOFF};
 
 /// Runs until the future is dropped. Each contact has one action at a time, which is repeated while the contact
 /// lasts. `router` is that of the peer port.
@@ -43,17 +43,17 @@ pub(in crate::server) async fn follow(engine: &Engine, router: &Router) -> Infal
 async fn act(engine: &Engine, router: &Router, contact: Contact) {
     let Contact { peer, found, client, mut in_use } = contact;
     let ended = match found {
-        Found::Member => tokio::select! {
+        ContactKind::Member => tokio::select! {
             ended = offer_reverse(engine, router, peer, client) => ended,
             // The server at the other end counts as the peer only while the link uses this connection.
             _ = in_use.changed() => return,
         },
-        Found::OtherDirectory => announce_leader(engine, client).await,
+        ContactKind::OtherDirectory => announce_leader(engine, client).await,
     };
     if let Err(error) = ended {
         tracing::debug!(%error, peer = format!("{peer:x}"), "a call to a peer has failed");
     }
-    sleep(REFUSED_PAUSE).await;
+    sleep(REFUSED_BACKOFF).await;
 }
 
 /// A joining member gets its data only at its URLs. After a first start at a wrong address, it can therefore start

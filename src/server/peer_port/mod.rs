@@ -70,7 +70,7 @@ use crate::pb::kvorumpb::{
 };
 use crate::peer::identity::Secret;
 use crate::peer::pull::ImageChunks;
-use crate::peer::{Call, PEER_MESSAGE_BYTES_MAX, Receiver, Refusals, SnapshotReplies, refusal};
+use crate::peer::{PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies, refusal};
 use crate::transport::listener::Connection;
 
 /// Limit of refused commands in one reply. Further ones are in the next reply.
@@ -191,7 +191,11 @@ struct Peer {
 
 impl Peer {
     /// The response to a call on behalf of a client.
-    fn answer_for<T>(&self, call: &Call, result: Result<T, Error>) -> Result<Response<T>, Status> {
+    fn answer_for<T>(
+        &self,
+        call: &PeerCall,
+        result: Result<T, Error>,
+    ) -> Result<Response<T>, Status> {
         match result {
             Err(error) if Audit::is_denial(&error) => Err(self.callers.denied(call, status(error))),
             result => answer(result),
@@ -221,7 +225,7 @@ impl Peer {
 /// probes. Polling it also processes incoming messages.
 struct Messages {
     incoming: Streaming<RaftMessages>,
-    call: Call,
+    call: PeerCall,
     callers: Arc<Callers>,
     /// A batch that waits until its sender is admitted again.
     held: Option<BoxFuture<RaftMessages, Status>>,
@@ -248,7 +252,7 @@ impl Messages {
                 Some(Ok(batch)) => batch,
                 ended => return Poll::Ready(ended),
             };
-            if self.receiver.is_removed(self.call.named.from) {
+            if self.receiver.is_removed(self.call.claims.from) {
                 return Poll::Ready(Some(Err(refusal::removed())));
             }
             if self.receiver.is_admitted(&self.call) {
@@ -268,7 +272,7 @@ impl Messages {
             counters.received_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         }
         if !messages.is_empty() {
-            self.receiver.messages(self.call.named.from, messages);
+            self.receiver.messages(self.call.claims.from, messages);
         }
         if let Some(refusals) = &self.refusals
             && !proposals.is_empty()
@@ -337,7 +341,7 @@ impl peer_server::Peer for Peer {
             refusals: Some(refusals),
             refused,
             incoming,
-            counters: self.counters(call.named.from),
+            counters: self.counters(call.claims.from),
             call,
             callers: Arc::clone(&self.callers),
             held: None,
@@ -361,7 +365,7 @@ impl peer_server::Peer for Peer {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (call, chunks) = self.callers.admit("/kvorumpb.Peer/Snapshot", request).await?;
-        let replies = self.receiver.snapshot(call.named.from, chunks);
+        let replies = self.receiver.snapshot(call.claims.from, chunks);
         let replies = UntilStopped::new(replies, self.stopping.clone());
         Ok(Response::new(Box::pin(replies)))
     }
@@ -422,7 +426,7 @@ impl peer_server::Peer for Peer {
     ) -> Result<Response<MembersResponse>, Status> {
         self.callers.check_cluster(&request).await?;
         let mut response = answer(self.receiver.members(request.into_inner().linearizable).await)?;
-        self.receiver.directories().tell(response.metadata_mut());
+        self.receiver.directories().add_to_metadata(response.metadata_mut());
         Ok(response)
     }
 

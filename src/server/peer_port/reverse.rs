@@ -17,7 +17,7 @@ use super::callers::{Callers, OpenedTo};
 use crate::os::task;
 use crate::pb::kvorumpb::ReverseBytes;
 use crate::peer::reverse::Reverse;
-use crate::peer::{Call, Client};
+use crate::peer::{Client, PeerCall};
 use crate::transport::in_process;
 
 /// Maximum size of one message of the call, in bytes.
@@ -42,11 +42,11 @@ pub(super) async fn offer(peer: u64, mut client: Client, router: Router) -> Resu
 /// Answers the call of an admitted member.
 pub(super) fn accept(
     callers: &Arc<Callers>,
-    call: &Call,
+    call: &PeerCall,
     incoming: Streaming<ReverseBytes>,
 ) -> Result<(Reverse, Replies), Status> {
     // Anybody is admitted in the name of a member whose version has no proofs. That version never calls here.
-    if call.named.proof.is_none() && call.certificate.is_none() {
+    if call.claims.proof.is_none() && call.certificate.is_none() {
         let text = "kvorum: this call needs the proof or the certificate of a member";
         return Err(callers.denied(call, Status::permission_denied(text)));
     }
@@ -67,7 +67,7 @@ async fn carry(
     pipe: DuplexStream,
     mut incoming: Streaming<ReverseBytes>,
     outgoing: mpsc::Sender<ReverseBytes>,
-    caller: Option<(&Callers, &Call)>,
+    caller: Option<(&Callers, &PeerCall)>,
 ) -> Result<(), Status> {
     let check = || async {
         let Some((callers, call)) = caller else { return Ok(()) };

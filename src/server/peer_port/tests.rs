@@ -55,7 +55,7 @@ impl Receiver for Fake {
         self.is_removed(member)
     }
 
-    fn keep_reverse(&self, _: &Call, _: Reverse) {}
+    fn keep_reverse(&self, _: &PeerCall, _: Reverse) {}
 
     fn secret(&self) -> Secret {
         Secret::random()
@@ -65,11 +65,11 @@ impl Receiver for Fake {
         self.directories.clone()
     }
 
-    async fn admit(&self, _: &Call) -> Result<(), Status> {
+    async fn admit(&self, _: &PeerCall) -> Result<(), Status> {
         Ok(())
     }
 
-    fn is_admitted(&self, _: &Call) -> bool {
+    fn is_admitted(&self, _: &PeerCall) -> bool {
         true
     }
 
@@ -90,7 +90,7 @@ impl Receiver for Fake {
         }))
     }
 
-    async fn pull_image(&self, _: &Call, at_least: u64) -> Result<ImageChunks, Status> {
+    async fn pull_image(&self, _: &PeerCall, at_least: u64) -> Result<ImageChunks, Status> {
         let chunk = SnapshotChunk { part: Some(snapshot_chunk::Part::End(at_least)) };
         Ok(Box::pin(tokio_stream::once(Ok(chunk))))
     }
@@ -112,7 +112,11 @@ impl Receiver for Fake {
         });
     }
 
-    async fn lease_keep_alive(&self, _: &Call, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    async fn lease_keep_alive(
+        &self,
+        _: &PeerCall,
+        id: i64,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
         match self.answer.lock().clone() {
             Some(error) => Err(error),
             None => Ok(LeaseKeepAliveResponse { id, ..Default::default() }),
@@ -121,13 +125,13 @@ impl Receiver for Fake {
 
     async fn lease_time_to_live(
         &self,
-        _: &Call,
+        _: &PeerCall,
         _request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         Err(Error::LeaseNotFound)
     }
 
-    async fn member_promote(&self, _: &Call, _id: u64) -> Result<MemberPromoteResponse, Error> {
+    async fn member_promote(&self, _: &PeerCall, _id: u64) -> Result<MemberPromoteResponse, Error> {
         Err(Error::MemberNotLearner)
     }
 
@@ -486,7 +490,7 @@ async fn the_id_of_a_directory_arrives_before_the_first_promise_and_nothing_is_l
     for directory in [None, Some(77)] {
         assert!(sender.send("message"));
         assert_eq!(server.next().await.1, "message");
-        assert_eq!(server.fake.directories.known().told().get(B), directory);
+        assert_eq!(server.fake.directories.known().advertised_ids().get(B), directory);
         sender.peers.promise();
     }
     assert_eq!(sender.events.try_recv(), Ok(PeerEvent::Connected(A)));

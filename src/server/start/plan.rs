@@ -174,7 +174,7 @@ impl Planner<'_> {
         let Found { flags, directory, .. } = &self.found;
         let mut answer = Answer { cluster: flags.answer(directory), ..Answer::default() };
         match directory {
-            Directory::Member(own) => answer.directories = own.directories.told(),
+            Directory::Member(own) => answer.directories = own.directories.advertised_ids(),
             // This says that the node only joins. The others then create no cluster.
             Directory::Empty if self.has_signs_of_data => answer.cluster.cluster_id = 0,
             Directory::Empty => {}

@@ -9,7 +9,7 @@ use super::super::member::{Life, Timing};
 use super::super::random::Random;
 use super::super::{Failure, Planted};
 use crate::pb::kvorumpb::MemberRecord;
-use crate::peer::directories::{Known, Stored, Usage};
+use crate::peer::directories::{KnownDirectories, Stored, Usage};
 use crate::startup::decision::{self, OwnMember};
 use crate::startup::error::OpenError;
 use crate::startup::force;
@@ -78,7 +78,7 @@ impl Directory {
 pub(super) struct Run {
     pub(super) id: u64,
     pub(super) life: Life,
-    pub(super) known: Known,
+    pub(super) known: KnownDirectories,
     pub(super) has_promised: bool,
     /// The hosts of the members that accept its messages.
     pub(super) links: BTreeMap<u64, usize>,
@@ -125,7 +125,7 @@ impl Host {
             identity: recover::identity(&state),
             members: state.members().records(),
             applied_index: state.applied().index,
-            directories: Known::new(state.member_id(), 0, directory.stored.clone()),
+            directories: KnownDirectories::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
             last_entry: log.last(),
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
@@ -146,7 +146,8 @@ impl Host {
             force::remove_other_members(&state, &mut log, &mut recovered)
                 .map_err(|error| Failure::Violation(error.to_string()))?;
             directory.stored =
-                Known::new(state.member_id(), random.next(), directory.stored.clone()).forced();
+                KnownDirectories::new(state.member_id(), random.next(), directory.stored.clone())
+                    .forced();
             (directory.cluster, directory.has_stop_file) = (Some(random.next()), false);
         }
         if directory.has_stop_file {
@@ -158,7 +159,7 @@ impl Host {
             Life::begin(&directory.disk, boot, &TIMING, Planted::Nothing, false, random)?;
         life.behind_us = now;
         let id = life.shared.identity.member_id;
-        let known = Known::new(id, random.next(), directory.stored.clone());
+        let known = KnownDirectories::new(id, random.next(), directory.stored.clone());
         self.run = Some(Run { id, life, known, has_promised: false, links: BTreeMap::new() });
         Ok(())
     }

@@ -142,7 +142,7 @@ impl Site {
             ..Responder::default()
         });
         let cluster = MembersResponse { responder, ..self.answer(host)? };
-        Some(Answer { url: url.to_owned(), cluster, directories: run.known.told() })
+        Some(Answer { url: url.to_owned(), cluster, directories: run.known.advertised_ids() })
     }
 
     /// Starts a host that has etcd's flags. `--force-new-cluster` is used once.
@@ -206,7 +206,7 @@ impl Site {
         let (planted, may_publish) = (self.planted, self.random.chance(300));
         let run = self.run(host);
         let members = members_to_connect(&run.life.shared, &mut newer);
-        run.known.follow(&members);
+        run.known.set_members(&members);
         run.links.retain(|id, _| members.iter().any(|member| member.id == *id));
 
         let (id, published) = (run.id, Arc::clone(&run.life.shared.published));
@@ -294,26 +294,27 @@ impl Site {
         let Some(to) = self.listener(&peer.peer_urls).or_else(|| self.reverse(host, peer)) else {
             return;
         };
-        let (own, told) = (self.run(host).life.shared.identity, self.run(host).known.told());
+        let (own, advertised_ids) =
+            (self.run(host).life.shared.identity, self.run(host).known.advertised_ids());
         let answer = self.answer(to).filter(|answer| answer.cluster_id == own.cluster_id);
         let Some(answer) = answer.filter(|_| to != host) else { return };
         let is_listed = answer.members.iter().any(|member| member.id == own.member_id);
         let is_unknown = self.run(to).id == peer.id && !is_listed && has_leader(&self.hosts, to);
         if self.planted != Planted::ServesBesideForced
-            && self.run(to).known.is_split_by_force(own.member_id, &told)
+            && self.run(to).known.is_split_by_force(own.member_id, &advertised_ids)
             && (is_unknown || self.run(to).life.shared.published.is_removed(own.member_id))
         {
             return self.stop(host);
         }
         if self.planted != Planted::ServesSecondCluster
             && has_leader(&self.hosts, host)
-            && self.run(to).known.is_second_cluster(own.member_id, &told)
+            && self.run(to).known.is_second_cluster(own.member_id, &advertised_ids)
         {
             self.directory(to).has_stop_file = true;
             return self.stop(to);
         }
         if self.planted != Planted::AcceptsOtherDirectories {
-            let theirs = self.run(to).known.told();
+            let theirs = self.run(to).known.advertised_ids();
             let responder = self.run(to).id;
             let run = self.run(host);
             match run.known.connect(responder, Some(&theirs), &answer.members, run.has_promised) {
@@ -322,8 +323,10 @@ impl Site {
                 // This advice is for the side that the operator gives up.
                 Err(_) => return [host, to].into_iter().for_each(|at| self.advise(at)),
             }
-            let told = self.run(host).known.told();
-            let Ok(stored) = self.run(to).known.receive(&told) else { return self.advise(to) };
+            let advertised_ids = self.run(host).known.advertised_ids();
+            let Ok(stored) = self.run(to).known.receive(&advertised_ids) else {
+                return self.advise(to);
+            };
             if self.run(to).life.shared.published.is_removed(own.member_id) {
                 return self.stop(host);
             }

@@ -2,7 +2,7 @@
 
 use crate::log::{BOOTSTRAP, Identity, LogId};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
-use crate::peer::directories::Known;
+use crate::peer::directories::KnownDirectories;
 use crate::startup::recover::Bootstrap;
 use crate::startup::stage::RESTORED;
 use crate::state::members::{Members, member_id};
@@ -139,7 +139,7 @@ pub(crate) struct OwnMember {
     pub(crate) members: Vec<MemberRecord>,
     pub(crate) applied_index: u64,
     /// The IDs of the members' data directories.
-    pub(crate) directories: Known,
+    pub(crate) directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
     pub(crate) last_entry: LogId,

@@ -9,7 +9,7 @@ use super::outcome::NotForced;
 use super::*;
 use crate::log::{Identity, LogId};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
-use crate::peer::directories::{DirectoryIds, Known, Stored, Usage};
+use crate::peer::directories::{DirectoryIds, KnownDirectories, Stored, Usage};
 
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
 const THREE: [u64; 3] = [1, 2, 3];
@@ -44,7 +44,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         identity: IDENTITY,
         members: records(members),
         applied_index: 9,
-        directories: Known::new(1, 0, stored),
+        directories: KnownDirectories::new(1, 0, stored),
         begins_with_restore: false,
         last_entry: LogId { index: 9, term: 2 },
     }

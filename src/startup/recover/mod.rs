@@ -519,7 +519,7 @@ impl MemberDirs<'_> {
 fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
     let committed = recovered.hard_state.commit.max(applied);
     let mut bytes = 0;
-    log::read_last(log, &mut recovered.unread, &mut recovered.entries, |span| {
+    log::read_tail(log, &mut recovered.unread, &mut recovered.entries, |span| {
         bytes += span.weight();
         span.last.index > committed || bytes <= REPLICATED_BYTES_MAX
     })
