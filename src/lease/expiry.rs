@@ -70,7 +70,7 @@ pub(super) struct Entry {
 
 impl Entry {
     /// Whether the log contains, or will soon contain, a remaining TTL for this lease.
-    fn has_remainder(&self) -> bool {
+    fn has_active_checkpoint(&self) -> bool {
         self.remainder > self.taken_back
     }
 
@@ -195,7 +195,7 @@ impl Expiry {
         if entry.deadline <= now {
             return Renewal::Expired;
         }
-        if entry.has_remainder() {
+        if entry.has_active_checkpoint() {
             return Renewal::CommitFirst { token: entry.remainder };
         }
         let ttl_secs = entry.ttl_secs;
@@ -220,8 +220,8 @@ impl Expiry {
     }
 
     /// Whether the lease exists, and has a remaining TTL that no keepalive has cancelled.
-    pub(crate) fn has_remainder(&self, id: i64) -> bool {
-        self.entries.get(&id).is_some_and(Entry::has_remainder)
+    pub(crate) fn has_active_checkpoint(&self, id: i64) -> bool {
+        self.entries.get(&id).is_some_and(Entry::has_active_checkpoint)
     }
 
     /// Whether any lease has expired, reported or not.

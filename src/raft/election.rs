@@ -154,7 +154,7 @@ impl Node {
     /// panics if the log of a new leader is not on disk.
     pub(super) fn may_campaign(&self) -> bool {
         let log = &self.raw.raft.raft_log;
-        self.writes.unpersisted == 0 && log.persisted == log.last_index()
+        self.writes.last_pending_write == 0 && log.persisted == log.last_index()
     }
 
     /// raft-rs does not make a removed leader step down. It then panics when it looks up its own

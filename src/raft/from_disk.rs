@@ -17,13 +17,13 @@ use crate::log::Entry;
 /// A read ends with the entry that reaches this size, in bytes.
 const READ_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum number of reads whose entries a member has not acknowledged.
-const READS_IN_FLIGHT: usize = 2;
+const UNACKNOWLEDGED_READS_MAX: usize = 2;
 
 impl Node {
     /// Returns the reads to begin now. The caller answers each with [`Node::send_read`].
     pub fn take_log_reads(&mut self) -> Vec<LogRead> {
         let mut reads = Vec::new();
-        for to in self.members_on_disk() {
+        for to in self.members_needing_disk() {
             self.forget_finished_reads();
             let Some(indexes) = self.next_read(to) else { continue };
             self.retention.reading.insert(to);
@@ -58,7 +58,7 @@ impl Node {
             };
         }
         let in_flight = self.retention.reads_sent.iter().filter(|(id, _)| *id == to).count();
-        if in_flight >= READS_IN_FLIGHT {
+        if in_flight >= UNACKNOWLEDGED_READS_MAX {
             return None;
         }
         Some(next_idx..=self.raw.store().start.index)
@@ -67,7 +67,7 @@ impl Node {
     /// The next index of a member, if that entry is only on disk and can be sent now.
     fn next_on_disk(&self, to: u64) -> Option<u64> {
         let progress = self.raw.raft.prs().get(to)?;
-        if self.members_on_disk().contains(&to) { Some(progress.next_idx) } else { None }
+        if self.members_needing_disk().contains(&to) { Some(progress.next_idx) } else { None }
     }
 
     /// Sends the entries of a read. If there are none, the read has failed, and the member gets a
@@ -91,17 +91,17 @@ impl Node {
 
     /// Sends an empty append to each member that catches up from disk. A member rejects it if earlier appends were
     /// lost. Without that, the next read would wait for ever for their acknowledgement.
-    pub(super) fn tick_members_on_disk(&mut self) {
+    pub(super) fn tick_catch_up_from_disk(&mut self) {
         self.retention.probed.clear();
         self.raw.mut_store().on_disk.sending = Some(Vec::new());
-        for to in self.members_on_disk() {
+        for to in self.members_needing_disk() {
             self.raw.raft.send_append(to);
         }
         self.raw.mut_store().on_disk.sending = None;
     }
 
     /// The members that can be sent an append, and whose next entry is only on disk.
-    fn members_on_disk(&self) -> Vec<u64> {
+    fn members_needing_disk(&self) -> Vec<u64> {
         let raft = &self.raw.raft;
         let on_disk = self.log_start() + 1..=self.raw.store().start.index;
         if on_disk.is_empty() || raft.state != StateRole::Leader {

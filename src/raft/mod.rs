@@ -240,7 +240,7 @@ impl Node {
         let leads = self.raw.raft.state == StateRole::Leader;
         self.tick_one_way();
         self.tick_leader_transfer();
-        self.tick_members_on_disk();
+        self.tick_catch_up_from_disk();
         self.probed_again.clear();
         if !leads {
             self.retention.kept_for.clear();
@@ -439,7 +439,7 @@ impl Node {
             raft.raft_log.persisted,
             raft.raft_log.last_index(),
             self.log_start(),
-            self.writes.unpersisted,
+            self.writes.last_pending_write,
             self.writes.installing,
             self.writes.held.len(),
         )

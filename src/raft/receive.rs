@@ -157,7 +157,8 @@ impl Node {
     /// A member that has nothing to persist or apply accepts entries, however large its cache is. Only an
     /// append can tell it which of its entries are committed.
     pub(super) fn has_backlog(&self) -> bool {
-        let is_busy = self.writes.unpersisted != 0 || self.committed.applied < self.committed();
+        let is_busy =
+            self.writes.last_pending_write != 0 || self.committed.applied < self.committed();
         let is_full = self.raw.store().bytes >= self.backlog_bytes_max;
         self.writes.installing.is_some() || (is_busy && is_full)
     }

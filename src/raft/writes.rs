@@ -15,9 +15,9 @@ use crate::log::{Entry, HardState, LogId};
 #[derive(Debug, Default)]
 pub(super) struct Writes {
     /// The highest number of a write that was returned and is not yet on disk; 0 if there is none.
-    pub(super) unpersisted: u64,
+    pub(super) last_pending_write: u64,
     /// The newest of these writes that changes the term or the vote; 0 if there is none.
-    unpersisted_vote: u64,
+    last_pending_vote_write: u64,
     /// Whether the hard state has changed since the last write that was returned.
     hard_state_is_new: bool,
     /// Messages that depend on a write, with the number of that write.
@@ -50,10 +50,12 @@ impl Writes {
     /// Holds a message until the last write is on disk.
     fn hold(&mut self, message: eraftpb::Message) {
         match self.held.back_mut() {
-            Some((number, last)) if *number == self.unpersisted && replaces(&message, last) => {
+            Some((number, last))
+                if *number == self.last_pending_write && replaces(&message, last) =>
+            {
                 *last = message;
             }
-            _ => self.held.push_back((self.unpersisted, message)),
+            _ => self.held.push_back((self.last_pending_write, message)),
         }
     }
 
@@ -146,10 +148,10 @@ impl Node {
                     if self.writes.hard_state_is_new { Some(hard_state) } else { None };
                 append = Some(Append { number, entries, hard_state });
             }
-            self.writes.unpersisted = number;
+            self.writes.last_pending_write = number;
             self.writes.hard_state_is_new = false;
             self.writes.installing = snapshot.map(|last| (number, last.index));
-        } else if self.writes.unpersisted == 0 {
+        } else if self.writes.last_pending_write == 0 {
             // This Ready needs no write, so raft can mark it as persisted.
             self.raw.on_persist_ready(number);
         }
@@ -159,10 +161,10 @@ impl Node {
         // lead again in the same term, and a learner would receive two entries with the same index
         // and term.
         for message in leader_messages {
-            self.send_or_hold(message, self.writes.unpersisted_vote != 0, &mut messages);
+            self.send_or_hold(message, self.writes.last_pending_vote_write != 0, &mut messages);
         }
         for message in messages_after_write {
-            self.send_or_hold(message, self.writes.unpersisted != 0, &mut messages);
+            self.send_or_hold(message, self.writes.last_pending_write != 0, &mut messages);
         }
 
         // Entries that were applied before they were on disk can now be reported to raft-rs.
@@ -195,7 +197,7 @@ impl Node {
         let Some(new) = ready.hs() else { return };
         let cache = self.raw.mut_store();
         if new.term != cache.hard_state.term || new.vote != cache.hard_state.vote {
-            self.writes.unpersisted_vote = ready.number();
+            self.writes.last_pending_vote_write = ready.number();
         }
         cache.set_hard_state(HardState { term: new.term, vote: new.vote, commit: new.commit });
         self.writes.hard_state_is_new = true;
@@ -228,11 +230,11 @@ impl Node {
 
     /// Reports that the write with this number and all earlier ones are on disk.
     pub fn persisted(&mut self, number: u64) {
-        if self.writes.unpersisted <= number {
-            self.writes.unpersisted = 0;
+        if self.writes.last_pending_write <= number {
+            self.writes.last_pending_write = 0;
         }
-        if self.writes.unpersisted_vote <= number {
-            self.writes.unpersisted_vote = 0;
+        if self.writes.last_pending_vote_write <= number {
+            self.writes.last_pending_vote_write = 0;
         }
         self.raw.on_persist_ready(number);
         if let Some((install_number, index)) = self.writes.installing
@@ -269,7 +271,7 @@ impl Node {
 
     /// Whether the current term and vote are on disk.
     pub(super) fn is_term_on_disk(&self) -> bool {
-        self.writes.unpersisted_vote == 0 && self.term() == self.raw.store().hard_state.term
+        self.writes.last_pending_vote_write == 0 && self.term() == self.raw.store().hard_state.term
     }
 
     /// Whether the simulator has planted the bug of sending messages before their write.

@@ -80,8 +80,8 @@ pub(crate) enum RaftInput {
     Unreachable {
         /// The member.
         id: u64,
-        /// Whether an existing connection broke. `false`: a new connection could not be made.
-        is_broken: bool,
+        /// Whether to campaign before the election timeout if that member is the leader.
+        campaigns_early: bool,
     },
     /// Get the index that a linearizable read must wait for. Not answered while there is no leader,
     /// so the caller sets a timeout.

@@ -57,7 +57,7 @@ impl MemberDirs<'_> {
     }
 
     /// Removes the [remains](Self::remains). The data directory must be locked.
-    pub(super) fn remove_remains(&self) -> Result<(), OpenError> {
+    pub(super) fn clear_if_partly_deleted(&self) -> Result<(), OpenError> {
         let remains = self.remains()?;
         for path in &remains {
             let removed =

@@ -98,6 +98,6 @@ fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<
 }
 
 /// Removes the list after the member was opened.
-pub(super) fn remove_list(member_dir: &Path) -> io::Result<()> {
+pub(super) fn remove_restored_file_list(member_dir: &Path) -> io::Result<()> {
     files::if_there(fs::remove_file(member_dir.join(LIST))).map(drop)
 }

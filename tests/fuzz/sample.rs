@@ -174,7 +174,8 @@ pub(crate) fn state() -> StateMachine {
 
 /// Reads everything in a state that was decoded, and changes it.
 pub(crate) fn use_state(state: &mut StateMachine) {
-    let _ = (state.hash(), state.head(), state.delta_without_records(), state.members().list());
+    let _ =
+        (state.hash(), state.head(), state.delta_without_key_versions(), state.members().list());
     let (store, all) = (state.store(), KeyRange::from_wire(Bytes::new(), "\0".into()));
     for at in (store.compact_revision().max(1)..=store.revision()).take(50) {
         let mut found = 0;

@@ -180,7 +180,7 @@ fn answers_to_heartbeats_do_not_wait_for_the_disk_nor_for_a_snapshot() {
     all.three.slow = vec![behind];
     all.three.tick();
     all.write(1);
-    assert!(all.three.node(behind).writes.unpersisted > 0);
+    assert!(all.three.node(behind).writes.last_pending_write > 0);
     assert_eq!(answers(&mut all), 10, "an entry is on its way to the disk");
 }
 

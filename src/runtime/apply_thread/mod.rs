@@ -122,7 +122,7 @@ struct ApplyProgress {
     /// The number of keys that this turn has changed.
     changed: usize,
     /// The last applied index, if the raft thread does not know it yet, and when to report it.
-    unreported: Option<(u64, Instant)>,
+    unreported_applied: Option<(u64, Instant)>,
     /// The size of the applied entries that the raft thread does not know of.
     unreported_bytes: usize,
 }
@@ -216,7 +216,7 @@ impl Worker<ApplyTask> for Running {
         let Running { thread, progress } = self;
         let has_work = !progress.entries.is_empty() || thread.resident.is_over_limit();
         let work_at = if has_work { Some(Instant::now()) } else { None };
-        let report_at = progress.unreported.map(|(_, due)| due);
+        let report_at = progress.unreported_applied.map(|(_, due)| due);
         let due = [work_at, progress.compact_at, thread.checkpointer.due_at(), report_at];
         due.into_iter().flatten().min().map(Instant::into_std)
     }
@@ -257,7 +257,7 @@ impl ApplyThread {
         if flow == Flow::Stop {
             return Ok(flow);
         }
-        if progress.unreported.is_some_and(|(_, due)| due <= Instant::now()) {
+        if progress.unreported_applied.is_some_and(|(_, due)| due <= Instant::now()) {
             self.report_applied(progress);
         }
         // Compact even while entries keep coming, because compacted versions take memory. The budget for compaction
@@ -402,8 +402,8 @@ impl ApplyThread {
         self.respond_to_proposers(applied, began, progress);
         // Pending proposals of earlier terms can no longer commit, so their proposers may retry.
         self.shared.waiters.overtake(last.term);
-        let due = progress.unreported.map_or(began + REPORT_DELAY, |(_, due)| due);
-        progress.unreported = Some((last.index, due));
+        let due = progress.unreported_applied.map_or(began + REPORT_DELAY, |(_, due)| due);
+        progress.unreported_applied = Some((last.index, due));
         if raft_is_waiting || progress.unreported_bytes >= UNREPORTED_BYTES_MAX {
             self.report_applied(progress);
         }
@@ -443,7 +443,7 @@ impl ApplyThread {
     /// Reports the applied index to the raft thread, if it has advanced.
     fn report_applied(&self, progress: &mut ApplyProgress) {
         progress.unreported_bytes = 0;
-        if let Some((index, _)) = progress.unreported.take() {
+        if let Some((index, _)) = progress.unreported_applied.take() {
             // If the raft thread has ended, it does not need this message.
             let _ = self.raft.send(RaftInput::Applied(index));
         }

@@ -370,7 +370,7 @@ impl LeaseClock {
         let checkpoints: Vec<LeaseCheckpoint> = match self.deadlines.of_term(term) {
             Some(deadlines) => remaining_ttls
                 .into_iter()
-                .filter(|(id, _)| deadlines.expiry.has_remainder(*id))
+                .filter(|(id, _)| deadlines.expiry.has_active_checkpoint(*id))
                 .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
                 .collect(),
             None => return Ok(()),

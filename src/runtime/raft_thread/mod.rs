@@ -432,8 +432,8 @@ impl RaftThread {
             }
             RaftInput::LogRead { to, entries } => node.send_read(to, &entries),
             RaftInput::Connected(id) => node.peer_connected(id)?,
-            RaftInput::Unreachable { id, is_broken: true } => node.peer_disconnected(id),
-            RaftInput::Unreachable { id, is_broken: false } => node.report_unreachable(id),
+            RaftInput::Unreachable { id, campaigns_early: true } => node.peer_disconnected(id),
+            RaftInput::Unreachable { id, campaigns_early: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
             RaftInput::Persisted(number) => {
                 node.persisted(number);

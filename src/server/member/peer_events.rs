@@ -28,10 +28,10 @@ pub(super) fn peer_events(
             waiters.connection_broke();
             tell(RaftInput::Unreachable {
                 id,
-                is_broken: policies.campaign_early_after_disconnect,
+                campaigns_early: policies.campaign_early_after_disconnect,
             });
         }
-        PeerEvent::Unreachable(id) => tell(RaftInput::Unreachable { id, is_broken: false }),
+        PeerEvent::Unreachable(id) => tell(RaftInput::Unreachable { id, campaigns_early: false }),
         PeerEvent::Refused { sequence, reason } => waiters.refuse(sequence, reason),
         PeerEvent::Replaced => fatal.raise("start", Refused::Replaced(identity.member_id)),
         // No file records this, because the operator can undo it.

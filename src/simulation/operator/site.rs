@@ -368,7 +368,7 @@ impl Site {
         }
         let (to, input) = match to {
             Some(to) => (to, RaftInput::Message(message.bytes)),
-            None => (host, RaftInput::Unreachable { id: message.to, is_broken: false }),
+            None => (host, RaftInput::Unreachable { id: message.to, campaigns_early: false }),
         };
         let _ = self.run(to).life.to_raft.send(input);
         Ok(())

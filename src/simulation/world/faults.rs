@@ -76,8 +76,8 @@ impl World {
             18 => self.tell(member, RaftInput::TransferLeadership),
             _ => {
                 let id = self.machines[self.random.index(members)].id;
-                let is_broken = self.random.chance(500);
-                self.tell(member, RaftInput::Unreachable { id, is_broken });
+                let campaigns_early = self.random.chance(500);
+                self.tell(member, RaftInput::Unreachable { id, campaigns_early });
             }
         }
     }

@@ -99,7 +99,7 @@ impl World {
                 && self.random.chance(500)
                 && let Some(life) = &self.machines[other].life
             {
-                let _ = life.to_raft.send(RaftInput::Unreachable { id, is_broken: true });
+                let _ = life.to_raft.send(RaftInput::Unreachable { id, campaigns_early: true });
                 self.turn_later(other, Turn::Raft, MS);
             }
         }

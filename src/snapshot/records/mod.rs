@@ -279,7 +279,7 @@ pub fn snapshot(state: &Arc<StateLock>, pins: &Arc<Pins>) -> (Delta, Records) {
     let walk = held.store().walk();
     let pin = pins.pin(walk.floor());
     (
-        held.delta_without_records(),
+        held.delta_without_key_versions(),
         Records {
             state: Arc::clone(state),
             walk,
@@ -381,7 +381,7 @@ impl Records {
     pub fn catch_up(&mut self) -> Delta {
         let state = self.state.blocking_read();
         self.walk.extend(state.store());
-        state.delta_without_records()
+        state.delta_without_key_versions()
     }
 }
 

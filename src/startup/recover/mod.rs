@@ -355,11 +355,11 @@ fn open_on_disk(
     let claim = Claim::of(data_dir, fsync).map_err(|error| data_dir_error(data_dir, error))?;
     let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
     finish_restore_or_import(&claim, wal_dir, fsync, bootstrap.force_new_cluster)?;
-    dirs.remove_remains()?;
+    dirs.clear_if_partly_deleted()?;
     remove_overwritten(&dirs)?;
-    refuse_if_stopped(&dirs, bootstrap.force_new_cluster)?;
+    refuse_if_stop_file_exists(&dirs, bootstrap.force_new_cluster)?;
     let opened = if DiskGenerations::is_new(&dirs.member_dir)? {
-        refuse_if_saved(data_dir, &dirs.member_dir)?;
+        refuse_if_emergency_snapshot_exists(data_dir, &dirs.member_dir)?;
         match dirs.interrupted_start(bootstrap) {
             Ok(_) if if_empty == IfEmpty::Leave => return Ok(None),
             Ok(existing_log) => dirs.create_member(existing_log, wal_dir.is_some(), bootstrap),
@@ -383,7 +383,8 @@ fn open_on_disk(
         }
         opened => opened?,
     };
-    overwritten::remove_list(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;
+    overwritten::remove_restored_file_list(&dirs.member_dir)
+        .map_err(|error| dirs.data_dir_error(error))?;
     if recovery.is_new {
         // Stop files of an earlier member remain if only the rest of its data was removed.
         remove_stop_files(&dirs)?;
@@ -420,12 +421,12 @@ pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recov
 /// [`OpenError::Stopped`], or an I/O error.
 pub(crate) fn check_unforced(location: &DataLocation) -> Result<(), OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
-    refuse_if_stopped(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
+    refuse_if_stop_file_exists(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
 }
 
 /// Refuses to start a member that has a stop file. Its operator must first decide which data to keep, so a supervisor
 /// must not simply restart it.
-fn refuse_if_stopped(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {
+fn refuse_if_stop_file_exists(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {
     for stop in StopFile::PREVENT_START {
         // `--force-new-cluster` does not override `SecondCluster`: the flag may be left over from before the
         // directory was lost.
@@ -450,7 +451,10 @@ fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
 }
 
 /// Refuses to start empty if the member has lost its files while it ran, and has saved its data to a snapshot file.
-fn refuse_if_saved(data_dir: &Path, member_dir: &Path) -> Result<(), OpenError> {
+fn refuse_if_emergency_snapshot_exists(
+    data_dir: &Path,
+    member_dir: &Path,
+) -> Result<(), OpenError> {
     match file_watch::saved_in(data_dir) {
         Some(file) if DiskGenerations::any(member_dir)?.is_none() => Err(OpenError::Saved(file)),
         _ => Ok(()),

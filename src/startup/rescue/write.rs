@@ -17,7 +17,8 @@ use crate::snapshot::state_lock::StateLock;
 
 /// Writes the snapshot file at `path`. A lost value becomes a delete, so that its key does not get an earlier value.
 pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, RescueError> {
-    let Candidate { state, lost_value, missing: other_missing, .. } = candidate;
+    let Candidate { state, lost_value: lost_value_placeholder, missing: other_missing, .. } =
+        candidate;
     let state = Arc::new(StateLock::new(state));
     let mut lost = BTreeMap::new();
     // An interrupted rescue leaves this file.
@@ -26,7 +27,9 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     files::if_there(fs::remove_file(&part)).map_err(failed("remove", part.as_ref()))?;
     let save = Save::new(&state, &Arc::default());
     let written = save.write_file(path, |(revision, tombstone, kv)| {
-        let Some(key) = lost_key(&kv, &lost_value) else { return (revision, tombstone, kv) };
+        let Some(key) = lost_key(&kv, &lost_value_placeholder) else {
+            return (revision, tombstone, kv);
+        };
         lost.insert(revision, key.clone());
         (revision, true, KeyValue { key, ..KeyValue::default() }.encode_to_vec().into())
     });

@@ -114,7 +114,7 @@ impl StateMachine {
 
     /// Returns the whole state without the records, in the form of a delta. Does not reset the
     /// delta.
-    pub fn delta_without_records(&self) -> Delta {
+    pub fn delta_without_key_versions(&self) -> Delta {
         let leases = self.lessor.iter().map(|lease| (lease.id(), Some(lease.to_record())));
         let auth = self.auth.rows().into_iter().map(|row| ((row.table, row.key), Some(row.value)));
         let (leases, auth) = (leases.collect(), auth.collect());
