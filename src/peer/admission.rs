@@ -1,8 +1,9 @@
 //! Authenticates the member that makes a call, and checks that its protocol version is recent enough.
 //!
-//! Anybody can read the IDs of the members. So a member sends a proof with its calls
-//! ([`Secret`](super::identity::Secret)). The receiver asks the member whether the proof is its own, on a
-//! new connection to the member's peer URLs, and remembers it ([`proofs`](super::proofs)):
+//! Anybody can read the IDs of the members. So a member sends a *proof* with its calls: a token that it derives from
+//! its [`Secret`](super::identity::Secret), and that only it can verify. The receiver *confirms* the proof: it asks the
+//! member whether the proof is its own, on a new connection to the member's peer URLs, and remembers it
+//! ([`proofs`](super::proofs)):
 //!
 //! ```text
 //! caller ── call "from B", proof ──▶ A ── Confirm(proof) ──▶ peer URL of B
@@ -10,6 +11,9 @@
 //!
 //! A member of an earlier kvorum has no proof. Calls without a proof are accepted in its name if such a
 //! member answers at its URL, and until it has confirmed a proof.
+//!
+//! The *claims* of a call are the IDs, the protocol version and the proof in its metadata. A *link* is this member's
+//! outgoing connection to one peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +55,7 @@ impl Peers {
             return Err(refusal::too_old(from));
         }
         if needs_proof && !self.shared.proofs.is_confirmed(&claims) {
+            // Wait for one of the `CONFIRMATIONS_MAX` permits. The semaphore is never closed, so this cannot fail.
             let permit = Arc::clone(&self.shared.confirmations).acquire_owned().await;
             let confirmed = self.spawn_confirmation(claims, permit.ok());
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
@@ -61,6 +66,7 @@ impl Peers {
                 ))
             })?;
         }
+        // A link that has not reached the caller yet learns the caller's protocol version from this call.
         if let Some((protocol, link)) = claims.protocol.zip(self.links.read().get(&from)) {
             link.note_protocol(protocol);
         }
@@ -68,7 +74,8 @@ impl Peers {
     }
 
     /// Confirms a proof in the background before it is needed. The proof is needed once the leader is lost, and the
-    /// member may no longer be reachable at its URLs by then.
+    /// member may no longer be reachable at its URLs by then. Does nothing if `CONFIRMATIONS_MAX` confirmations are
+    /// running.
     pub(super) fn confirm_early(&self, claims: CallerClaims) {
         if claims.proof.is_some()
             && let Ok(permit) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
@@ -78,6 +85,7 @@ impl Peers {
     }
 
     /// Confirms a proof in a new task. The task continues if the call is cancelled, so a retry can use its result.
+    /// The task holds `permit` until it ends, which limits the number of concurrent confirmations.
     fn spawn_confirmation(
         &self,
         claims: CallerClaims,
@@ -106,6 +114,8 @@ impl Peers {
         }
         let urls = self.urls_of(claims.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
+        // The first answer from any URL decides. If all URLs fail, retry briefly: a starting member calls its peers
+        // shortly before it listens.
         loop {
             match first_ok(urls.iter().map(|url| self.confirm_at(url, claims))).await {
                 Ok(true) => break,
@@ -114,6 +124,7 @@ impl Peers {
                 Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
+        // The closure selects the proofs that a full cache keeps: those of current members.
         self.shared.proofs.add(claims, |id| self.links.read().contains_key(&id));
         let shared = Arc::clone(&self.shared);
         let _detached = task::spawn_blocking(move || {
@@ -143,6 +154,7 @@ impl Peers {
             let is_same_cluster = response.cluster_id == self.shared.identity.cluster_id;
             let member =
                 response.members.into_iter().find(|member| is_same_cluster && member.id == id);
+            // An error makes `first_ok` wait for the other peers. Its text is never used.
             member.map(|member| member.peer_urls).ok_or_else(String::new)
         });
         first_ok(requests).await.ok()
@@ -161,6 +173,8 @@ impl Peers {
             Err(status) if status.code() == Code::Unimplemented && claims.proof.is_none() => {
                 let response = client.members(MembersRequest::default()).await;
                 let response = response.map_err(failed)?.into_inner();
+                // `level` is the reported protocol version, and is 0 only in a kvorum without `Confirm`. `protocol_of`
+                // then infers the version, which must be at least the one that the cluster uses.
                 Ok(response.cluster_id == claims.cluster_id
                     && response.level == 0
                     && protocol_of(&response) >= *self.shared.protocol.borrow())

@@ -3,6 +3,9 @@
 //! Scripts that create clusters can mix up IDs and addresses: a data directory is copied, or a
 //! member of an old cluster still runs at an address that now belongs to a new one. A member that
 //! accepted messages for another member could vote twice or accept the wrong entries.
+//!
+//! A *proof* authenticates the caller. It is a MAC of the cluster ID and both member IDs, under a key that only the
+//! caller has. The receiver cannot verify it, and so asks the claimed member with the call `Confirm`.
 
 use std::sync::Arc;
 
@@ -35,7 +38,7 @@ pub struct CallerClaims {
     pub to: u64,
     /// The protocol version of the caller. An earlier kvorum sends none.
     pub protocol: Option<ProtocolVersion>,
-    /// See [`Secret`]. An earlier kvorum sends none.
+    /// The token that authenticates the caller, derived from its [`Secret`]. An earlier kvorum sends none.
     pub proof: Option<Hash>,
 }
 
@@ -69,6 +72,8 @@ pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Stat
 /// The protocol version of the member that sent this response. An earlier kvorum reports 0, so its version is inferred
 /// from the fields that it sets.
 pub(super) fn protocol_of(response: &MembersResponse) -> ProtocolVersion {
+    // `level` is the protocol version's name on the wire. Of the kvorums that do not report it, only those that support
+    // authentication set `server_version`.
     match response.level {
         0 if response.server_version.is_empty() => ProtocolVersion::FIRST,
         0 => ProtocolVersion::AUTH,
@@ -139,6 +144,7 @@ impl Caller {
     /// Creates the metadata for calls from `identity`, which has `secret`, to the member `to`.
     pub fn new(identity: Identity, secret: &Secret, to: u64) -> Caller {
         let Identity { cluster_id, member_id } = identity;
+        // The key is missing only if the system has no random numbers. The calls then carry no proof.
         let proof = secret.0.as_ref().map(|key| {
             let proof = key.sign(&[&proof_message(cluster_id, member_id, to)]);
             let mut proof = BinaryMetadataValue::from_bytes(&proof);
@@ -171,6 +177,8 @@ impl Caller {
 }
 
 impl Interceptor for Caller {
+    /// Adds the metadata to an outgoing call. The IDs of the data directories are read anew for each call, because this
+    /// member may have learned more of them.
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert(CLUSTER, self.cluster.clone());

@@ -35,6 +35,9 @@
 //! - **One direction is enough.** If the URLs of a peer fail, a link uses a [`reverse`] connection.
 //! - **Versions.** `protocol_versions` keeps commands away from members that would ignore them.
 //!
+//! A *link* is the queue and the connections for one peer. A *proof* is a token in a call that authenticates the
+//! calling member. A *directory ID* is the random ID of a member's data directory.
+//!
 //! This module never decodes raft messages, and does not handle TLS or sockets: a [`Connector`]
 //! creates the channels.
 
@@ -219,7 +222,8 @@ fn client(channel: Channel, caller: Caller) -> Client {
 }
 
 impl Peers {
-    /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member.
+    /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member. The cluster is
+    /// assumed to use the first protocol version until `set_protocol` is called.
     pub fn new(
         identity: Identity,
         directories: Directories,
@@ -270,7 +274,8 @@ impl Peers {
         self.shared.new_contact.notified().await;
     }
 
-    /// Keeps the reverse connection that an admitted caller offers. If the caller is not a known member yet, the
+    /// Keeps the reverse connection that an admitted caller offers: a tunnel back to the caller, for use when its URLs
+    /// fail. Also starts to confirm the caller's proof in the background. If the caller is not a known member yet, the
     /// connection is dropped, and the caller retries later.
     pub(crate) fn keep_reverse(&self, caller: CallerClaims, reverse: Reverse) {
         if let Some(link) = self.links.read().get(&caller.from) {
@@ -285,18 +290,22 @@ impl Peers {
         // Each append and acknowledgement comes here, so the usual case only reads.
         let has_promised = self.shared.directories.has_promised();
         if !has_promised.load(Ordering::SeqCst) && !has_promised.swap(true, Ordering::SeqCst) {
+            // A stream that was opened without the directory ID checks the flag before each batch, and ends when it is
+            // set. Its link then opens a stream with the ID. An idle stream must be woken to see the flag.
             self.links.read().values().for_each(Link::wake);
         }
     }
 
-    /// Calls `Members` on all peers. Omits peers that fail, time out, belong to another cluster, or know conflicting
-    /// directory IDs.
+    /// Asks all peers for their member lists. Omits peers that fail, time out, belong to another cluster, or know
+    /// conflicting directory IDs.
     pub(crate) async fn ask_members(&self) -> Vec<MembersResponse> {
+        // `None` makes the calls in this member's own name, and not on behalf of a client.
         let clients: Vec<_> = self.links.read().values().filter_map(|to| to.client(None)).collect();
         let requests = clients.into_iter().map(|mut client| async move {
             let response = client.members(MembersRequest::default());
             let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
             let response = tokio::time::timeout(limit, response).await.ok()?.ok()?;
+            // An earlier kvorum sends no IDs, and an empty set conflicts with nothing.
             let theirs = DirectoryIds::read(response.metadata()).unwrap_or_default();
             self.shared.directories.check(&theirs).ok()?;
             let response = response.into_inner();
@@ -341,6 +350,7 @@ impl Peers {
             let link =
                 links.entry(peer.id).or_insert_with(|| Link::new(Arc::clone(&self.shared), peer));
             link.set_urls(&peer.peer_urls);
+            // As in etcd, a member that was added has no name until it starts and publishes one.
             link.has_started = !peer.name.is_empty();
         }
     }

@@ -1,5 +1,8 @@
 //! Liveness checks for a join: whether a member still runs before a node replaces it, and whether that node is
 //! reachable.
+//!
+//! A *node* is a server that asks to join the cluster. Its request contains a *proof*: bytes that the node recognizes
+//! as its own when it gets them back in a `Confirm` call.
 
 use std::error::Error as _;
 use std::io;
@@ -28,11 +31,11 @@ impl Peers {
         results.contains(&true) || self.active_since(member).is_some()
     }
 
-    /// Whether `member` may be running at `url`.
+    /// Whether `member` may be running at `url`. A paused process counts as running, because it can resume.
     async fn may_run_at(&self, url: &str, member: u64) -> bool {
         let Ok(channel) = (self.shared.connector)(url) else { return false };
         let mut client = super::client(channel, self.shared.caller(member));
-        // Any call that names its receiver would do.
+        // The hashes are not used. Any call that names its receiver would do, because other members reject it.
         let call = client.rolling_hashes(RollingHashesRequest::default());
         match timeout(self.shared.timeouts.exchange(ACCEPT_TIMEOUT), call).await {
             // A paused process accepts the connection, but never responds.
@@ -55,7 +58,7 @@ impl Peers {
         if !uses_tls {
             return false;
         }
-        // This client sends no proof.
+        // The connection is not encrypted, so this client omits the metadata that authenticates this member.
         let mut client = PeerClient::new(channel);
         let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
         timeout(limit, client.members(MembersRequest::default())).await.is_err()
@@ -75,6 +78,7 @@ impl Peers {
         Err(errors.join("; "))
     }
 
+    /// Asks the server at `url` whether `proof` is its own, which shows that the URL leads to the joining node.
     async fn reach_node_at(&self, url: &str, proof: &Bytes) -> Result<(), String> {
         let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
         let mut client = PeerClient::new(channel);
@@ -87,12 +91,14 @@ impl Peers {
         }
     }
 
-    /// Asks `voter` for its result of [`Peers::may_run`]. `None` if the call fails or times out.
+    /// Asks `voter`, which may be this member, whether it sees any sign that `member` still runs. `None` if the voter
+    /// is unknown, or if the call fails or times out.
     pub(crate) async fn ask_may_run(&self, voter: u64, member: u64) -> Option<bool> {
         if voter == self.shared.identity.member_id {
             return Some(self.may_run(member).await);
         }
         let mut client = self.client(voter)?;
+        // The voter's own probe can take a whole timeout before the voter responds.
         let limit = 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
         let response = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
         Some(response.into_inner().may_run)
@@ -101,6 +107,7 @@ impl Peers {
 
 /// Whether a server has answered, and a certificate was refused.
 fn is_tls_error(status: &Status) -> bool {
+    // TLS failures arrive as I/O errors of the kind `InvalidData`.
     causes(status)
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|error| error.kind() == io::ErrorKind::InvalidData)

@@ -4,6 +4,9 @@
 //! restarts, when one of them no longer answers at its URLs. Without the file, a member makes a new key and asks
 //! at the URLs again. The file is therefore not synced, and earlier versions can ignore it.
 //!
+//! A *proof* is a token with which a member authenticates its calls. It is *confirmed* once the member, asked at its
+//! peer URLs, has said that the token is its own.
+//!
 //! ```text
 //! key (32 bytes) │ { member ID (8), SHA-256 of its proof (32) }… │ CRC-32C (4)
 //! ```
@@ -37,7 +40,9 @@ pub struct Proofs {
 }
 
 impl Proofs {
-    /// Reads the file. If the member `is_new`, an existing file belongs to an earlier member, and is removed. Blocks.
+    /// Reads the file, or generates a new key if there is no usable file. A damaged file is removed. So is any file if
+    /// the member `is_new`, because it belongs to an earlier member. `member_dir` is `None` for a member in memory.
+    /// Blocks.
     pub(crate) fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
         let path = member_dir.map(|dir| dir.join(FILE_NAME));
         let stored = path.as_deref().and_then(|path| {
@@ -68,7 +73,8 @@ impl Proofs {
         self.confirmed.lock().get(&claims.from) == Some(&hashed)
     }
 
-    /// Caches a confirmed proof in memory. [`Proofs::store`] writes it to the file.
+    /// Caches a confirmed proof in memory, in place of that member's previous one. A full cache first evicts the proofs
+    /// of former members. [`Proofs::store`] writes the cache to the file.
     pub(super) fn add(&self, claims: &CallerClaims, is_member: impl Fn(u64) -> bool) {
         let mut confirmed = self.confirmed.lock();
         if confirmed.len() >= PROOFS_MAX {
@@ -77,8 +83,9 @@ impl Proofs {
         confirmed.insert(claims.from, hashed(claims));
     }
 
-    /// Replaces the file. Blocks.
+    /// Replaces the file. Does nothing for a member in memory, after `close`, or if no key could be generated. Blocks.
     pub(super) fn store(&self) -> io::Result<()> {
+        // This lock is held until the rename. It serializes writes, and makes `close` wait for this one.
         let path = self.path.lock();
         let Some((path, key)) = path.as_ref().zip(self.key) else { return Ok(()) };
         let new = path.with_extension("new");
@@ -110,6 +117,7 @@ fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
     bytes
 }
 
+/// Parses the file into this member's key and the hash of each peer's proof; `None` if the file is damaged.
 fn decode(bytes: &[u8]) -> Option<(KeyBytes, Confirmed)> {
     let (body, checksum) = bytes.split_last_chunk()?;
     if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) {

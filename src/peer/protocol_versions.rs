@@ -18,7 +18,8 @@ impl Peers {
         self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }
 
-    /// Checks that a command of this protocol version may be proposed.
+    /// Checks that a command of this protocol version may be proposed: either the version is in use already, or all
+    /// peers support it. A peer whose version is unknown passes only if it has never started.
     ///
     /// # Errors
     /// [`Error::MemberTooOld`].

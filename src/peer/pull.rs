@@ -72,8 +72,8 @@ pub enum PullError {
     Disk(#[from] std::io::Error),
 }
 
-/// Sends a snapshot in a separate task, with at most `bytes_per_sec` (0: no limit). `hold` is
-/// dropped at the end, or when the requesting member has disconnected.
+/// Responds to `PullImage`: sends a snapshot in a separate task, with at most `bytes_per_sec` (0: no limit). `hold` is
+/// a guard, such as a semaphore permit. It is dropped at the end, or when the requesting member has disconnected.
 pub fn offer<I: SnapshotSource>(
     mut snapshot: I,
     bytes_per_sec: u64,
@@ -86,6 +86,7 @@ pub fn offer<I: SnapshotSource>(
         if snapshot.offset() > 0 {
             snapshot.restart();
         }
+        // The raft message is empty, because raft takes no part in this transfer.
         let mut part = Part::Begin(begin_of(&snapshot, bytes::Bytes::new()));
         let mut throttle = Throttle::new(bytes_per_sec);
         loop {
@@ -144,6 +145,8 @@ where
             timeout(STALL_TIMEOUT, chunks.message()).await.map_err(|_| PullError::Stalled)??;
         match chunk.and_then(|chunk| chunk.part) {
             Some(Part::Begin(first)) if begin.is_none() => {
+                // Fail early if the peer's estimate of the size does not fit on the disk. The snapshot moves into the
+                // closure, so that a failed check deletes its files on the blocking thread.
                 let needed = received_snapshot.space_needed(first.stored_bytes);
                 let has_room = HasRoom::clone(has_room);
                 let check = move || if has_room(needed) { Some(received_snapshot) } else { None };
@@ -151,6 +154,7 @@ where
                 begin = Some(first);
             }
             Some(Part::Data(data)) => {
+                // The estimate may be too low or missing, so each chunk is checked too.
                 let has_room = HasRoom::clone(has_room);
                 let append = move || {
                     if !has_room(received_snapshot.space_needed(data.len() as u64)) {

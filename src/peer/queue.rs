@@ -11,6 +11,9 @@
 //! [`Queue::connect`] creates it and ends the stream of an earlier connection, which could
 //! otherwise still take messages. [`Queue::disconnect`] drops all waiting messages: raft sends the
 //! ones that still matter again, and commands are returned so that they can be proposed again.
+//!
+//! Each stream has a number, and ends when `Waiting::connection` no longer equals it. So incrementing that counter ends
+//! the current stream. A *probe* is a number that the peer echoes, which measures the round-trip time; 0 means none.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -92,6 +95,7 @@ impl Queue {
         match lane {
             Lane::Urgent => self.update_and_wake(|waiting| waiting.urgent.push(message)),
             Lane::Bulk => self.update_and_wake(|waiting| waiting.bulk.push(message)),
+            // This message does not wake the stream, and goes out with the next batch.
             Lane::Deferred => self.waiting.lock().bulk.push(message),
         }
     }
@@ -136,7 +140,8 @@ impl Queue {
         self.update_and_wake(|_| ());
     }
 
-    /// Ends the stream of the connection, and drops all waiting messages.
+    /// Ends the stream of the connection, and empties the queue. Returns the number of dropped raft messages, and the
+    /// commands, which were never sent and can be proposed again.
     pub(super) fn disconnect(&self) -> Dropped {
         self.update_and_wake(|waiting| {
             waiting.connection += 1;
@@ -235,10 +240,15 @@ pub(super) struct Outgoing {
 impl Stream for Outgoing {
     type Item = RaftMessages;
 
+    /// Takes the next batch from the queue. The stream ends if it is no longer the current one, if its end flag is set,
+    /// or if the queue is closed and empty.
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<RaftMessages>> {
         let mut budget = BatchBudget { taken: 0, full: false };
         let batch = {
             let waiting = &mut *self.queue.waiting.lock();
+            // A stream that was opened without the ID of this member's data directory must not carry a message that
+            // peers rely on. The flag is set before such a message is queued, and is read here under the queue's lock,
+            // so the message stays for the next stream.
             let is_over =
                 self.end_flag.as_ref().is_some_and(|end_flag| end_flag.load(Ordering::SeqCst));
             if is_over || waiting.connection != self.connection {

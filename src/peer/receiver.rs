@@ -63,7 +63,7 @@ pub trait Receiver: Send + Sync + 'static {
     fn directories(&self) -> Directories {
         Directories::default()
     }
-    /// Handles a node's request to join the cluster.
+    /// Handles the request of a node, a server that wants to join the cluster. By default, joins are not supported.
     async fn join(
         &self,
         _node: JoinRequest,

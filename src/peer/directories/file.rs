@@ -63,6 +63,7 @@ impl IdFile {
     }
 }
 
+/// Returns the three lines of the file: the IDs, whether peers may rely on this directory, and the checksum.
 fn encode(Stored { ids, usage }: &Stored) -> String {
     let usage = match usage {
         Usage::Unused => "unused",

@@ -10,7 +10,7 @@ use std::fmt;
 pub struct DirectoryIds(BTreeMap<u64, u64>);
 
 impl DirectoryIds {
-    /// Parses the text of [`fmt::Display`].
+    /// Parses `member=directory,member=directory,` with hexadecimal IDs; `None` if any pair is invalid.
     pub(crate) fn parse(text: &str) -> Option<DirectoryIds> {
         let number = |digits| u64::from_str_radix(digits, 16).ok();
         let pairs = text.split_terminator(',').map(|pair| {

@@ -1,6 +1,10 @@
 //! The rules by which a member compares and merges directory IDs. This module does no I/O, so `simulation/operator`
 //! runs the same rules against random actions of an operator.
 //!
+//! A *directory ID* is the random ID of a member's data directory. A directory is *unused* until peers may rely on its
+//! votes or entries. `own` is this member's ID, and `theirs` are the directory IDs that another member knows. Two sets
+//! of IDs *conflict* if they differ for some member, and *overlap* if they agree for some member.
+//!
 //! A member is *forced* if it was started with `--force-new-cluster`. Its directory then gets a new ID, and the old
 //! members are told that they were removed.
 //!
@@ -141,10 +145,12 @@ impl KnownDirectories {
         voters.map(|voter| voter.id).collect::<BTreeSet<_>>() == [self.own, candidate].into()
     }
 
-    /// Whether this member has created an empty cluster in place of the one in which `caller` has data.
+    /// Whether this member has created an empty cluster in place of the one in which `caller` has data. That is the
+    /// case if this member has been alone since it created its cluster, and the caller knows another directory for it.
     pub(crate) fn is_second_cluster(&self, caller: u64, theirs: &DirectoryIds) -> bool {
         self.stored.usage == Usage::Alone
             && caller != self.own
+            // A caller reveals the ID of its own directory only after it has used that directory.
             && theirs.get(caller).is_some()
             && self.stored.ids.conflicts(theirs).contains(&self.own)
     }
@@ -216,11 +222,13 @@ impl KnownDirectories {
         if self.is_unused() && (own_id_conflicts || self.has_published(members)) {
             return Err(Refused::Replaced(own));
         }
+        // An earlier kvorum sends no IDs. Merging the known IDs with themselves then adds nothing.
         let mut new = self.receive(theirs.unwrap_or(ids))?;
         // A joining member must not take the IDs of an earlier cluster that still runs at this address.
         if self.is_unused() && !contains_member(members, own) {
             new.ids = ids.clone();
         }
+        // A promise ends `Unused`, and any connection to a peer ends `Alone`.
         if has_promised || !self.is_unused() {
             new.usage = Usage::Used;
         }

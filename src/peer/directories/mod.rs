@@ -92,7 +92,7 @@ impl DirectoryIds {
 
 impl Directories {
     /// Reads the IDs of a member that starts, or gives an ID to its new directory. Blocks on the disk.
-    /// `random` is a random number.
+    /// `random` becomes the directory's ID if it needs a new one. `member_dir` is `None` for a member in memory.
     pub(crate) fn open(
         member_dir: Option<&Path>,
         fsync: bool,
@@ -110,13 +110,15 @@ impl Directories {
         Directories(Arc::new(Inner { file, known, ..Inner::default() }))
     }
 
-    /// Returns the view that [`Directories::open`] would have, without storing a new ID. Blocks on the disk.
+    /// Returns the directory IDs that [`Directories::open`] would start with, without storing a new ID. A member uses
+    /// them while it decides how to start. Blocks on the disk.
     pub(crate) fn peek(
         member_dir: Option<&Path>,
         member_id: u64,
         age: Age,
         random: u64,
     ) -> KnownDirectories {
+        // `false` turns off fsync, which does not matter for a read.
         let file = member_dir.map(|dir| IdFile::of(dir, false));
         let (stored, _) = read_or_create(file.as_ref(), member_id, age, random);
         KnownDirectories::new(member_id, random, stored)
@@ -146,17 +148,19 @@ impl Directories {
         self.known().receive(theirs).map(drop)
     }
 
-    /// Stores the result of [`KnownDirectories::forced`].
+    /// Stores the new ID that this directory gets at a start with `--force-new-cluster`.
     pub(crate) async fn force(&self) -> Result<(), Refused> {
         self.update(&|known| Ok(known.forced())).await
     }
 
-    /// Stores the result of [`KnownDirectories::receive`].
+    /// Merges a caller's IDs with the known ones, and stores the result. Fails if they conflict.
     pub(crate) async fn receive(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
         self.update(&|known| known.receive(theirs)).await
     }
 
-    /// Stores the result of [`KnownDirectories::connect`].
+    /// Merges and stores the IDs of `peer` before this member sends it raft messages. After a promise, also stores this
+    /// directory as used, so that later calls reveal its ID. `theirs` and `members` are from the peer's response. Fails
+    /// if the IDs conflict, or if this member has run before with another directory.
     pub(super) async fn connect(
         &self,
         peer: u64,
@@ -193,7 +197,8 @@ impl Directories {
         stored.await.map_err(|error| Refused::WriteFailed(error.to_string()))?
     }
 
-    /// Writes the file, and only then lets other calls rely on its content.
+    /// Writes the file, and only then lets other calls rely on its content. A failed write is an error only if `new`
+    /// changes the directory's `Usage` or replaces a known ID. Otherwise, the change takes effect in memory alone.
     fn store(&self, new: Stored) -> Result<(), Refused> {
         if let Some(file) = &self.0.file
             && let Err(error) = file.write(&new)
@@ -211,7 +216,7 @@ impl Directories {
     }
 }
 
-/// Reads the stored state, or creates it. The flag is true if the directory was just given its ID.
+/// Reads the stored state, or creates it in memory. The flag is true if the directory was just given the ID `random`.
 fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
     let found = match age {
         Age::New(_) => None,
@@ -222,7 +227,8 @@ fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) 
         (None, Age::New(usage) | Age::Unwritten(usage)) => {
             (Stored::new(member_id, random, usage), true)
         }
-        // The peers know the directory's ID, if it ever had one.
+        // The member has run with this directory, so a new ID could conflict with one that its peers know. It starts
+        // without any IDs, and learns them from the peers.
         (None, Age::Written) => (Stored::default(), false),
     }
 }

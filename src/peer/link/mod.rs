@@ -18,6 +18,14 @@
 //! While there is no connection, messages wait for the current or next attempt, and are dropped if
 //! it fails. So a vote request that is sent while a peer restarts does not have to wait for another
 //! election.
+//!
+//! A *route* is one of the peer's URLs, or a tunnel through a connection that the peer has opened. A URL is *listed* if
+//! it is in the member list. *Calls* are the RPCs beside the stream of messages, and usually have their own connection.
+//! A *probe* is a number that the peer echoes, which measures the round-trip time. A *contact* tells the server who has
+//! answered at the peer's URL, so that it can offer a tunnel or stop a second cluster.
+//!
+//! A *promise* is a message that peers rely on, such as a vote or an acknowledgement. Until its first promise, a
+//! member's new data directory is *unused*, and the member withholds the random ID of that directory.
 
 // etcd #16986 (the server that answers a new member's request can redirect it elsewhere) cannot
 // occur: peers use gRPC, and the client follows no HTTP redirects.
@@ -118,7 +126,8 @@ enum LinkError {
 }
 
 impl Link {
-    /// Starts connecting.
+    /// Creates the link to the member `address`, and spawns the task that keeps it connected. Calls can be made at
+    /// once, without waiting for that task.
     pub(super) fn new(shared: Arc<LinkContext>, address: &MemberRecord) -> Link {
         let metrics = shared.metrics.peer(shared.identity.member_id, address.id);
         metrics.known.set(1);
@@ -191,9 +200,11 @@ impl Link {
 }
 
 impl Drop for Link {
+    /// Resets the peer's gauges, lets the stream end after the queued messages, and starts the task's `LINGER` timeout.
     fn drop(&mut self) {
         {
             let mut status = self.state.status.lock();
+            // The task checks this flag under the same lock, so it cannot overwrite the gauges of a later link.
             status.dropped = true;
             self.state.metrics.active.set(0);
             self.state.metrics.known.set(0);
@@ -205,7 +216,8 @@ impl Drop for Link {
 }
 
 impl LinkState {
-    /// The link's task. Ends at the latest when the linger time has passed after the link was dropped.
+    /// The link's task. `closed` becomes true when the link is dropped. The task then has `LINGER` to send the queued
+    /// messages, and drops those that remain.
     async fn run(self: Arc<LinkState>, mut closed: watch::Receiver<bool>) {
         let linger_expired = async {
             let _ = closed.wait_for(|closed| *closed).await;
@@ -219,7 +231,8 @@ impl LinkState {
         self.drop_waiting();
     }
 
-    /// Reconnects until the link is dropped and all messages are sent.
+    /// Connects to the peer, and reconnects after each failure, trying the routes in turn. Returns when a connection or
+    /// an attempt ends after the link was dropped.
     async fn keep_connected(&self) {
         let mut untried = VecDeque::new();
         let mut last_working = None;
@@ -269,6 +282,7 @@ impl LinkState {
                 &mut logged_errors,
             );
             if was_active {
+                // This route has worked. Emptying `untried` starts a new round, which begins with it if it is listed.
                 backoff = RECONNECT_BACKOFF;
                 last_working = Some(route);
                 untried.clear();
@@ -279,7 +293,8 @@ impl LinkState {
         }
     }
 
-    /// Drops all waiting messages and returns their number. Reports dropped commands as refused.
+    /// Ends the current stream, drops all waiting messages and commands, and returns their number. Reports the commands
+    /// as refused.
     fn drop_waiting(&self) -> usize {
         let Dropped { messages, proposals } = self.queue.disconnect();
         let dropped = messages + proposals.len();
@@ -295,7 +310,9 @@ impl LinkState {
         }
     }
 
-    /// Connects on a route, and opens a stream of messages there.
+    /// Connects on a route, and opens a stream of messages there. If the responder knows another data directory for the
+    /// peer, the attempt fails, but still publishes a contact: the peer may have lost its data and created a second
+    /// cluster, which the server then tries to stop.
     async fn open_on(&self, route: &Route) -> Result<(Connection, MessageStream), LinkError> {
         let connection = self.connect(route)?;
         let opened = self.open(&connection).await;
@@ -307,7 +324,8 @@ impl LinkState {
         Ok((connection, opened?))
     }
 
-    /// Checks the peer, and opens a stream of messages to it.
+    /// Exchanges directory IDs with the peer, records and checks its protocol version, and opens a stream of messages
+    /// to it. One timeout covers all steps.
     async fn open(&self, connection: &Connection) -> Result<MessageStream, LinkError> {
         let directories = &self.shared.directories;
         let mut client = connection.client(None);
@@ -317,9 +335,11 @@ impl LinkState {
             let cluster_id = response.cluster_id;
             let protocol = protocol_of(&response);
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
+            // A member of another cluster skips these checks. It rejects the stream below, and gives the reason.
             if is_same_cluster {
                 let theirs = DirectoryIds::read(&metadata);
                 let responder = responder_of(&response, self.id);
+                // This merges and stores the peer's directory IDs, and fails if they conflict with the known ones.
                 directories.connect(responder, theirs.as_ref(), &response.members).await?;
                 // Another member at this address rejects the stream below, and gives the reason.
                 if responder == self.id {
@@ -370,6 +390,7 @@ impl LinkState {
                     "connected to peer at its URL"
                 );
             } else if opened.is_unused && has_promised {
+                // The first promise has ended the stream. The new stream carries the ID of the directory.
                 opened = self.open(connection).await?;
             } else {
                 return Ok(());
@@ -378,7 +399,8 @@ impl LinkState {
     }
 
     /// Reads responses and sends probes until the stream ends. If the route is not in the member list and a listed URL
-    /// starts to work, ends the stream and returns the connection to that URL.
+    /// starts to work, ends the stream and returns the connection to that URL. Reports the commands that the peer
+    /// refuses, and fails if the cluster begins to use a protocol version that the peer lacks.
     async fn read_replies(
         &self,
         opened: &mut MessageStream,
@@ -397,6 +419,7 @@ impl LinkState {
             tokio::select! {
                 reply = opened.replies.message() => {
                     let Some(reply) = reply? else { return Ok(listed) };
+                    // A reply without a probe has 0. Only the latest probe counts, because only its send time is kept.
                     if reply.probe != 0 && reply.probe == probe_id {
                         let seconds = probe_sent_at.elapsed().as_secs_f64();
                         self.metrics.round_trip_time_seconds.observe(seconds);
@@ -408,6 +431,8 @@ impl LinkState {
                 }
                 found = &mut search, if listed.is_none() => {
                     listed = Some(found);
+                    // End only the request stream, which keeps the queued messages. The loop reads the remaining
+                    // replies until the peer ends its side.
                     self.queue.interrupt();
                 }
                 Ok(()) = cluster_protocol.changed() => {
@@ -424,12 +449,14 @@ impl LinkState {
         }
     }
 
-    /// Marks the peer as active, and routes calls the same way as `connection`.
+    /// Marks the peer as active, which means that messages reach it. Routes calls the same way as `connection`, and
+    /// publishes the contact. A change of route keeps the time since which the peer is active.
     fn mark_active(&self, connection: &Connection) {
         self.route_calls_like(connection);
         self.publish_contact(connection, ContactKind::Member);
         let mut status = self.status.lock();
         status.active_since.get_or_insert_with(Instant::now);
+        // The gauge of a dropped link may already belong to a new link to the same peer.
         if !status.dropped {
             self.metrics.active.set(1);
         }
@@ -439,9 +466,11 @@ impl LinkState {
     fn mark_inactive(&self) -> bool {
         let mut status = self.status.lock();
         let was_active = status.active_since.take().is_some();
+        // After a failed attempt, a contact that reports another data directory stays until the next attempt.
         if was_active {
             status.contact = None;
         }
+        // The metrics of a dropped link may already belong to a new link to the same peer.
         if was_active && !status.dropped {
             self.metrics.active.set(0);
             self.metrics.disconnected.inc();

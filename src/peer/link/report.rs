@@ -15,6 +15,7 @@ const LOGGED_ERRORS_MAX: usize = 8;
 const STREAM_TYPE: &str = "stream Message";
 
 impl LinkState {
+    /// Emits `PeerEvent::Connected`, and logs etcd's two lines for a new connection.
     pub(super) fn report_connected(&self, url: &str) {
         (self.shared.events)(PeerEvent::Connected(self.id));
         tracing::info!("peer-id" = self.peer_id_hex(), url, "peer became active");
@@ -28,6 +29,9 @@ impl LinkState {
 
     /// Logs a failure, and emits an event if the failure means that this member must stop. Returns whether the
     /// connection was rejected, so that an early retry is useless.
+    ///
+    /// `was_active` is true if a working connection broke, and false if an attempt to connect failed. `dropped` counts
+    /// the queued messages and commands that were lost. `logged_errors` holds the recently logged errors.
     pub(super) fn report_failure(
         &self,
         url: &str,
@@ -38,12 +42,15 @@ impl LinkState {
     ) -> bool {
         let mut refused =
             matches!(failure, LinkError::OtherCluster(..) | LinkError::Directories(_));
+        // The peer knows that this member has run with another data directory, so this member must stop.
         if let LinkError::Directories(Refused::Replaced(_)) = failure {
             (self.shared.events)(PeerEvent::Replaced);
             return true;
         }
         if let LinkError::Status(status) = failure {
+            // This code marks a deliberate rejection, for example of a member that was removed or is too old.
             refused = status.code() == Code::FailedPrecondition;
+            // A removal by `--force-new-cluster` also satisfies `is_removed`, so it is checked first.
             if refusal::is_removed_by_force(status) {
                 (self.shared.events)(PeerEvent::RemovedByForce);
             } else if refusal::is_removed(status) {
@@ -55,6 +62,8 @@ impl LinkState {
     }
 
     /// Logs a failure. Each error is a warning only once until the connection works again, not ten times a second.
+    /// `logged_errors` remembers the recent errors for that purpose, newest first. `was_active` is true if a working
+    /// connection broke, and `dropped` counts the queued messages and commands that were lost.
     fn log_failure(
         &self,
         url: &str,

@@ -1,5 +1,8 @@
 //! The routes to a peer: its URLs, and the reverse connection that it has offered.
 //!
+//! A *reverse connection* is a tunnel to the peer through a connection that the peer has opened. A URL is *listed* if
+//! it is in the member list. *Calls* are the RPCs beside the stream of raft messages, and use `status.calls`.
+//!
 //! A link prefers the URLs in the member list. It keeps any other connection that works, to an earlier URL or a
 //! reverse one, until one of these URLs works. It makes no new connection to an earlier URL.
 //!
@@ -59,8 +62,9 @@ impl Connection {
 }
 
 impl LinkState {
-    /// The routes in the order in which to try them, beginning with the URL that worked last. A reverse connection that
-    /// arrives later waits for the next round, because its member may just have begun to listen.
+    /// The routes for one round of attempts: the listed URLs, beginning with the one that worked last, and then an open
+    /// reverse connection. A reverse connection that arrives later waits for the next round, because its member may
+    /// just have begun to listen.
     pub(super) fn routes(&self, last_working: Option<&Route>) -> VecDeque<Route> {
         let mut routes: VecDeque<Route> =
             self.urls.borrow().iter().cloned().map(Route::Url).collect();
@@ -73,14 +77,16 @@ impl LinkState {
     }
 
     /// Creates a connection on `route`. Each one has a new channel, so that problems of the previous one do not
-    /// persist.
+    /// persist. A reverse connection is consumed, so the next attempt needs a new offer from the peer.
     pub(super) fn connect(&self, route: &Route) -> Result<Connection, LinkError> {
         let shared = &self.shared;
         let (channel, caller) = match route {
             Route::Url(url) => ((shared.connector)(url)?, shared.caller(self.id)),
             Route::Reverse => {
                 let reverse = self.status.lock().reverse.take().ok_or(LinkError::Ended)?;
-                // Without authentication, anybody may have offered the connection, and must not learn the real proof.
+                // Without authentication, anybody may have offered the connection, and must not learn the proof with
+                // which this member authenticates itself. A throwaway key is enough, because the peer needs no proof
+                // on a connection that it has opened.
                 let caller = Caller::new(shared.identity, &Secret::random(), self.id);
                 (reverse.channel, caller.with(shared.directories.clone()))
             }
@@ -88,8 +94,8 @@ impl LinkState {
         Ok(Connection { route: route.clone(), channel, caller })
     }
 
-    /// Waits until `current` is not in the member list, and the peer accepts calls at a URL that is. While `current` is
-    /// listed, keeps the channel for calls connected to the peer.
+    /// Waits until the route of `current` is not listed and the peer accepts calls at a listed URL, and returns a
+    /// connection to that URL. While `current` is listed, keeps the channel for calls connected to the peer.
     pub(super) async fn find_listed_url(&self, current: &Connection) -> Connection {
         let mut changes = self.urls.subscribe();
         let mut logged = Vec::new();
@@ -118,6 +124,7 @@ impl LinkState {
                     ),
                 }
             }
+            // All of these URLs have failed and have had their warning, so the next round does not repeat it.
             logged = urls;
             sleep(REFUSED_BACKOFF).await;
         }
@@ -134,6 +141,8 @@ impl LinkState {
                 sleep(PROBE_INTERVAL).await;
                 continue;
             }
+            // This function runs only while the route is a listed URL, so the route's name is that URL. After a
+            // failure, the local `calls` is `None`, and the next iteration tries the URL again.
             calls = self.try_url(messages.route.name()).await.ok();
             self.status.lock().calls = Some(calls.as_ref().unwrap_or(messages).clone());
             sleep(REFUSED_BACKOFF).await;
@@ -177,9 +186,12 @@ impl LinkState {
         self.status.lock().calls = calls;
     }
 
-    /// Publishes a [`Contact`] that says who responded at the peer's URL. Does nothing for a reverse connection.
+    /// Publishes a [`Contact`] that says who responded at the peer's URL, and wakes the server's task that offers
+    /// reverse connections and stops second clusters. Does nothing for a reverse connection.
     pub(super) fn publish_contact(&self, connection: &Connection, found: ContactKind) {
         if let Route::Url(_) = connection.route {
+            // Nothing is sent on this channel. Clearing or replacing the contact drops the sender, which tells the
+            // contact's users that the link has left this connection.
             let (in_use_sender, in_use) = watch::channel(());
             let contact = Contact { peer: self.id, found, client: connection.client(None), in_use };
             self.status.lock().contact = Some((contact, in_use_sender));

@@ -1,4 +1,8 @@
 //! Receives snapshots. At most one attempt at a time writes to a received snapshot.
+//!
+//! An *attempt* is one call of a sender. A *slot* keeps the partial data of one snapshot ID between attempts, so that a
+//! transfer can resume. The running attempt holds the lock of that data, so a slot is idle if `try_lock` succeeds.
+//! Dropping a `ReceivedSnapshot` deletes its files. `progress` is the stream of responses to the sender.
 
 use std::io;
 use std::path::Path;
@@ -112,7 +116,8 @@ impl Incoming {
                 );
                 let _ = progress.send(Err(status)).await;
                 drop(progress);
-                // Keep the received data for a while, unless the server stops.
+                // Keep the received data for a while, so that the sender can resume. The weak reference lets a server
+                // that stops free the data earlier.
                 let inner = Arc::downgrade(&incoming.inner);
                 drop(incoming);
                 sleep(INTERRUPTED_SNAPSHOT_KEPT_MAX).await;
@@ -153,7 +158,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Receives the missing part of a snapshot, and checks that it is whole.
+    /// Receives the missing part of a snapshot, takes the data out of `slot`, and checks that it is whole. Fails if a
+    /// later attempt takes over the slot. `stored_bytes` is the sender's estimate of the disk space, or 0 if unknown.
     async fn receive_into(
         &self,
         slot: &Arc<Slot>,
@@ -176,12 +182,15 @@ impl Incoming {
         };
         let incoming = self.clone();
         let own_slot = Arc::clone(slot);
+        // The lock guard moves to the blocking thread and back, so the slot stays locked during the I/O even if this
+        // future is dropped.
         partial = blocking(move || {
             incoming.begin_or_resume(&own_slot, &mut partial, stored_bytes).map(|()| partial)
         })
         .await??;
         let received = partial.as_ref().ok_or_else(too_many)?.len();
         tracing::info!(received, "receiving a snapshot");
+        // The first response tells the sender at which offset to resume.
         let _ = progress.send(Ok(SnapshotProgress { received, done: false })).await;
         loop {
             let part = tokio::select! {
@@ -217,7 +226,7 @@ impl Incoming {
     }
 
     /// Begins or resumes a snapshot that takes about `stored_bytes`, if the rest of it fits on the disk. Blocks
-    /// on disk I/O.
+    /// on disk I/O. If the rest does not fit, the partial data and its slot are discarded.
     fn begin_or_resume(
         &self,
         slot: &Arc<Slot>,
@@ -227,13 +236,14 @@ impl Incoming {
         if partial.is_none() {
             *partial = self.inner.received_snapshots.begin().map_err(|error| disk_error(&error))?;
         }
+        // `begin` returns `None` if `RECEIVED_SNAPSHOTS_MAX` snapshots exist already.
         let received_snapshot = partial.as_ref().ok_or_else(too_many)?;
         let more_bytes = stored_bytes.saturating_sub(received_snapshot.stored_bytes());
         self.check_room(received_snapshot, more_bytes).inspect_err(|_| self.discard(slot, partial))
     }
 
     /// Checks that `more_bytes` fit on the disk. If not, evicts the partial snapshots without an active sender, so that
-    /// a retry can use their space.
+    /// a retry can use their space. The current attempt fails even if the eviction frees enough.
     fn check_room(
         &self,
         received_snapshot: &ReceivedSnapshot,
@@ -346,7 +356,8 @@ async fn next_part(chunks: &mut Chunks) -> Result<Option<Part>, Status> {
     }
 }
 
-/// Waits for `work`, and periodically sends keep-alive messages to the sender.
+/// Waits for `work`, and periodically sends keep-alive messages, so that the sender does not time out. Each one repeats
+/// `received`, the number of bytes that have arrived. Fails if the sender has disconnected.
 async fn with_keep_alives<W: Future>(
     progress: &mpsc::Sender<Result<SnapshotProgress, Status>>,
     received: u64,

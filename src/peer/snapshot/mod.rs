@@ -129,14 +129,16 @@ impl Throttle {
         Throttle { bytes_per_sec, next: Instant::now() }
     }
 
-    /// Waits until this number of bytes may be sent.
+    /// Waits until the next chunk may be sent, and charges its `bytes` as a delay for the chunk after it. A rate of 0
+    /// means no limit.
     pub(super) async fn admit(&mut self, bytes: usize) {
         if self.bytes_per_sec == 0 {
             return;
         }
         sleep_until(self.next).await;
         let send_time = Duration::from_secs_f64(bytes as f64 / self.bytes_per_sec as f64);
-        // A sleep lasts longer than requested. This makes up for the lost time.
+        // A sleep lasts longer than requested, so the delay counts from the previous deadline and not from now. At most
+        // `THROTTLE_CATCH_UP_MAX` is made up for, which limits the burst after a pause.
         self.next = self.next.max(Instant::now() - THROTTLE_CATCH_UP_MAX) + send_time;
     }
 }

@@ -48,6 +48,8 @@ impl SendError {
     /// Whether another attempt with the same snapshot may succeed.
     pub fn may_be_resumed(&self) -> bool {
         match self {
+            // `DataLoss` means that the snapshot failed the receiver's verification. After that, as after a lack of
+            // room, the receiver has discarded the data.
             SendError::Refused(status) => {
                 status.code() != Code::DataLoss && !self.is_lack_of_room()
             }
@@ -81,6 +83,7 @@ where
     let (chunks, queue) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let begin = begin_of(snapshot, message);
     let mut call = SnapshotCall { chunks, progress: None };
+    // The first message waits in the channel until the call starts. Only then is there a response stream, `progress`.
     call.push(Part::Begin(begin)).await?;
     let response = timeout(STALL_TIMEOUT, client.snapshot(ReceiverStream::new(queue))).await;
     let response = response.map_err(|_| SendError::Stalled)??;
@@ -88,6 +91,8 @@ where
 
     // The first response says how many bytes the receiver has from an earlier attempt.
     let received = next_progress(&mut call.progress).await?.received;
+    // An earlier attempt has read from this snapshot, but the receiver has none of it. A transfer that starts from the
+    // beginning should use a newer snapshot.
     if received == 0 && snapshot.offset() > 0 {
         return Err(SendError::Forgotten);
     }
@@ -104,8 +109,9 @@ where
     Ok(())
 }
 
-/// Returns the first chunk from an offset on. If the snapshot is already past that offset, it is
-/// created again from the beginning.
+/// Returns the first chunk from byte `offset` on, or `None` if the snapshot ends there. A snapshot can only be read in
+/// order, so earlier chunks are read and discarded. If the snapshot is already past that offset, it is created again
+/// from the beginning.
 async fn seek<I: SnapshotSource>(
     snapshot: &mut I,
     offset: u64,
@@ -129,6 +135,7 @@ async fn seek<I: SnapshotSource>(
 /// The sender's side of the call.
 struct SnapshotCall {
     chunks: mpsc::Sender<SnapshotChunk>,
+    /// The receiver's responses; `None` until the call has started.
     progress: Option<tonic::Streaming<SnapshotProgress>>,
 }
 
@@ -162,7 +169,8 @@ impl SnapshotCall {
     }
 }
 
-/// Waits for the next response of the receiver, for at most [`STALL_TIMEOUT`].
+/// Waits for the next response of the receiver, for at most [`STALL_TIMEOUT`]. The end of the stream is an error, and
+/// so is a `progress` of `None`, which means that the call has not started.
 async fn next_progress(
     progress: &mut Option<tonic::Streaming<SnapshotProgress>>,
 ) -> Result<SnapshotProgress, SendError> {
