@@ -7,6 +7,11 @@
 //! Between batches, the thread does all other work that changes the state in memory: physical compaction in small
 //! steps, eviction of values that are on disk, and taking deltas for the checkpoint.
 //!
+//! *Physical compaction* removes the versions that a `Compact` command has made obsolete, except those that a reader
+//! has *pinned*. A *delta* holds the changes since the previous delta. `resident` is the cache of values that are
+//! both in memory and on disk. The *rolling hash* covers the applied entries, and members compare it to detect
+//! divergence.
+//!
 //! While the thread sleeps, the sender of a few short commands applies them itself, which is faster than a wake-up.
 //! This is a *quick turn* ([`mailbox`]).
 
@@ -78,6 +83,7 @@ impl CompactionPace {
         if before + keys < self.keys_per_step {
             per_key * count(keys)
         } else {
+            // The last part of a step gets all of the pause that the earlier parts have not used.
             self.pause.saturating_sub(per_key * count(before))
         }
     }
@@ -206,12 +212,18 @@ impl Worker<ApplyTask> for Running {
             return Err(tasks);
         }
         thread.checkpointer.count(decoded.iter().map(|decoded| decoded.bytes).sum());
-        // A checkpoint that becomes due wakes the thread.
+        // The entries are few, so the lock needs no time limit. No delta is taken here: if one becomes due, `due_at`
+        // reports it, and the mailbox wakes the thread.
         let turn = thread.apply_under_lock(state, Duration::MAX, &mut decoded, progress);
         let turn = turn.map(|()| Flow::Continue);
         Ok(self.stop_on_error(turn))
     }
 
+    /// When the thread needs a turn even if no task arrives; `None` if it can sleep until one does.
+    ///
+    /// A turn is due now if entries are queued or the value cache is over its memory limit. Otherwise it is due at
+    /// the earliest of three timers: for physical compaction, for the next delta, and for the report of the applied
+    /// index to the raft thread.
     fn due_at(&self) -> Option<std::time::Instant> {
         let Running { thread, progress } = self;
         let has_work = !progress.entries.is_empty() || thread.resident.is_over_limit();
@@ -270,10 +282,13 @@ impl ApplyThread {
         Ok(flow)
     }
 
+    /// Handles one message from the mailbox. Entries are only queued here, and the caller applies them.
     fn handle_task(&mut self, task: ApplyTask, progress: &mut ApplyProgress) -> Flow {
         match task {
             ApplyTask::Entries(entries) => progress.entries.extend(entries),
+            // The checkpoint thread has written these versions to disk, so their values may now be evicted.
             ApplyTask::Written(written) => self.resident.add(written),
+            // A rewrite of the checkpoint has changed where these versions are stored.
             ApplyTask::Moved(moved) => self.resident.relocate(moved, &self.shared.state),
             ApplyTask::Install(replacement) => {
                 // Flush the pending report first: after the installation, its index would be stale.
@@ -285,7 +300,8 @@ impl ApplyThread {
         Flow::Continue
     }
 
-    /// Applies entries and reports the results.
+    /// Applies entries and reports the results. The write lock is released at intervals to let readers in, and a
+    /// delta is taken then if one is due.
     fn apply_all(
         &mut self,
         mut decoded: VecDeque<Decoded>,
@@ -301,7 +317,8 @@ impl ApplyThread {
     }
 
     /// Reads the values that the commands need into the page cache, so that applying them does not wait for the
-    /// disk under the write lock. See [`NeededValues`].
+    /// disk under the write lock. For example, a comparison of values and a put with `ignore_value` need the current
+    /// value of their key.
     fn prefetch(&self, decoded: &VecDeque<Decoded>) {
         let commands = decoded.iter().filter_map(|decoded| decoded.command.as_ref());
         for Command { request, identity, .. } in commands {
@@ -316,6 +333,7 @@ impl ApplyThread {
                 continue;
             }
             let state = self.shared.state.blocking_read();
+            // A command without permission will be rejected, so it must not cause disk reads.
             if state.authorize_command(identity.as_ref(), request).is_ok() {
                 let kvs = needed.on_disk(state.store());
                 drop(state);
@@ -372,6 +390,7 @@ impl ApplyThread {
             rolling_hashes.push(At { index: entry.index, hash: state.rolling_hash() });
             let changed = effects.changes.len() - changes_before;
             if is_conf_change {
+                // Raft changes its configuration only if the state machine has accepted the change.
                 let input = RaftInput::Changed { index: entry.index, is_accepted: outcome.is_ok() };
                 let _ = self.raft.send(input);
             }
@@ -402,6 +421,8 @@ impl ApplyThread {
         self.respond_to_proposers(applied, began, progress);
         // Pending proposals of earlier terms can no longer commit, so their proposers may retry.
         self.shared.waiters.overtake(last.term);
+        // The report to raft is delayed to cover several batches. A pending report keeps its deadline, so that steady
+        // writes cannot postpone it.
         let due = progress.unreported_applied.map_or(began + REPORT_DELAY, |(_, due)| due);
         progress.unreported_applied = Some((last.index, due));
         if raft_is_waiting || progress.unreported_bytes >= UNREPORTED_BYTES_MAX {
@@ -416,9 +437,11 @@ impl ApplyThread {
         self.shared.leases.apply_changes(&effects.leases, state.lessor());
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
+        // Keepalives are authorized with this summary of each lease's keys, which needs no lock on the state.
         self.shared.lease_keys.note(state, effects);
         if effects.members_changed {
-            // Publish the outline first, because the tasks that `set_members` wakes read it.
+            // The outline is a copy of the state without keys and leases. It is published first, because the tasks
+            // that `set_members` wakes read it.
             state.publish();
             self.shared.published.set_members(state);
         }
@@ -464,6 +487,7 @@ impl ApplyThread {
             }
             if let Some(waiter) = header.and_then(|header| self.shared.waiters.take(&header)) {
                 if let Some(trace) = &waiter.trace {
+                    // Dropping the span ends it, so it covers the time from `began` until now.
                     drop(trace.stage_since("apply", SystemTime::now() - began.elapsed()));
                 }
                 waiter.answer(Answer::Applied(outcome));
@@ -514,7 +538,8 @@ impl ApplyThread {
         if progress.compact_at.is_none_or(|due| due > Instant::now()) {
             return;
         }
-        // Check under the read lock, so that a step that removes nothing does not block readers.
+        // Compaction waits while a reader has pinned the versions that are next to be removed. The check takes only
+        // the read lock, so that it does not block readers.
         if self
             .shared
             .state
@@ -559,6 +584,7 @@ impl ApplyThread {
                 metrics.debugging_mvcc_db_compaction_last.set(unix_seconds());
                 tracing::info!(compact_revision, ?took, records, "finished scheduled compaction");
             }
+            // This wakes the requests that wait for physical compaction to finish.
             self.shared.published.removed_below.send_replace(compact_revision);
         }
     }
@@ -589,6 +615,7 @@ pub(crate) enum ApplyError {
     Unreadable(String),
 }
 
+/// Decodes the command of an entry, if it has one. Fails if this version of kvorum does not understand it.
 fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
     let log_id = LogId { index: entry.index, term: entry.term };
     let is_conf_change = raft::is_change(entry);
@@ -603,6 +630,7 @@ fn decode(entry: &Entry) -> Result<Decoded, ApplyError> {
 fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
     let is_quick =
         |decoded: &Decoded| match decoded.command.as_ref().map(|command| &command.request) {
+            // With `ignore_value`, a put reads the current value, which may be on disk.
             Some(Some(Request::Put(put))) => !put.ignore_value,
             Some(Some(Request::DeleteRange(delete))) => delete.range_end.is_empty(),
             Some(Some(Request::Txn(txn))) => check::is_txn_quick(txn),

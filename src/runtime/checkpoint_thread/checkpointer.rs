@@ -1,5 +1,9 @@
 //! The apply thread's part of checkpoints: decides when to take a delta. Takes the next one only
 //! after the checkpoint thread has written the previous one.
+//!
+//! A *delta* holds the changes since the previous delta; until it is taken, those changes are *dirty*. A *snapshot*
+//! is a delta after which the log is truncated, which is the case for every `CheckpointReason` other than `Dirty`.
+//! `busy` is set here when a delta is sent, and the checkpoint thread clears it when that delta is durable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -90,7 +94,7 @@ impl Checkpointer {
         }
     }
 
-    /// Records the changes made by applied entries.
+    /// Records the applied index, and the size and age of the dirty changes, which decide when a delta is due.
     pub(crate) fn track_changes(&mut self, state: &StateMachine) {
         let dirty = state.dirty();
         self.applied_index = state.applied().index;
@@ -106,13 +110,18 @@ impl Checkpointer {
         self.entry_bytes += entry_bytes;
     }
 
-    /// When to call [`Checkpointer::checkpoint_if_due`] again if nothing else happens.
+    /// When to call [`Checkpointer::checkpoint_if_due`] again if nothing else happens. `None` if no delta is due and
+    /// nothing has changed since the last one.
     pub(crate) fn due_at(&self) -> Option<Instant> {
         let due = if self.reason_now().is_some() {
             Instant::now()
         } else {
+            // The changes become due by age. Low disk space can make them due earlier without waking the apply
+            // thread, so that thread polls.
             (self.dirty_since? + DIRTY_AGE_MAX).min(Instant::now() + SHORTAGE_POLL)
         };
+        // No delta can be taken while the previous one is being written. The delay keeps the apply thread from
+        // spinning until then.
         Some(if self.busy.load(Ordering::Acquire) {
             due.max(Instant::now() + BUSY_RETRY)
         } else {
@@ -148,6 +157,7 @@ impl Checkpointer {
         } else {
             self.delta_bytes = self.delta_bytes.saturating_add(delta.dirty.records_bytes);
         }
+        // The bytes move from the dirty changes to the delta, and count as unwritten until that is durable.
         self.shortage.set_delta_bytes(delta.dirty.records_bytes);
         self.shortage.set_dirty_bytes(0);
         self.dirty_bytes = 0;
@@ -167,6 +177,7 @@ impl Checkpointer {
 
     /// The reason for a delta that is due by size or entry count, regardless of the age of the changes.
     fn reason_now(&self) -> Option<CheckpointReason> {
+        // The changes since the last snapshot estimate the log's growth, which low disk space limits.
         let log_bytes = self.delta_bytes.saturating_add(self.dirty_bytes);
         if self.entry_bytes > SNAPSHOT_BYTES {
             Some(CheckpointReason::LargeLog)

@@ -10,6 +10,9 @@
 //! Each step waits for the previous one. So no delta of the old state is written to the new
 //! checkpoint, and no delta of the new state is written before the log has restarted. Such a delta
 //! would clear the flag `installed`, by which recovery knows that step 4 is missing.
+//!
+//! `generations` manages the checkpoints on disk: `begin` creates the next one, `switch` makes it current, and
+//! `discard` deletes all but the current one.
 
 use std::cell::Cell;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -76,6 +79,7 @@ impl CheckpointThread {
             .set_checkpoint_bytes(next.size_uncompressed()?, next.size_compressed()?);
         // Closes the old store, so that its space can be freed.
         self.replace_storage(next);
+        // The fields below describe the old checkpoint and the old log, so they start over at the snapshot.
         self.reopen = false;
         self.snapshots.clear();
         self.large_log_index = snapshot_id.index;
@@ -114,9 +118,10 @@ impl CheckpointThread {
     }
 
     /// Continues after a thread has finished its step: restarts the log, or reports that the
-    /// installation is complete.
+    /// installation is complete. Returns the installation if it must still wait for the log thread.
     pub(crate) fn continue_install(&self, installing: Installing) -> Option<Installing> {
         let Installing { snapshot_id, log, done, .. } = installing;
+        // `log` is `Some` after the apply thread's step 3, and `None` after the log thread's step 4.
         let Some((hard_state, number)) = log else {
             tracing::info!(
                 index = snapshot_id.index,
@@ -140,6 +145,7 @@ impl CheckpointThread {
         received_snapshot: &mut ReceivedSnapshot,
         snapshot_id: LogId,
     ) -> Result<Option<Filled>, CheckpointError> {
+        // The loop retries until the disk has space. It first frees the version files of earlier checkpoints.
         let filled = loop {
             while !self.has_room(received_snapshot) {
                 let can_free_more = self.free_retired(&mut ReclaimPacer::urgent());
@@ -163,6 +169,7 @@ impl CheckpointThread {
             Err(error) => return Err(error.into()),
         };
         let state = StateMachine::restore(restored);
+        // The snapshot must end at the entry that raft has announced, and be newer than the current checkpoint.
         if state.applied() != snapshot_id || snapshot_id.index <= self.durable_index {
             drop(next);
             self.generations.discard();
@@ -202,6 +209,8 @@ impl CheckpointThread {
             Err(error) => {
                 drop(next);
                 self.generations.discard();
+                // `fill` cannot tell why it was aborted. A lack of space becomes a full-disk error, so the caller
+                // retries.
                 if is_full.get()
                     && let Some(dir) = self.directory.as_deref()
                 {
@@ -222,6 +231,7 @@ impl CheckpointThread {
     /// Reports the lack of disk space, and backs off before a retry. Raft has already accepted the snapshot, so the
     /// member cannot continue without it. Returns `false` when the server stops.
     fn wait_for_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
+        // The call returns the previous value of the flag, so the error is logged once.
         if !self.shared.shortage.set_checkpoint_waits(true) {
             tracing::error!(
                 image_bytes = received_snapshot.stored_bytes(),

@@ -1,5 +1,9 @@
 //! Keeps the versions in sled while they fit, and moves them with a rewrite: see [`SledLimit`].
 //!
+//! A checkpoint's *layout* says where its versions are: in sled, or in the append-only version file. A checkpoint
+//! with the sled layout has *overflowed* if its newer versions go to the version file. *Counted bytes* are the size
+//! that is charged against the sled limit: the payload, plus a fixed amount for each version.
+//!
 //! A store that has shrunk returns to sled with its first rewrite. But a store that exceeds the limit only between
 //! its compactions would then move twice for each of them. So for [`RETURN_INTERVAL`] after a return, compacted
 //! versions count too. Such a store then returns at most once in that time.
@@ -48,6 +52,8 @@ impl CheckpointThread {
             let kept_versions = self.shared.state.blocking_read().store().kept_versions();
             usage.counted_bytes = usage.counted_bytes.min(counted_bytes(kept_versions, kept_bytes));
         }
+        // sled is chosen only if the current checkpoint's usage allows it (a return needs less than half of the
+        // limit), and if the records to be written fit too.
         match limit.layout_after(usage) {
             Layout::Sled => limit.layout_for(kept_bytes),
             Layout::File => Layout::File,
@@ -111,6 +117,7 @@ impl CheckpointThread {
         match records::write(storage, &delta, self.durable_revision) {
             Err(error) if error.is_damage() => self.replace_damaged(&error),
             Err(error) if !error.is_full() => Err(error),
+            // A full disk is ignored, because the next start replays these changes from the log.
             _ => Ok(()),
         }
     }

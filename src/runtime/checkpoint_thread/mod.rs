@@ -11,6 +11,10 @@
 //! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
 //! ```
 //!
+//! The *store* (`storage`) is the open checkpoint. A *record* is one stored version of a key. The *head* holds the
+//! checkpoint's applied index and revision. The *version file* is an append-only file that takes the versions when
+//! they *overflow* the size limit for sled. `shortage` tells other threads about disk space and unwritten changes.
+//!
 //! When a delta would leave too much compacted data in the checkpoint, the whole state, including the delta, is
 //! written to a new checkpoint, and the old one is deleted: see `rewrite`.
 //!
@@ -135,6 +139,8 @@ impl CheckpointThread {
         }
     }
 
+    /// The thread's main loop. Each round completes a snapshot installation if one has begun, checks some stored
+    /// versions for damage, and then runs a turn.
     fn run_until_stopped(&mut self) -> Result<(), CheckpointError> {
         let mut pending = PendingWork::default();
         self.rewrite_at_start_if_needed()?;
@@ -160,8 +166,8 @@ impl CheckpointThread {
         }
     }
 
-    /// Handles one task or a timeout. Then frees space of retired files, tries to write the pending delta, and
-    /// continues the rewrite in progress.
+    /// Handles one task or a timeout. Then frees space of retired files (the version files of earlier checkpoints),
+    /// tries to write the pending delta, and continues the rewrite in progress.
     pub(crate) fn turn(
         &mut self,
         task: Result<CheckpointTask, RecvTimeoutError>,
@@ -173,6 +179,7 @@ impl CheckpointThread {
                 pending.delta = Some(WaitingDelta { delta, reason, since: Instant::now() });
             }
             Ok(CheckpointTask::Rewrite(done)) => {
+                // A client has asked for a defragmentation, so the old file's space is freed without throttling.
                 pending.pacer.is_urgent = true;
                 self.defragment_coalesced(done, &mut pending.deferred)?;
             }
@@ -251,6 +258,7 @@ impl CheckpointThread {
             // Report a shortage once, and not if the delta only waits for the rewrite of an unusable store.
             let waits_for_rewrite =
                 self.storage.is_none() && !self.reopen && self.rewrite.is_some();
+            // `set_checkpoint_waits` returns the previous value of the flag.
             if !waits_for_rewrite && !self.shared.shortage.set_checkpoint_waits(true) {
                 tracing::error!(
                     needed_bytes = self.needed_bytes(delta_bytes),
@@ -264,12 +272,14 @@ impl CheckpointThread {
             tracing::info!("the checkpoint has enough disk space again");
         }
         self.shared.shortage.set_delta_bytes(0);
+        // The apply thread may now take the next delta.
         self.busy.store(false, Ordering::Release);
         if !is_superseded {
             self.report_durable(delta, *reason, since.elapsed())?;
         }
-        // A delta that a rewrite has superseded is durable too. Only a delta from before an installed
-        // snapshot is below `large_log_index`, and the log does not have its entries any more.
+        // Every reason other than `Dirty` makes the delta a snapshot. A delta that a rewrite has superseded is
+        // durable too. Only a delta from before an installed snapshot is below `large_log_index`, and the log does
+        // not have its entries any more.
         let log_id = LogId { index: delta.head.applied_index, term: delta.head.applied_term };
         if *reason != CheckpointReason::Dirty && log_id.index >= self.large_log_index {
             self.truncate_log(log_id, *reason);
@@ -289,6 +299,7 @@ impl CheckpointThread {
             return Ok(true);
         }
         let has_space_for = |bytes| self.has_free_space(self.needed_bytes(bytes));
+        // The compressed size is expensive to compute, so it is used only if the uncompressed size does not fit.
         let fits = has_space_for(delta_bytes)
             || has_space_for(records::new_stored_bytes(delta, self.durable_revision));
         if fits && self.try_reopen_storage()? {
@@ -309,13 +320,15 @@ impl CheckpointThread {
         let overflows = self.overflows_with(delta);
         let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
         if overflows {
+            // sled has reached its limit, so this delta and later ones go to the version file.
             storage.overflow();
         }
         let began = Instant::now();
         match records::write(storage, delta, self.durable_revision) {
             Ok(written) => {
                 if !written.is_empty() {
-                    // If the apply thread has ended, the locations are not needed.
+                    // With their locations on disk, the apply thread can evict these values from memory. If it has
+                    // ended, the locations are not needed.
                     let _ = self.apply.send(ApplyTask::Written(written));
                 }
                 // Rewrites are not measured: they take longer by design and would look like a
@@ -325,6 +338,7 @@ impl CheckpointThread {
                 self.durable_index = delta.head.applied_index;
                 self.durable_revision = delta.head.revision;
                 if let Some(rewrite) = &mut self.rewrite {
+                    // The rewrite must copy this delta too, and enlarges its next step accordingly.
                     rewrite.grown_bytes += delta_bytes;
                 }
                 self.reclaim_if_disk_is_low(delta.dirty.removed)?;
@@ -360,6 +374,7 @@ impl CheckpointThread {
             "the checkpoint's disk is full; free space on the disk of --data-dir"
         );
         if let Some(mut storage) = self.storage.take() {
+            // The state still reads values from the version file, so its handle is kept for the reopened store.
             self.closed_file = storage.kv_file();
             self.reopen = storage.may_be_reopened();
         }
@@ -371,6 +386,7 @@ impl CheckpointThread {
         if self.storage.is_none() && self.reopen {
             match self.generations.reopen() {
                 Ok(mut storage) => {
+                    // The store takes over the handle through which the state still reads the version file.
                     storage.keep_kv_file(self.closed_file.take());
                     self.storage = Some(storage);
                 }
@@ -380,6 +396,7 @@ impl CheckpointThread {
                         "cannot reopen the checkpoint after its disk was full; free space on the \
                          disk of --data-dir"
                     );
+                    // Only a full disk is worth a retry. After any other error, a rewrite must replace the store.
                     self.reopen = error.is_full();
                 }
             }
@@ -408,6 +425,7 @@ impl CheckpointThread {
                 .published
                 .set_checkpoint_bytes(storage.size_uncompressed()?, storage.size_compressed()?);
         }
+        // Every reason other than `Dirty` makes the delta a snapshot.
         if reason != CheckpointReason::Dirty {
             self.shared.metrics.debugging_snap_save_total_duration_seconds.observe(took);
             tracing::info!(snapshot_index = index, "saved snapshot");
@@ -419,6 +437,8 @@ impl CheckpointThread {
     /// `catch_up_entries` behind it, so that members slightly behind can still catch up from the
     /// log.
     fn truncate_log(&mut self, snapshot: LogId, reason: CheckpointReason) {
+        // A snapshot that the log's size has triggered truncates at least up to the previous such snapshot, even if
+        // fewer than `catch_up_entries` remain. For other snapshots, 0 sets no such minimum.
         let previous_large_log_index = match reason {
             CheckpointReason::LargeLog => {
                 std::mem::replace(&mut self.large_log_index, snapshot.index)

@@ -51,6 +51,7 @@ impl CheckpointThread {
     fn replace_unusable(&mut self) -> Result<(), StorageError> {
         // Without disk space, the pending delta retries the rewrite.
         self.rewrite_now_or_begin()?;
+        // The unusable store is still open if the rewrite continues in the background, or had no space.
         let is_unusable = self.storage.as_ref().is_some_and(|storage| !storage.is_usable());
         if is_unusable && let Some(storage) = self.storage.take() {
             self.closed_file = storage.kv_file();
@@ -73,6 +74,7 @@ impl CheckpointThread {
             "a part of the checkpoint cannot be read. The member rewrites the checkpoint if that part \
              has only compacted versions, and stops otherwise. Check the disk"
         );
+        // The condition holds if a rewrite has neither completed nor begun.
         if !self.rewrite_now_or_begin()? && self.rewrite.is_none() {
             // There is no space for a rewrite. Read all live versions instead, to find out whether the damage
             // affects one.

@@ -94,13 +94,16 @@ impl CheckpointThread {
         self.retired.extend(old.and_then(|old| old.kv_file()).or(self.closed_file.take()));
     }
 
-    /// Tells the apply thread where the versions are in the new checkpoint.
+    /// Tells the apply thread where the versions are in the new checkpoint, so that the state stops referring to the
+    /// retired file.
     pub(super) fn send_new_locations(&self) -> Result<(), StorageError> {
         let Some(storage) = self.storage.as_deref() else { return Ok(()) };
         if self.retired.is_empty() && storage.kv_file().is_none() {
             // All versions were in memory, and stay there.
             return Ok(());
         }
+        // This counts the batches that the apply thread has yet to handle. Each batch holds a `Waiting` guard, which
+        // decrements the count when it is dropped.
         let waiting = Arc::new(AtomicUsize::new(0));
         let mut versions = Vec::new();
         let mut is_first = true;
@@ -143,6 +146,7 @@ impl CheckpointThread {
     /// free more.
     pub(super) fn free_retired(&mut self, pacer: &mut ReclaimPacer) -> bool {
         if self.retired.is_empty() {
+            // A defragmentation stays urgent during its rewrite, which has yet to retire the old file.
             if self.rewrite.is_none() {
                 pacer.is_urgent = false;
             }
@@ -161,6 +165,7 @@ impl CheckpointThread {
                 .has_free_space(self.needed_bytes(self.shared.published.size_bytes() + held_bytes));
         let count_before = self.retired.len();
         self.retired.retain(|file| {
+            // Any reference besides this list's means that the file may still be read.
             if Arc::strong_count(file) > 1 {
                 return true;
             }

@@ -6,6 +6,10 @@
 //!
 //! In the version file, versions below the compact revision are sorted by key, in runs of [`RUN_BYTES`]. A rewrite
 //! yields the processor often and pauses ([`Throttle`]), to keep the latency of requests low.
+//!
+//! A *record* is one stored version of a key, and `kept_bytes` is the size of the records that compaction keeps. The
+//! *callers* of a rewrite are the clients that wait for it as a defragmentation. `generations` manages the
+//! checkpoints on disk: `switch` makes the new one current, and `discard` deletes all but the current one.
 
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -58,7 +62,9 @@ pub(crate) struct Rewrite {
 impl CheckpointThread {
     /// Rewrites the checkpoint if the disk is short of space and most of the checkpoint is
     /// compacted data, also if the checkpoint is too small for a rewrite otherwise.
+    /// `removed` is the number of versions that compaction has removed in the delta that was just written.
     pub(super) fn reclaim_if_disk_is_low(&mut self, removed: usize) -> Result<(), StorageError> {
+        // The flag outlasts this delta, until a rewrite completes or the disk has enough space.
         self.has_compacted |= removed > 0;
         if !self.has_compacted || self.rewrite.is_some() {
             return Ok(());
@@ -94,6 +100,8 @@ impl CheckpointThread {
     /// nothing without disk space. Returns whether the rewrite is complete.
     pub(super) fn rewrite_now_or_begin(&mut self) -> Result<bool, StorageError> {
         let kept_bytes = records::kept_bytes(&self.shared.state, KEPT_STEPS_MAX);
+        // The limit for "small" is the usual minimum size for a rewrite. `None` leaves out its reduction on small
+        // disks.
         if kept_bytes > space::rewrite_floor_bytes(None) {
             return self.begin_rewrite().map(|_| false);
         }
@@ -108,12 +116,14 @@ impl CheckpointThread {
         }
         let begun = self.begin_rewrite()?;
         let Some(rewrite) = &mut self.rewrite else {
+            // The rewrite was rejected for lack of disk space, and `begun` holds that error.
             self.respond(callers, Duration::ZERO, &begun);
             return Ok(());
         };
         rewrite.callers.retain(|caller| !caller.is_closed());
         rewrite.callers.extend(callers);
         self.shared.metrics.disk_defrag_inflight.set(1);
+        // The rewrite has already begun, so this call only completes it if the checkpoint is small.
         self.rewrite_now_or_begin().map(drop)
     }
 
@@ -144,7 +154,8 @@ impl CheckpointThread {
         }
     }
 
-    /// Begins a rewrite, unless one is in progress.
+    /// Begins a rewrite, unless one is in progress: creates an empty checkpoint, and pins the current state for later
+    /// steps to copy. The inner error means too little disk space, and the outer one is fatal.
     pub(super) fn begin_rewrite(&mut self) -> RewriteResult {
         if self.rewrite.is_some() {
             return Ok(Ok(()));
@@ -188,6 +199,7 @@ impl CheckpointThread {
                 self.rewrite = Some(rewrite);
                 return Ok(None);
             }
+            // The new checkpoint is complete, and is already the current one on disk.
             Ok(true) => {
                 drop(rewrite.records);
                 self.note_next_layout(rewrite.next.usage().layout);
@@ -222,13 +234,15 @@ impl CheckpointThread {
     /// Cleans up after a failed rewrite. A full disk only rejects the rewrite; other errors are fatal.
     fn abort_rewrite(&mut self, error: StorageError, needed_bytes: u64) -> RewriteResult {
         if !error.is_full() {
-            // A repair would keep the incomplete checkpoint as a damaged one.
+            // An unreadable version can lead to a repair with a peer's state. The incomplete checkpoint is deleted
+            // first, because the repair would keep it as a damaged one.
             if matches!(error, StorageError::Read(_)) {
                 self.generations.discard();
             }
             return Err(error);
         }
         self.generations.discard();
+        // The next attempt uses the other order (by key or by revision), in which the values may compress better.
         self.sorts_by_key = !self.sorts_by_key;
         tracing::warn!(
             %error,
@@ -261,8 +275,8 @@ impl CheckpointThread {
         let is_due = |kept_bytes| {
             space::is_rewrite_due(on_disk_bytes, kept_bytes, self.overhead_bytes, floor_bytes)
         };
-        // Count the needed data only if the result can matter, and limit the time spent for each
-        // delta.
+        // Counting the kept bytes takes a scan. If no rewrite is due even with nothing kept, the scan is skipped.
+        // Otherwise `KEPT_STEPS_MAX` limits its time.
         if !is_due(0) {
             return Ok(false);
         }
@@ -298,6 +312,8 @@ impl CheckpointThread {
             let dir = self.directory.clone().unwrap_or_default();
             return Err(StorageError::io(&dir, "rewrite it", io::ErrorKind::StorageFull.into()));
         }
+        // `grown_bytes` is the size of the deltas since the last step. If they take the new checkpoint over the sled
+        // limit, its further versions go to the version file.
         if self.current_sled_limit().is_exceeded(next.usage(), *grown_bytes) {
             next.overflow();
         }
@@ -305,6 +321,8 @@ impl CheckpointThread {
         let step_bytes =
             space::rewrite_floor_bytes(None) / STEP_DIVISOR + 2 * std::mem::take(grown_bytes);
         let end_bytes = *written_bytes + step_bytes;
+        // While few changes wait and the disks have space, the rewrite slows down to delay requests less: it yields
+        // the processor, and syncs in small parts unless a client waits for it.
         let has_time = self.shared.shortage.has_time_to_spare();
         records.yields = has_time;
         next.sync_often(has_time && callers.is_empty());
@@ -343,6 +361,7 @@ impl CheckpointThread {
                 // The log may be truncated up to the old checkpoint, so the new one must reach as far.
                 is_complete = metadata.head.applied_index >= self.durable_index;
                 if !is_complete {
+                    // This extends `records` to the current state, and returns the metadata of that state.
                     *metadata = records.catch_up();
                 }
             }
@@ -350,6 +369,7 @@ impl CheckpointThread {
         });
         records::append(next.as_mut(), &mut step)?;
         next.sync_often(false);
+        // The iterator cannot return a read error, so it stores the error instead.
         if let Some(error) = records.error.take() {
             return Err(error.into());
         }
@@ -359,6 +379,8 @@ impl CheckpointThread {
     /// Writes the metadata to the new checkpoint, and durably makes that checkpoint the current one.
     fn commit_rewrite(&mut self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
         let Rewrite { next, metadata, written_bytes, .. } = rewrite;
+        // The state may include entries that the log has not synced. If a crash loses them, this flag makes recovery
+        // treat the checkpoint as an installed snapshot.
         self.set_installed_if_ahead_of_log(metadata);
         records::fill(next.as_mut(), metadata)?;
         let size_bytes = next.size_uncompressed()?;
@@ -366,6 +388,7 @@ impl CheckpointThread {
         // Nothing may fail after this: the caller would go on with the old checkpoint.
         self.generations.switch()?;
         self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
+        // Another rewrite would not free the space beyond the records, so `is_worth_rewriting` counts it as needed.
         self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
         self.durable_index = metadata.head.applied_index;
         self.durable_revision = metadata.head.revision;
@@ -397,6 +420,7 @@ impl Throttle {
     }
 
     /// Counts written bytes. After every [`PACE_BYTES`], sleeps for as long as writing them took.
+    /// `yielded` is the total time for which the rewrite has yielded the processor so far.
     fn add_and_pause(&mut self, bytes: usize, yielded: Duration, skips_pause: impl Fn() -> bool) {
         self.bytes += bytes;
         if self.bytes >= PACE_BYTES {

@@ -112,6 +112,7 @@ impl FileWatch {
         let _ = self.raft.send(RaftInput::Stop);
         tracing::error!(%loss, "a file of this member is lost; refusing requests and stopping");
         // After this, the state has every write that this member has acknowledged.
+        // The call returns when `running` is disconnected, after the raft, log and apply threads have ended.
         let _ = running.recv();
         let saved = if self.is_disposable {
             "The data was not saved, because --unsafe-no-fsync is set".to_owned()

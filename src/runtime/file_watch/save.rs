@@ -38,6 +38,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> St
                 lost: start the member again"
             .to_owned();
     }
+    // This is the advice to remove the member from its cluster and add it again.
     let re_add = re_add(shared.identity.member_id);
     match save_anywhere(files, shared) {
         Ok(path) => format!(

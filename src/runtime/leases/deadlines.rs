@@ -59,6 +59,7 @@ impl TermDeadlines {
         let is_leading = self.published.leading_term() == Some(term);
         let deadlines = MutexGuard::try_map(self.latest.lock(), |latest| {
             let (own_term, deadlines) = latest.as_mut()?;
+            // Tests plant this bug to check that the simulator finds it.
             #[cfg(test)]
             if super::PLANTED.get() == Some(super::Bug::StaleDeadlines) {
                 return Some(deadlines);

@@ -6,9 +6,14 @@
 //! applied proposal ends the lease. Before proposing, the leader confirms that it still leads: it may have been
 //! suspended for minutes without noticing (etcd #15247).
 //!
-//! The remaining TTL of leases that are not renewed is committed periodically, and before the leader stops
-//! gracefully. As in etcd, this is called a *lease checkpoint*. So leases expire even if no leader lasts as long as
-//! their TTL.
+//! The *remaining TTL* of a lease is the time until its deadline. For leases that are not renewed, the leader commits
+//! it periodically, and before it stops gracefully. So leases expire even if no leader lasts as long as their TTL. As
+//! in etcd, a remaining TTL in the log is a *lease checkpoint*, which is unrelated to the checkpoint on disk. The
+//! command `LeaseRemainders` carries a batch of them. A checkpoint is *active* from the moment that the leader
+//! decides to commit it, until a keepalive *resets* it by committing a checkpoint of 0, which means the full TTL.
+//!
+//! A new leader *takes over* by giving each existing lease a deadline. A *read barrier* is a ReadIndex request,
+//! followed by a wait until this member has applied that index.
 
 mod deadlines;
 mod unconfirmed;
@@ -99,9 +104,13 @@ impl LeaseClock {
         runtime
     }
 
-    /// The time since this clock was created. Deadlines are measured on this scale.
+    /// The time since this clock was created, plus the time that tests have skipped with `advance`. Deadlines are
+    /// measured on this scale.
     pub(super) fn now(&self) -> Duration {
         let advanced = Duration::from_micros(self.advanced_micros.load(Ordering::Relaxed));
+        // tokio's `elapsed` reads the clock of the runtime that the thread has entered, and a test may have paused
+        // that clock. The guard `_clock` enters the member's runtime, so that the apply thread reads the same time as
+        // the tasks.
         let runtime = self.runtime.get().and_then(Weak::upgrade);
         let _clock = runtime.as_deref().map(Handle::enter);
         self.began.elapsed().saturating_add(advanced)
@@ -135,6 +144,7 @@ impl LeaseClock {
             match *change {
                 LeaseChange::Granted(id) => {
                     if let Some(lease) = lessor.get(id) {
+                        // A new lease gets no extra time, because no earlier leader can have renewed it.
                         deadlines.expiry.schedule(lease, now, Duration::ZERO);
                     }
                 }
@@ -156,10 +166,15 @@ impl LeaseClock {
         deadlines.expiry.remaining(id, self.now())
     }
 
-    /// Gives every lease a deadline when this member becomes leader in `term`. For `extend` see
-    /// [`Expiry::schedule`].
+    /// Gives every lease a deadline when this member becomes leader in `term`, and then wakes the keepalives that
+    /// wait for that.
+    ///
+    /// A lease with a checkpoint gets the remaining TTL of that checkpoint. Any other lease gets its full TTL plus
+    /// `extend`, an election timeout, which covers keepalives that the previous leader may still acknowledge.
     pub(super) async fn take_over(&self, term: u64, state: &StateLock, extend: Duration) {
         self.deadlines.begin(term, Expiry::new(CHECKPOINT_INTERVAL));
+        // The leases are scheduled in batches, in ID order, so that the locks are held briefly. `after` is the last
+        // ID so far. The apply thread schedules leases that are granted meanwhile, and `schedule` skips those.
         let mut after = None;
         // Returns `true` when all leases are scheduled, or leadership is lost.
         let mut schedule_batch = |state: &StateMachine| {
@@ -171,6 +186,7 @@ impl LeaseClock {
                 after = Some(lease.id());
                 scheduled += 1;
             }
+            // A batch that is not full has reached the last lease.
             deadlines.is_complete = scheduled < SCHEDULED_PER_STEP;
             deadlines.is_complete
         };
@@ -186,7 +202,7 @@ impl LeaseClock {
     }
 
     /// The fast path of [`LeaseClock::keep_alive`]: a recently confirmed leader renews an existing lease without
-    /// waiting. After `None`, the caller must fall back to `keep_alive`.
+    /// waiting. Returns the TTL in seconds. After `None`, the caller must fall back to `keep_alive`.
     pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
         // Check before renewing. Otherwise the fallback would renew the lease a second time, and distort the
         // measured interval of the client's keepalives.
@@ -216,7 +232,8 @@ impl LeaseClock {
         self.renew(id, proposer).await?.confirm(proposer).await
     }
 
-    /// The part of [`LeaseClock::keep_alive`] before the confirmation of leadership.
+    /// Renews a lease, and retries until it is renewed or known not to exist. The caller must confirm leadership
+    /// before the result goes to the client.
     pub(crate) async fn renew(&self, id: i64, proposer: &Proposer) -> Result<Unconfirmed, Error> {
         let mut subscription = None;
         let mut is_up_to_date = false;
@@ -233,9 +250,12 @@ impl LeaseClock {
                     proposer.read_barrier().await?;
                     is_up_to_date = true;
                 }
+                // The lease has an active checkpoint, which must be reset before the renewal can succeed.
                 Some((term, Renewal::CommitFirst { token })) => {
                     self.reset_remaining_ttl(term, id, token, proposer).await?;
                 }
+                // The keepalive waits for the revocation of the expired lease, or (`None`) for the end of the
+                // takeover. The wait fails if this member does not lead.
                 Some((_, Renewal::Expired)) | None => match &mut subscription {
                     // Subscribe lazily, because most keepalives never wait. Retry once after subscribing, so that
                     // no change is missed.
@@ -259,6 +279,7 @@ impl LeaseClock {
 
     /// Commits a checkpoint that resets a lease to its full TTL. An earlier checkpoint, committed or in flight,
     /// gives the lease less time, and a later leader must not use that value after a keepalive is acknowledged.
+    /// `token` identifies that earlier checkpoint, so that a newer one stays active.
     async fn reset_remaining_ttl(
         &self,
         term: u64,
@@ -308,7 +329,8 @@ impl LeaseClock {
         deadlines.expiry.expired(self.now(), max)
     }
 
-    /// Keeps only the leases that are still expired; none if this member no longer leads in `term`.
+    /// Keeps only the leases that are still expired; none if this member no longer leads in `term`. Since `ids` was
+    /// collected, a client may have revoked a lease and granted a new one with the same ID.
     pub(super) fn retain_due(&self, term: u64, ids: &mut Vec<i64>) {
         let Some(deadlines) = self.deadlines.of_term(term) else {
             ids.clear();
@@ -320,6 +342,7 @@ impl LeaseClock {
 
     /// Commits one batch of the lease checkpoints that are due. Returns whether any were due.
     pub(super) async fn commit_due_checkpoints(&self, term: u64, proposer: &Proposer) -> bool {
+        // The lock is held during the proposal, so that a keepalive's reset follows these checkpoints in the log.
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let due = match self.deadlines.of_term(term) {
             Some(mut deadlines) => {
@@ -341,6 +364,7 @@ impl LeaseClock {
 
     /// Checkpoints all leases that are not being renewed, in batches, while this member leads.
     async fn commit_final_checkpoints(&self, proposer: &Proposer) -> Result<(), Error> {
+        // The lock is held during the proposals, so that a keepalive's reset follows these checkpoints in the log.
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let Some(term) = self.published.leading_term() else { return Ok(()) };
         let mut after = None;
@@ -357,15 +381,17 @@ impl LeaseClock {
         }
     }
 
-    /// Commits pairs of lease ID and remaining TTL in seconds, as measured by the leader of `term`.
+    /// Commits lease checkpoints in one log entry. `remaining_ttls` has pairs of lease ID and seconds, as measured by
+    /// the leader of `term`. Does nothing if this member no longer leads in that term.
     async fn commit_checkpoints(
         &self,
         term: u64,
         remaining_ttls: Vec<(i64, i64)>,
         proposer: &Proposer,
     ) -> Result<(), Error> {
-        // Through another member, a client may have revoked a lease and granted a new one with the same ID.
-        // The new lease must not get the remaining time of the old one.
+        // Through another member, a client may have revoked a lease and granted a new one with the same ID. The new
+        // lease must not get the remaining TTL of the old one. After the read barrier, this member has applied that
+        // grant. The new lease has no active checkpoint, so the filter below drops its ID.
         proposer.read_barrier().await?;
         let checkpoints: Vec<LeaseCheckpoint> = match self.deadlines.of_term(term) {
             Some(deadlines) => remaining_ttls
@@ -376,6 +402,8 @@ impl LeaseClock {
             None => return Ok(()),
         };
         if !checkpoints.is_empty() {
+            // The state machine ignores this command if its entry has another term than `term`, because a later
+            // leader may have renewed the leases.
             proposer
                 .propose(Request::LeaseRemainders(LeaseRemainders { term, checkpoints }))
                 .await?;
@@ -402,7 +430,8 @@ impl LeaseClock {
         Subscription { changed: self.changed.subscribe(), deadline }
     }
 
-    /// Waits for a change after the subscription, while this member leads.
+    /// Waits until a lease is revoked or a takeover ends, unless that has happened since the subscription or its last
+    /// wait. Fails if this member does not lead, if it stops, or at the subscription's deadline.
     async fn wait_for_change(&self, subscription: &mut Subscription) -> Result<(), Error> {
         let mut role = self.published.role.subscribe();
         let mut stopped = self.published.stopped.subscribe();

@@ -35,12 +35,14 @@ impl Unconfirmed {
     /// # Errors
     /// The errors of [`Proposer::confirm_leadership`].
     pub(crate) async fn confirm(self, proposer: &Proposer) -> Result<i64, Error> {
+        // A test cluster can turn off the confirmation of renewals. A missing lease is always confirmed.
         if !proposer.policies.confirm_lease_renewals
             && let Some(ttl_secs) = self.ttl_secs
         {
             return Ok(ttl_secs);
         }
         let term = self.term;
+        // Tests plant these bugs to check that the simulator finds them.
         #[cfg(test)]
         let term = match super::PLANTED.get() {
             Some(super::Bug::NoConfirmation) => return Ok(self.ttl_secs.unwrap_or(0)),

@@ -40,7 +40,7 @@ impl EarlyProgress {
     }
 
     /// Notifies the streams of a new revision, and drops streams whose window has ended or that have no watch
-    /// cache. The events up to the position of `watchers` must have been sent.
+    /// cache. The position of `watchers` is their latest revision, and the events up to it must have been sent.
     pub(super) fn send(&mut self, watchers: &Watchers<impl Outbox>) {
         self.0.retain(|stream, request| {
             if request.received_at.elapsed() >= WINDOW || request.sent == NOTIFICATIONS_MAX {
@@ -51,6 +51,7 @@ impl EarlyProgress {
             }
             request.revision = watchers.position();
             request.sent += 1;
+            // The call returns whether the stream has a watcher that looks like a watch cache.
             watchers.notify_caches(*stream)
         });
     }

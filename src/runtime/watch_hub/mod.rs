@@ -25,6 +25,10 @@
 //! turn. Turns that read the history or the disk, or deliver a large write, run on a thread that may
 //! block.
 //!
+//! The *history* is the store's past changes. The *position* of the watchers is the revision up to which the hub has
+//! delivered changes. A watcher is *live* if it gets changes as they are delivered, and *behind* if it must read them
+//! from the history. A stream's *gate* counts its queued responses for flow control.
+//!
 //! A slow client delays no other client. It loses no event, unless a compaction removes events that it has yet to
 //! read: then its watch is cancelled, as in etcd.
 //!
@@ -201,6 +205,7 @@ impl Feed {
     /// Never blocks and never fails. If the queue is full the message is dropped, and the hub reads
     /// the changes from the history.
     pub(crate) fn publish(&self, previous: i64, revision: i64, changes: Arc<[Change]>) {
+        // Without streams, only the revision is recorded, and the hub is not woken.
         if !self.shared.has_streams.load(Ordering::SeqCst) {
             // This side sets `latest` and then reads `has_streams`. The hub sets `has_streams` and then reads
             // `latest`. So if a stream opens meanwhile, at least one of them sees the other's change.
@@ -391,7 +396,8 @@ struct Gate {
 }
 
 impl Gate {
-    /// Whether the queue is below `1 / divisor` of its count and size limits, and below `unread_max`.
+    /// Whether the queue is below `1 / divisor` of its count and size limits, and fewer than `unread_max` revisions
+    /// were queued since the reader last took a response.
     fn is_below(&self, divisor: usize) -> bool {
         let Limits { responses, bytes } = self.shared.limits;
         self.responses.load(Ordering::SeqCst) < responses.div_ceil(divisor)
@@ -406,13 +412,15 @@ impl Gate {
 
     /// Tells the hub to handle the stream: its requests, and its free queue space.
     fn notify_hub(&self) {
+        // `attention` stays set until the hub serves the stream, so at most one such message is queued.
         if !self.attention.swap(true, Ordering::SeqCst) {
             let _ = self.control.send(Control::Serve(self.stream));
             self.shared.wake.notify_one();
         }
     }
 
-    /// Updates the counts after the reader took a response.
+    /// Updates the counts after the reader took a response, and returns that response. Wakes the hub if it waits for
+    /// space and the queue is now half empty.
     fn on_dequeued(&self, queued: Queued) -> WatchResponse {
         let events = queued.response.events.len();
         self.shared.stats.pending_events.fetch_sub(events, Ordering::Relaxed);
@@ -440,6 +448,7 @@ struct StreamOutbox {
 }
 
 impl Outbox for StreamOutbox {
+    /// Whether the queue is below its limits. After `false`, the reader wakes the hub when the queue is half empty.
     fn has_room(&self) -> bool {
         if self.gate.is_below(1) {
             return true;
@@ -449,6 +458,8 @@ impl Outbox for StreamOutbox {
         self.gate.is_half_empty()
     }
 
+    /// Queues a response, and counts it against the stream's limits without enforcing them. The caller sets only the
+    /// revision in the header, and this function adds the cluster, member and term.
     fn push(&self, mut response: WatchResponse) {
         let revision = response.header.map_or(0, |header| header.revision);
         response.header = Some((self.header)(revision));
@@ -459,12 +470,14 @@ impl Outbox for StreamOutbox {
         gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
         gate.responses.fetch_add(1, Ordering::SeqCst);
         gate.bytes.fetch_add(bytes, Ordering::SeqCst);
-        // Counted before it is sent, so that the read of this response resets the count.
+        // `unread` counts the revisions queued since the reader last took a response. It is incremented before the
+        // send, so that the read of this response resets it.
         if gate.revision.swap(revision, Ordering::Relaxed) != revision {
             gate.unread.fetch_add(1, Ordering::SeqCst);
         }
         if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
-            // The reader is gone, and the message that closes the stream is on its way to the hub.
+            // The reader is gone, so the counts are undone. The message that closes the stream is on its way to the
+            // hub.
             gate.on_dequeued(unsent.0);
         }
     }
@@ -532,10 +545,13 @@ impl<H: History> History for PageCacheOnly<'_, H> {
         self.history.compact_revision()
     }
 
+    /// Returns an empty page, because this type is only used to load values.
     fn changes(&self, from: i64, _: usize, _: usize) -> Result<Page, Compacted> {
         Ok(Page { changes: Vec::new(), through: from - 1 })
     }
 
+    /// Loads the values if they are few, small and in the page cache. Otherwise returns `false` and sets
+    /// `has_missed`, so that the hub retries on a thread that may block.
     fn load(&self, mut on_disk: Vec<&mut Kv>) -> bool {
         let bytes = on_disk.iter().map(|kv| kv.len()).sum();
         let is_loaded =
@@ -555,6 +571,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         Self::with_limits(history, header, config, Limits::default())
     }
 
+    /// Like `new`, but with the given limits for each stream's response queue.
     fn with_limits(
         history: H,
         header: HeaderSource,
@@ -587,6 +604,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Runs until the hub is closed or the [`Feed`] is dropped, then ends all streams.
     pub(crate) async fn run(self) {
         self.run_with(|hub| async {
+            // `without_hook` treats a violated invariant on that thread as caught, because its panic is resumed
+            // below.
             match task::spawn_blocking(|| crate::invariant::without_hook(|| hub.blocking_turns()))
                 .await
             {
@@ -611,6 +630,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
         F: Future<Output = Option<(Self, bool)>>,
     {
         while !self.shared.closed.load(Ordering::SeqCst) {
+            // This turn runs on the async runtime, so it must not block (`false`). It sets `needs_blocking_turn` if
+            // it leaves work that may block.
             let mut more = self.turn(false);
             if self.needs_blocking_turn {
                 let Some(done) = blocking_turns(self).await else { return };
@@ -636,20 +657,23 @@ impl<H: History + Send + 'static> WatchHub<H> {
     fn blocking_turns(mut self) -> (Self, bool) {
         loop {
             let more = self.turn(true);
+            // `has_turns` is true while streams with watchers that are behind wait for a read of the history.
             if !more || !self.watchers.has_turns() || self.shared.closed.load(Ordering::SeqCst) {
                 return (self, more);
             }
         }
     }
 
-    /// Does a limited amount of the waiting work. Returns whether there may be more.
+    /// Does a limited amount of the waiting work. Returns whether there may be more. Without `may_block`, work that
+    /// could block is left undone, and `needs_blocking_turn` is set.
     fn turn(&mut self, may_block: bool) -> bool {
         self.needs_blocking_turn = false;
         let mut more = self.handle_control_messages();
         more |= self.drain_feed(may_block);
         if may_block {
-            // A watcher that a read did not advance waits for the next wake-up, because the history is
-            // not available yet.
+            // `catch_up` reads the history once for watchers that are behind, and `has_turns` says whether more
+            // streams wait for such a read. A watcher that a read did not advance waits for the next wake-up, because
+            // the history is not available yet.
             more |= self.watchers.catch_up(&self.history) && self.watchers.has_turns();
         } else {
             self.needs_blocking_turn |= self.watchers.has_turns();
@@ -708,6 +732,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         // Clear this first, so that later requests notify the hub again.
         stream.outbox.gate.attention.store(false, Ordering::SeqCst);
+        // The queue may have space again, so the stream's watchers that are behind can resume catching up.
         self.watchers.room(id);
         for _ in 0..TURN_REQUESTS {
             if !stream.outbox.has_room() {
@@ -716,7 +741,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
             let Ok(request) = stream.requests.try_recv() else { return };
             match request.request_union {
                 Some(RequestUnion::CreateRequest(create)) => {
-                    // As in etcd, an invalid revision is reported first.
+                    // A negative start revision skips the permission check, so that `create` reports the invalid
+                    // revision first, as in etcd.
                     if create.start_revision >= 0
                         && let Some(check) = &stream.check
                         && let Err(reason) = check(&create)
@@ -738,6 +764,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 }
                 Some(RequestUnion::ProgressRequest(_)) => {
                     self.watchers.progress(id, self.history.revision());
+                    // For a short time, Kubernetes watch caches on this stream are also notified of new revisions.
                     self.early_progress.on_request(id, self.history.revision());
                 }
                 // A request type from a later protocol version.
@@ -755,6 +782,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let latest = self.shared.latest.load(Ordering::SeqCst);
         let mut batch = Vec::new();
         let (mut changes, mut bytes) = (0, 0);
+        // `through` is the last revision that is delivered or in `batch`.
         let mut through = self.watchers.position();
         let drained = loop {
             if changes >= TURN_CHANGES || bytes >= TURN_BYTES {
@@ -763,7 +791,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
             let next = self.postponed.take().or_else(|| self.feed.try_recv().ok());
             let Some(message) = next else { break true };
             // A message after a gap is not usable: the hub reads its changes from the history,
-            // together with the missing ones.
+            // together with the missing ones. A message that was already delivered is skipped too.
             if message.previous > through || message.revision <= through {
                 continue;
             }
@@ -789,6 +817,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         if !has_gap {
             return false;
         }
+        // The feed lacks some revisions. `advance` delivers one page of them from the history, which may block.
         self.needs_blocking_turn = true;
         may_block && self.watchers.advance(&self.history)
     }
@@ -806,6 +835,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
             return Some(Arc::clone(changes));
         }
         let mut changes = changes.to_vec();
+        // The first attempt reads only the page cache, so it cannot block.
         let cached = PageCacheOnly { history: &self.history, has_missed: Cell::new(false) };
         self.watchers.load_for_live(&mut changes, &cached);
         if cached.has_missed.get() {
@@ -824,7 +854,9 @@ impl<H: History + Send + 'static> WatchHub<H> {
             && at <= now
         {
             self.progress_timers.pop_first();
+            // A closed stream leaves its timer behind.
             let Some(stream) = self.streams.get_mut(&id) else { continue };
+            // `tick` notifies the idle watchers, and returns whether any watcher still has `progress_notify`.
             stream.has_progress_timer = self.watchers.tick(id);
             if stream.has_progress_timer {
                 self.progress_timers.insert((now + interval(&self.config, &mut self.random), id));

@@ -33,6 +33,8 @@ impl ApplyThread {
         }
         let revision = new.store().revision();
         let old = std::mem::replace(&mut *state, new);
+        // Readers at a revision that the new state has compacted must fail. The lines after this one reset the data
+        // that is derived from the state, before the lock is released.
         self.shared.pins.lose_below(state.store().compact_revision());
         self.checkpointer.on_snapshot_installed(&state);
         self.resident.clear();

@@ -90,6 +90,7 @@ impl Files {
 
     /// Returns all losses, directories first. A concurrent change by the member itself can cause a false positive.
     /// `is_disk_full` relaxes the checks, because the member may then close and reopen the checkpoint.
+    /// `revision` returns the store's current revision, which tells whether the member may have written new versions.
     pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_disk_full: bool) -> Vec<Loss> {
         let mut before = std::mem::take(&mut self.expected);
         let mut losses = Vec::new();
@@ -146,6 +147,7 @@ impl Files {
             let (file, metadata) = open(&path)?;
             expected.check_id(&metadata)?;
             let bytes = metadata.len();
+            // A crash or a failed write may have left a tail, which the member's next write trims.
             if is_first || is_disk_full {
                 *untrimmed_version_file = Some((revision(), bytes));
             }
@@ -166,8 +168,10 @@ impl Files {
         let text = fs::read(DiskGenerations::current(&self.member_dir))?;
         let text = String::from_utf8_lossy(&text);
         let number = |text: &str| text.lines().next()?.strip_prefix("ckpt-")?.parse::<u64>().ok();
+        // `None` is less than any number, so the first check accepts any checkpoint, and invalid text is never later.
         if number(&text) > number(&self.current) {
             self.current = text.into_owned();
+            // These baselines belong to the files of the old checkpoint.
             self.untrimmed_version_file = None;
             self.sled_size = (0, 0);
         } else if text != self.current {
@@ -198,6 +202,7 @@ impl From<io::Error> for Failure {
 
 /// Verifies the content of sled's file if the file has shrunk. Allocated blocks are compared too, because a write
 /// after a truncation restores only the length.
+/// `bytes` and `blocks` hold the size at the last check, and are updated unless data is lost.
 fn check_sled_size(dir: &Path, file: &Metadata, (bytes, blocks): &mut (u64, u64)) -> CheckResult {
     let has_shrunk = file.len() < *bytes || file.blocks() < *blocks;
     if has_shrunk && SledStorage::has_lost_data(dir) {
@@ -243,14 +248,18 @@ impl ExpectedFile {
             return Err(Failure::Lost(Loss::Truncated));
         }
         self.bytes_min = bytes;
+        // The probe moves only to bytes that are not all zero, because zeros could not reveal a later hole.
         if self.probe != Some(probe) && has_data(probe)? {
             self.probe = Some(probe);
         }
         Ok(())
     }
 
-    /// Checks the content of the version file, whose length is `bytes`. For `untrimmed`, see
-    /// [`Files::untrimmed_version_file`].
+    /// Checks that no other program has truncated the version file, whose length is `bytes`.
+    ///
+    /// The file normally only grows. But a crash or a full disk can leave an uncommitted tail, which the member's
+    /// next write trims. While such a tail may exist, `untrimmed` holds the store's revision and the file's length as
+    /// of the start or the full disk. `revision` returns the store's current revision.
     fn check_version_file(
         &mut self,
         file: &File,
@@ -259,9 +268,11 @@ impl ExpectedFile {
         revision: &dyn Fn() -> i64,
         is_disk_full: bool,
     ) -> CheckResult {
+        // A higher revision means that the member has new versions to write, so it may trim the tail at any time.
         let may_be_trimmed =
             is_disk_full || untrimmed.is_some_and(|(old_revision, _)| revision() > old_revision);
         if !may_be_trimmed {
+            // The strict check rejects any shrinking, and sets the next probe to the last bytes of the file.
             return self.check_content(file, bytes, bytes.saturating_sub(PROBE_BYTES));
         }
         if let Some((old_revision, old_bytes)) = *untrimmed
@@ -271,7 +282,8 @@ impl ExpectedFile {
             // The member has written to the file, so the next check is strict again.
             *untrimmed = None;
         }
-        // The tail may be gone, so only check the beginning of the file.
+        // The tail may be gone, so the file only has to keep its beginning: the required length drops to at most one
+        // byte, and the probe moves to offset 0.
         self.bytes_min = self.bytes_min.min(1);
         if self.probe.is_some() {
             self.probe = Some(0);
@@ -284,6 +296,8 @@ impl ExpectedFile {
     fn check_segment(&mut self, segment: &OpenSegment) -> CheckResult {
         // FUSE may not tell the size of a file that was removed.
         if let Ok(open) = segment.file.metadata() {
+            // The expectations come from the log itself: the file has at least the length that the log has recorded,
+            // begins with a header that is not all zero, and its path must lead to the open inode.
             self.bytes_min = self.bytes_min.max(segment.bytes);
             self.probe = Some(0);
             self.id = Some((open.dev(), open.ino()));
