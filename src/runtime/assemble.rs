@@ -2,6 +2,10 @@
 //!
 //! The server runs each part on a thread or as a task. The simulator runs the same parts turn by
 //! turn. This module starts no thread and opens no file.
+//!
+//! The recovered log is in `Start`. It begins after the entry `start.start`. Its older part, `unread`, is only on disk
+//! and is described by *spans*, which are runs of entries of one term. Its newer part, `entries`, is in memory. A
+//! *snapshot* here is a checkpoint after which the log is truncated, as with `--snapshot-count`.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -148,6 +152,7 @@ pub(crate) fn assemble(
         storage.size_uncompressed().map_err(|error| Fatal::new(error.to_string()))?;
     let stored_bytes = storage.size_compressed().map_err(|error| Fatal::new(error.to_string()))?;
     shared.published.set_checkpoint_bytes(checkpoint_bytes, stored_bytes);
+    // A large backlog of committed entries bypasses the node. The raft thread applies it in batches first.
     let replay = Replay::take_from(&mut start);
     let mut node = Node::new(start).map_err(|error| Fatal::new(error.to_string()))?;
     if !shared.policies.replace_leader_on_one_way_link {
@@ -268,6 +273,8 @@ fn read_for_followers(
         configuration.voters.len() + configuration.learners.len(),
     );
     let mut bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
+    // Spans move from `unread` to `entries`, newest first, while they end within `catch_up_entries` of the commit index
+    // and fit into the memory limit.
     log::read_tail(log, unread, entries, |span: &Span| {
         bytes += span.weight();
         span.last.index > after && bytes <= bytes_max
@@ -289,6 +296,9 @@ fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
 /// The entries at which the next snapshots may truncate the log of a starting member: the entry
 /// `catch_up_entries` before the checkpoint, `large_log`, and the checkpoint itself. The log is
 /// truncated there only after the next snapshot is durable.
+///
+/// `applied` is the checkpoint's last entry. `large_log` is the truncation point that limits the log's size in bytes,
+/// and is `None` for a small log.
 fn truncation_points(
     start: &Start,
     applied: LogId,

@@ -76,6 +76,7 @@ impl Schedule {
                 while self.samples.len() > kept.saturating_add(1) {
                     self.samples.pop_front();
                 }
+                // `compacted` is 0 until the first compaction, which waits for a whole retention period.
                 let pause =
                     if self.compacted == 0 { period } else { period.min(PERIODIC_INTERVAL_MAX) };
                 if now.saturating_sub(self.last_compacted_at) < pause || self.samples.len() <= kept
@@ -112,8 +113,10 @@ pub(crate) async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retentio
         if !role.is_leader {
             continue;
         }
+        // The command has an effect only if it is appended in this term, so a deposed leader's retry does nothing.
         let request = Request::AutoCompact(AutoCompact { term: role.term, revision });
         match proposer.propose(request).await {
+            // `Compacted` means that the history is already compacted at least this far.
             Ok(_) | Err(Error::Compacted) => {
                 tracing::info!(revision, "completed auto compaction");
                 schedule.compacted(began.elapsed(), revision);

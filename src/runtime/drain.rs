@@ -23,8 +23,10 @@ use tokio::sync::watch;
 use super::published::Published;
 use crate::error::Error;
 
-/// Sets `draining` while the member drains, and returns when the member stops. See
-/// [`Proposer::delivery_barrier`](super::proposer::Proposer::delivery_barrier).
+/// Sets `draining` while the member has had no working leader for longer than `after`. Returns when the member stops.
+///
+/// A leader works if `delivery_barrier` succeeds, which waits until this member has received all committed entries.
+/// A leader ID of 0 means that there is no leader.
 pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
     published: Arc<Published>,
     delivery_barrier: impl Fn() -> Barrier,
@@ -71,7 +73,7 @@ async fn wait_for_working_leader<Barrier: Future<Output = Result<(), Error>>>(
     }
 }
 
-/// Waits until the member drains.
+/// Waits until the member drains. Never returns if the member stops first.
 pub(crate) async fn drained(mut draining: watch::Receiver<bool>) {
     let has_stopped = draining.wait_for(|is_draining| *is_draining).await.is_err();
     if has_stopped {
@@ -107,6 +109,7 @@ impl RefusableCall {
         *self.state.lock() == CallState::Refused
     }
 
+    /// Marks an unprocessed call as proposed, so that no drain can refuse it, or as refused if the member drains now.
     /// Must be called before a command of the call is handed to raft or to the leader.
     ///
     /// # Errors

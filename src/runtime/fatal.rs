@@ -116,6 +116,7 @@ impl FatalCell {
 
     /// Stops the member after a violation in the part `who`. Returns the error for its caller.
     pub(super) fn raise_violation(&self, who: &str, violation: Violation) -> Error {
+        // With the other variant, `Elsewhere`, another thread has failed and reports the cause itself.
         if let Violation::Here(message) = violation {
             self.raise(who, message);
         }
@@ -132,6 +133,7 @@ impl FatalCell {
         self.raise_removal_as(REMOVED_BY_FORCE);
     }
 
+    /// Stops the member with `text` as the notice of its removal, unless a reason to stop was already reported.
     fn raise_removal_as(&self, text: &str) {
         let fatal = Fatal { text: Arc::from(text), is_removal: true };
         if self.first.set(fatal).is_ok() {

@@ -25,6 +25,8 @@ pub(crate) struct PeerForwarder {
 }
 
 impl Forwarder for PeerForwarder {
+    /// Queues the command for `leader`, without waiting. If that member is not a known peer, the waiting proposer gets
+    /// `NotLeader` at once.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal) {
         let Proposal { command, sequence, traced, .. } = proposal;
         let traceparent = traced.map(|traced| traced.trace.traceparent()).unwrap_or_default();

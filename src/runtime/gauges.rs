@@ -46,6 +46,7 @@ impl Gauges {
         self.measure_directories();
         let metrics = &self.shared.metrics;
         metrics.kvorum_read_cache_bytes.set(self.read_cache.size_bytes() as i64);
+        // The outline is a copy of the state without keys and leases, so a scrape does not wait for the state's lock.
         let state = self.shared.state.outline();
         metrics.debugging_mvcc_keys_total.set(state.keys_total as i64);
         metrics.debugging_mvcc_current_revision.set(state.revision);
@@ -77,12 +78,14 @@ impl Gauges {
         metrics.debugging_mvcc_pending_events_total.set(load(&watches.pending_events));
         let events = &metrics.debugging_mvcc_events_total;
         let sent = watches.events_total.load(Ordering::Relaxed);
+        // A counter cannot be set, so it is raised by its difference from the hub's total.
         events.inc_by(sent.saturating_sub(events.get()));
     }
 
     /// Updates the sizes of the directories, and returns their sum.
     pub(crate) fn measure_directories(&self) -> u64 {
         let measure = |directory: &PathBuf| {
+            // The second argument lists subdirectories to skip, so a `--wal-dir` inside `--data-dir` counts only once.
             let bytes = used_bytes(directory, &self.directories);
             let gauges = &self.shared.metrics.kvorum_disk_used_bytes;
             gauges.with_label_values(&[directory.display().to_string()]).set(bytes as i64);

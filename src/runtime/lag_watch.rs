@@ -1,4 +1,7 @@
 //! Measures each follower's replication lag on the leader, and warns if the lag is too long.
+//!
+//! A follower is compared with the member that has the highest match index. Its lag in entries is the difference
+//! between the two, and its lag in seconds is the age of the oldest entry that it lacks.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -28,6 +31,7 @@ impl Follower {
     /// Updates the peak, and returns the age of the oldest entry that the follower lacks. `matched` is the follower's
     /// match index, and `last` is the highest match index of all members.
     fn update_lag(&mut self, matched: u64, last: u64, now: Instant) -> Duration {
+        // Entries have no timestamps, so the age of an index counts from the first call that sees it as `last`.
         if self.missing.len() < MISSING_INDEXES_MAX
             && self.missing.back().is_none_or(|(index, _)| *index < last)
         {
@@ -42,16 +46,19 @@ impl Follower {
     }
 }
 
-/// Updates the lag metrics at each raft tick, until the future is dropped.
+/// Measures the lag of each follower at each raft tick, until the future is dropped. The lags go to the metrics and to
+/// `published.lags`, and a long lag causes a rate-limited warning.
 pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
     let MemberHandles { published, metrics, identity, .. } = &shared;
     let entries_gauge = &metrics.kvorum_follower_lag_entries;
     let seconds_gauge = &metrics.kvorum_follower_lag_seconds;
+    // The raft thread publishes the progress of all members at each tick. The list is empty unless this member leads.
     let mut ticks = published.progress.subscribe();
     let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
     while ticks.changed().await.is_ok() {
         let progress = ticks.borrow_and_update().clone();
         let now = Instant::now();
+        // A removed member loses its metric series. So do all followers once this member no longer leads.
         followers.retain(|id, _| {
             let is_member = progress.iter().any(|member| member.id == *id);
             if !is_member {
@@ -67,7 +74,11 @@ pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
         let lags = others.map(|member| {
             let follower = followers.entry(member.id).or_default();
             let lag = follower.update_lag(member.matched, last, now);
+            // A new leader has the match index 0 for a follower until its first acknowledgement, so the whole log would
+            // count as lag. `presumed` is the index before raft's next index until then, and the match index
+            // afterwards.
             let entries = last.saturating_sub(member.presumed);
+            // The recent peak is reported instead of the current lag, so that a scrape does not miss a short pause.
             let seconds = follower.peak.map_or(0.0, |(peak, _)| peak.as_secs_f64());
             let id = format!("{:x}", member.id);
             entries_gauge.with_label_values(&[&id]).set(i64::try_from(entries).unwrap_or(i64::MAX));

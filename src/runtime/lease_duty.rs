@@ -35,9 +35,12 @@ pub(crate) struct LeaseDuty {
 }
 
 impl LeaseDuty {
-    /// Runs until the future is dropped: keeps the deadlines while this member leads.
+    /// Runs until the future is dropped. When this member becomes leader, the task gives each lease a deadline. While
+    /// the member leads, the task revokes expired leases and commits remaining TTLs (*lease checkpoints*).
     pub(crate) async fn run(self) {
+        // While this guard lives, lease deadlines use the clock of this task's tokio runtime, which a test may pause.
         let _runtime = self.shared.leases.use_this_runtime();
+        // This is the term for which the deadlines are set up, or `None` while there are no deadlines.
         let mut led_term = None;
         let mut ticks = tokio::time::interval(EXPIRY_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -79,7 +82,7 @@ impl LeaseDuty {
         }
     }
 
-    /// Revokes the expired leases.
+    /// Revokes the expired leases, with one log entry per batch. Does nothing unless this member leads in `term`.
     pub(super) async fn expire(&self, term: u64) {
         loop {
             let ids = self.shared.leases.expired(term, EXPIRED_PER_ENTRY);
@@ -115,12 +118,13 @@ impl LeaseDuty {
             self.proposer.read_barrier().await?;
         }
         // In the meantime, a client may have revoked a lease and granted a new one with the same
-        // ID.
+        // ID. The new lease has a new deadline, so only the IDs that are still expired are kept.
         self.shared.leases.retain_due(term, &mut ids);
         if ids.is_empty() {
             return Ok(());
         }
         let count = ids.len() as u64;
+        // If leadership is lost after the barrier, the state machine ignores the command in an entry of a later term.
         self.proposer.propose(Request::LeaseExpire(LeaseExpire { term, ids })).await?;
         self.shared.metrics.debugging_server_lease_expired_total.inc_by(count);
         Ok(())

@@ -25,7 +25,7 @@ type Ranges = Vec<(Bytes, Bytes)>;
 pub(crate) struct LeaseKeys(Mutex<Option<BTreeMap<i64, Ranges>>>);
 
 impl LeaseKeys {
-    /// Rebuilds all summaries from `state`.
+    /// Rebuilds all summaries from `state`, or replaces them with `None` if authentication is disabled.
     pub(super) fn replace(&self, state: &StateMachine) {
         let new = if state.auth().is_enabled() {
             Some(state.lessor().iter().map(|lease| (lease.id(), ranges(lease))).collect())
@@ -39,12 +39,14 @@ impl LeaseKeys {
     /// Updates the summaries of the leases that `effects` granted, revoked or attached a key to.
     pub(super) fn note(&self, state: &StateMachine, effects: &Effects) {
         let is_tracking = self.0.lock().is_some();
+        // Authentication was just enabled or disabled, so all summaries must be built or dropped.
         if is_tracking != state.auth().is_enabled() {
             return self.replace(state);
         }
         if !is_tracking {
             return;
         }
+        // Deletes need no update, because a summary may cover too many keys. The lease ID 0 means no lease.
         let puts = effects.changes.iter().filter(|change| !change.deleted);
         let ids = puts.map(|change| change.lease).filter(|id| *id != 0);
         let granted_or_revoked = effects.leases.iter().map(|change| match *change {
@@ -61,11 +63,14 @@ impl LeaseKeys {
         }
     }
 
-    /// Whether the summary proves that `identity` has [`Access::WriteLease`]. After `false`, the state must decide.
+    /// Whether the summary proves that `identity` may write all keys of lease `id` ([`Access::WriteLease`]). After
+    /// `false`, the state must decide. `outline` has the users and roles, and needs no lock on the state.
     pub(crate) fn may_write(&self, outline: &Outline, identity: &Identity, id: i64) -> bool {
+        // The outer `None` means that no summaries are kept. The inner one is an unknown lease, which has no keys.
         let ranges = self.0.lock().as_ref().map(|leases| leases.get(&id).cloned());
         let Some(ranges) = ranges else { return false };
         let is_authorized = |access: Access<'_>| outline.authorize(Some(identity), access).is_ok();
+        // Nothing is deleted: a delete request only serves to check the write permission for a range.
         is_authorized(Access::User)
             && ranges.into_iter().flatten().all(|(key, range_end)| {
                 is_authorized(Access::DeleteRange(&DeleteRangeRequest {
@@ -79,6 +84,7 @@ impl LeaseKeys {
 
 /// Returns ranges that cover all keys of the lease.
 fn ranges(lease: &Lease) -> Ranges {
+    // As in etcd, a range end is exclusive, so the appended zero byte includes `last`. An empty end means a single key.
     match lease.keys().next().zip(lease.keys().next_back()) {
         Some((first, last)) if lease.keys().len() > KEYS_MAX => {
             vec![(first.clone(), [last.as_ref(), b"\0"].concat().into())]

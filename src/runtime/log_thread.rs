@@ -5,7 +5,8 @@
 //! reads entries for lagging followers.
 //!
 //! In a single-member cluster, the raft thread writes the appends itself. The log thread then only truncates the log,
-//! attests the last write (see [`super::log_writer`]), and reports failures.
+//! attests the last write, and reports failures. To *attest* a write is to follow it with an empty one when the log is
+//! idle, which proves to recovery that the write was synced.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -45,8 +46,10 @@ impl LogThread {
         }
     }
 
+    /// Handles batches of tasks, and attests the last write whenever the log becomes idle.
     fn run_until_stopped(&self) -> Result<(), LogError> {
         loop {
+            // The timeout lasts until the attestation is due, and is `None` if there is nothing to attest.
             let timeout = self.writer.lock().attest_if_idle(Instant::now())?;
             let first = match timeout {
                 Some(timeout) => self.tasks.recv_timeout(timeout),
@@ -68,6 +71,7 @@ impl LogThread {
         let mut writer = self.writer.lock();
         let mut stop = false;
         let mut truncate = None;
+        // Raft numbers its writes. Reporting the last number of the batch also covers the earlier ones.
         let mut persisted = None;
         let mut installed = None;
         let mut reads = Vec::new();
@@ -80,6 +84,7 @@ impl LogThread {
                     writer.append(&append)?;
                     persisted = Some(append.number);
                 }
+                // The raft thread has written the log itself. If that write failed, this thread reports the error.
                 LogTask::Written => writer.check()?,
                 LogTask::Truncate(to) => truncate = Some(to),
                 LogTask::KeepAfter(kept_after) => {
@@ -143,7 +148,7 @@ impl LogThread {
     }
 
     /// Reads entries for a lagging follower, and passes them to the raft thread. A read error is not fatal, because
-    /// this member has already applied the entries.
+    /// this member has already applied the entries. An empty list reports the error, and raft sends a snapshot instead.
     fn read(&self, read: &LogRead) {
         let entries = self.writer.lock().read_for(read).unwrap_or_else(|error| {
             tracing::warn!(
@@ -160,8 +165,10 @@ impl LogThread {
     /// Truncates the log up to `wanted`. If a follower still needs some of these entries, their removal is postponed.
     fn truncate(&self, wanted: LogId) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
+        // Followers may need the entries after `kept_after`. `kept` is `Some` only if that limits this truncation.
         let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
         writer.postponed = if kept.is_some() { Some(wanted) } else { None };
+        // The gauge also serves as this thread's record of where the log begins.
         let first_index = self.metrics.kvorum_raft_log_first_index.get();
         // Nothing can be removed if the follower needs the whole remaining log.
         if kept.is_some_and(|kept| (kept.index as i64) < first_index) {

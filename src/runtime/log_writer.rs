@@ -81,12 +81,14 @@ impl LogWriter {
         self.unattested_since.is_none()
     }
 
-    /// Changes the log, unless an earlier change has failed.
+    /// Changes the log, unless an earlier change has failed. Stores an error for all later calls, and restarts the idle
+    /// time before the attestation.
     pub(super) fn change<T>(
         &mut self,
         change: impl FnOnce(&mut dyn LogStore) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         self.check()?;
+        // A panic in `change` leaves this flag set, so that `check` rejects all further changes.
         self.is_changing = true;
         let result = change(self.log.as_mut());
         self.is_changing = false;
@@ -105,6 +107,7 @@ impl LogWriter {
         let mut entries = Vec::new();
         let mut bytes = 0;
         loop {
+            // Each call returns the entries of one disk read, or fails if the log lacks the index.
             for entry in self.log.read_from(read.indexes.start() + entries.len() as u64)? {
                 bytes += size_of::<Entry>() + entry.data.len() + entry.context.len();
                 let is_last = bytes >= read.bytes || entry.index >= *read.indexes.end();
@@ -121,7 +124,7 @@ impl LogWriter {
         self.change(|log| log.append(&append.entries, append.hard_state)).map(drop)
     }
 
-    /// Makes all appended entries durable. Blocks.
+    /// Makes all appended entries durable, and warns if syncs are slow enough to cause elections. Blocks.
     pub(super) fn sync(&mut self) -> Result<(), LogError> {
         let stats = self.change(|log| log.sync())?;
         let metrics = &self.metrics;

@@ -129,6 +129,8 @@ impl<T> Mailbox<T> {
         if inputs.len() > QUICK_ITEMS_MAX || !is_queue_empty {
             return Some(inputs);
         }
+        // A panic is stored in `flow`, and `wake_up` resumes it on the worker's thread, which reports it.
+        // `without_hook` keeps a violated invariant from also running the panic hook on this thread.
         let turn = || crate::invariant::without_hook(|| worker.quick_turn(inputs));
         *flow = match panic::catch_unwind(AssertUnwindSafe(turn)) {
             Ok(Err(inputs)) => return Some(inputs),
@@ -145,7 +147,8 @@ impl<T> Mailbox<T> {
         None
     }
 
-    /// Parks the worker, so that senders can run quick turns. Returns when the thread must wake up by itself.
+    /// Parks the worker, so that senders can run quick turns. Does not block. Returns the time at which the thread must
+    /// wake up by itself, if there is one.
     pub(crate) fn fall_asleep(&self, worker: Box<dyn Worker<T>>) -> Option<Instant> {
         let until = worker.due_at();
         *self.0.asleep.lock() = Some(ParkedWorker { worker, until, flow: Ok(Flow::Continue) });
@@ -232,6 +235,8 @@ impl<T> Inbox<T> {
 }
 
 impl<T> Drop for Inbox<T> {
+    /// Closes the mailbox, so that later sends fail. The queued inputs are dropped outside the lock, which closes their
+    /// reply channels.
     fn drop(&mut self) {
         let mut queue = self.0.queue.lock();
         queue.is_closed = true;

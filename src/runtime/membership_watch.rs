@@ -50,13 +50,16 @@ pub(crate) fn members_to_connect(
 }
 
 impl MembershipWatch {
-    /// Runs until the future is dropped.
+    /// Updates the peer connections and logs the differences after each membership change. Runs until the future is
+    /// dropped, or until this member is removed, in which case the function stops the member.
     pub(crate) async fn follow(self) {
         let mut changes = self.shared.published.members.subscribe();
         let mut before = self.shared.state.outline().members.records();
+        // This holds the member list of a peer that has applied more entries than this member.
         let mut newer = None;
         let mut replacements = Replacements::default();
         loop {
+            // The mark precedes the reads of the members, so a change in between still wakes the `select!` below.
             changes.mark_unchanged();
             self.connect(&mut newer);
             let current = self.shared.state.outline().members.records();
@@ -71,6 +74,7 @@ impl MembershipWatch {
             }
             before = current;
             if self.is_removed() {
+                // Other members may still need this one to learn that the removal is committed.
                 tokio::time::sleep(REMOVAL_STOP_DELAY.max(self.election_timeout)).await;
                 self.shared.fatal.raise_removal();
                 return;

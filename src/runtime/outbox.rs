@@ -1,5 +1,7 @@
 //! Sends raft's messages to other members, and the snapshots that some of them need.
 //!
+//! A *source* is a view of the state as of one entry, which produces a snapshot's bytes step by step during a transfer.
+//!
 //! ```text
 //! raft ── wants a snapshot for 7 ──▶ make ──▶ a source, kept here ── SnapshotMade ──▶ raft
 //! raft ── the message for 7 ───────▶ source and message are sent together
@@ -71,11 +73,15 @@ impl PeerOutbox {
 }
 
 impl Outbox for PeerOutbox {
+    /// Queues a message with the priority of its kind, and returns `false` if the message is dropped. A snapshot is
+    /// sent by a task of its own, which reports the result to raft later.
     fn send(&mut self, message: Outgoing) -> bool {
         let Outgoing { to, bytes, kind, promise } = message;
         // Peers must learn this member's directory ID before they rely on its vote or its log. Otherwise they could
-        // not detect that the directory was lost.
+        // not detect that the directory was lost. `promise` is set on such messages, and `Peers::promise` has the ID
+        // sent ahead of them.
         match promise {
+            // If this member and `to` are the only voters, a forgotten vote cannot elect a second leader.
             Some(Promise::Vote) if self.shared.peers.directories().known().may_forget_vote(to) => {}
             Some(_) => self.shared.peers.promise(),
             None => {}
@@ -97,6 +103,8 @@ impl Outbox for PeerOutbox {
         }
     }
 
+    /// Prepares a source for member `to` that ends at or after `first_index`, and announces it with `SnapshotMade`.
+    /// Raft repeats its request until then, so a suitable source is reused, and only one per member is made at a time.
     fn make_snapshot(&mut self, to: u64, first_index: u64) {
         let mut sources = self.shared.sources.lock();
         let made = sources.made.get(&to).map(|made| &made.source);
@@ -156,6 +164,7 @@ impl OutboxState {
 
     /// Sends the snapshot that ends at `log_id`; returns whether the receiver installed it.
     async fn send_snapshot(&self, to: u64, log_id: LogId, message: Bytes) -> bool {
+        // The source may have been evicted or replaced since raft learned of it. The transfer then counts as failed.
         let made = self.sources.lock().made.remove(&to);
         let Some(Kept { mut source, .. }) = made else { return false };
         if source.index() != log_id.index {
@@ -186,6 +195,7 @@ impl OutboxState {
             }
         }
         let is_installed = sent.is_ok();
+        // If the transfer can be resumed, this keeps the source for the next attempt.
         self.snapshots.ended(to, source, &sent);
         // Raft retries only after it learns the result, so delaying the result is the backoff.
         if sent.is_err_and(|error| error.is_lack_of_room()) {

@@ -8,6 +8,15 @@
 //! never be applied, so the proposer retries it until the caller's deadline. When a leader fails, a caller therefore
 //! only sees a delay, where etcd reports a timeout with an unknown result after seven seconds. [`Policies`] can turn
 //! these retries off for clients.
+//!
+//! A `Role` is this member's view of the leadership: the term, the leader's ID (0 if there is none), and whether this
+//! member leads. A *lone leader* is the only member of its cluster, and has applied every acknowledged write. A member
+//! that *drains* has been without a working leader for `--drain-after-leader-loss`. It refuses each `RefusableCall`
+//! that has proposed nothing yet, so that the client can safely retry on another member.
+//!
+//! Two calls recur here. `consume_budget` makes a caller's loop yield to tokio even if each request completes at once.
+//! The guard of `paused_clock::slow_down` matters only if a user's test has paused tokio's clock: it keeps that clock
+//! from jumping to the deadline while another thread works on the request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,6 +149,7 @@ impl Proposer {
         if let (Some(trace), Err(error)) = (trace, &applied) {
             trace.exception(error);
         }
+        // The outer error is a failure of the proposal. The inner error comes from applying the command.
         let response = applied.and_then(|outcome| outcome);
         let durations = &self.metrics.server_request_duration_seconds;
         durations.observe(op, response.is_ok(), began.elapsed());
@@ -159,6 +169,7 @@ impl Proposer {
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let protocol = protocol::required(&request);
+        // A newer kind of command is proposed only if all members can apply it.
         if protocol > ProtocolVersion::FIRST {
             self.wait_for_protocol(protocol).await?;
         }
@@ -227,6 +238,7 @@ impl Proposer {
                 }
                 Answer::Lost(error) => return Err(error),
                 Answer::Refused(Refused::Full) => return Err(Error::TooManyRequests),
+                // Another configuration change is pending. The condition is never true, so the whole backoff passes.
                 Answer::Refused(Refused::Busy) => self.back_off(deadline, |_| false).await?,
                 Answer::Refused(Refused::NotLeader) => {
                     if self.retries_after_leader_change(origin) {
@@ -257,6 +269,7 @@ impl Proposer {
 
     /// Lets a dropped proposal time out as in etcd, which does not notice that a proposal is lost.
     async fn wait_for_timeout(&self, deadline: Instant, first_term: u64) -> Error {
+        // The condition is never true, so only the deadline or a stop ends the wait.
         match self.wait_for(&self.published.role, |_| false, deadline).await {
             Err(Error::Stopped) => Error::Stopped,
             _ => self.timeout_error(first_term),
@@ -276,6 +289,7 @@ impl Proposer {
 
     /// Waits until all members support this protocol version, for a limited time ([`PROTOCOL_TIMEOUT`]).
     async fn wait_for_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
+        // `exchange` extends the timeout by as much as the election timeout exceeds its default.
         let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_TIMEOUT);
         loop {
             let checked = self.forwarder.check_protocol(protocol);
@@ -328,11 +342,14 @@ impl Proposer {
         let index = self.read_index(deadline).await?;
         let applied = &self.published.applied;
         loop {
+            // The wait is split into short steps, so that a long write is noticed before the deadline.
             let until = deadline.min(Instant::now() + LONG_WRITE);
             let waited = self.wait_for(applied, |applied| *applied >= index, until).await;
             if waited != Err(Error::Timeout) || until == deadline {
                 return waited;
             }
+            // `written_for` is how long the apply thread has held the state's write lock; `None` if it does not hold
+            // it.
             if index.saturating_sub(*applied.borrow()) <= HEALTHY_BACKLOG_MAX
                 && state.written_for().is_some_and(|time| (LONG_WRITE..STUCK_WRITE).contains(&time))
             {
@@ -357,10 +374,14 @@ impl Proposer {
     }
 
     /// Runs ReadIndex: returns a commit index that the leader has confirmed with a quorum after the call began.
+    ///
+    /// By default the request survives a leader change, because the raft thread retries it with the new leader. If the
+    /// policy `retry_reads_after_leader_change` is off, the request fails with `LeaderChanged` instead, as in etcd.
     async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
         let (reply, confirmed) = oneshot::channel();
+        // `Some` holds the leader and term to compare with after the wait. `None` turns that comparison off.
         let role_before = if self.policies.retry_reads_after_leader_change {
             None
         } else {
@@ -375,6 +396,7 @@ impl Proposer {
                 return Err(Error::LeaderChanged);
             }
         }
+        // The outer error is the timeout. The inner error means that the raft thread has ended and dropped `reply`.
         let index = confirmed.map_err(|_| {
             self.metrics.server_read_indexes_failed_total.inc();
             Error::Timeout
@@ -402,6 +424,7 @@ impl Proposer {
     }
 
     /// Whether [`Proposer::confirm_leadership`] can succeed without a ReadIndex round.
+    /// That is the case if this member leads in `term`, and is a lone leader or was recently confirmed by a quorum.
     pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
         let confirmation_age_max = self.election_timeout / 2;
         let is_confirmed = self.published.is_lone_leader()
@@ -439,7 +462,8 @@ impl Proposer {
         }
     }
 
-    /// Waits for a leader to propose to. A client's call can be refused until this returns.
+    /// Waits for a leader to propose to, and returns the role that names it. Fails with `NoLeader` if a drain refuses
+    /// the client's call. After a success, the call counts as proposed, and no drain can refuse it.
     async fn admit(&self, origin: Origin<'_>, deadline: Instant) -> Result<Role, Error> {
         let Origin::Client(Some(call)) = origin else {
             return self.wait_for_leader(deadline).await;
@@ -495,6 +519,7 @@ pub(crate) fn change_of(request: &Request) -> Option<Change> {
         member_change::Change::Add(member) => Some(Change::AddVoter(member.id)),
         member_change::Change::Promote(id) => Some(Change::AddVoter(*id)),
         member_change::Change::Remove(id) => Some(Change::Remove(*id)),
+        // An update changes no voter or learner, so raft need not know of it.
         member_change::Change::Update(_) => None,
     }
 }
@@ -533,6 +558,7 @@ impl PendingGuard<'_> {
         PendingGuard { metrics, has_failed: true }
     }
 
+    /// Ends the proposal, and decides whether it counts as failed. Dropping `self` then updates the metrics.
     /// etcd counts neither a stop nor the requests that it refuses before they reach raft.
     fn end(mut self, error: Option<&Error>) {
         self.has_failed = matches!(

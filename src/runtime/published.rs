@@ -66,11 +66,13 @@ impl Published {
             role: watch::Sender::new(Role::default()),
             role_changed_at: Mutex::default(),
             applied: watch::Sender::new(applied),
+            // No compaction has been completed yet.
             removed_below: watch::Sender::new(-1),
             members: watch::Sender::new(0),
             stopped: watch::Sender::new(false),
             applied_term: AtomicU64::new(applied_term),
             committed: AtomicU64::new(applied),
+            // No entry counts as ahead of the log on disk until the raft thread publishes the real index.
             logged: AtomicU64::new(u64::MAX),
             last_removed: AtomicU64::new(0),
             lone_leader: AtomicBool::new(false),
@@ -150,6 +152,7 @@ impl Published {
     pub(crate) fn snapshot_stored_bytes(&self, is_lower_bound: bool) -> u64 {
         let all_bytes = u128::from(*self.checkpoint_bytes.borrow()).max(1);
         let stored_bytes = u128::from(self.checkpoint_stored_bytes.load(Ordering::Relaxed));
+        // `all_bytes` and `size_bytes` are the uncompressed sizes of the checkpoint and of the data that is in use.
         let compacted_bytes = all_bytes.saturating_sub(self.size_bytes().into());
         let compacted_stored_bytes = if is_lower_bound {
             compacted_bytes

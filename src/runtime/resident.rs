@@ -1,5 +1,7 @@
 //! Limits the memory for versions that are also in the version file. Versions in sled always stay in memory.
 //!
+//! A *version* is a key with its value at one revision. It is *resident* while it is both in memory and in that file.
+//!
 //! A new version is in memory until the checkpoint has it. After that it may stay there, because recent
 //! versions are read most: by clients, and by watchers that are behind. When such versions take more
 //! than the limit, the oldest are evicted, and read from disk from then on.
@@ -104,6 +106,7 @@ impl Resident {
             evicted.push(version);
         }
         let mut state = state.write();
+        // The state replaces the bytes of each version with `place`, its location in the version file.
         state.move_to(
             evicted
                 .iter()
@@ -118,18 +121,22 @@ impl Resident {
     /// Points the state's versions at the rewritten checkpoint. Versions that are both in memory and in the new
     /// version file are queued for eviction again.
     pub(super) fn relocate(&mut self, moved: Moved, state: &StateLock) {
+        // A rewrite arrives in several messages. At the first one, the queue still has locations in the old checkpoint.
         if moved.is_first {
             self.clear();
         }
         let mut in_memory = Vec::new();
         let mut state = state.write();
         for (key, revision, to) in moved.versions {
+            // `relocate` sets an evicted version to `to`. It leaves a version in memory unchanged, and returns its
+            // bytes.
             if let (Some(kv), Kv::Disk(place)) = (state.relocate(&key, revision, &to), to) {
                 in_memory.push(Written { revision, kv, place });
             }
         }
         drop(state);
         self.add(in_memory);
+        // Dropping the guard tells the checkpoint thread that this message is handled.
         drop(moved.waiting);
     }
 }

@@ -85,6 +85,7 @@ impl MemberHandles {
         let lease_keys = Arc::<LeaseKeys>::default();
         lease_keys.replace(&state);
         let fatal = FatalCell::default();
+        // The state's lock calls this to stop the member when a reader finds a violated invariant.
         let stop = {
             let fatal = fatal.clone();
             move |violation| fatal.raise_violation("read", violation)
@@ -106,7 +107,8 @@ impl MemberHandles {
         }
     }
 
-    /// Reads the state in an async task: see [`StateLock::read`] and [`StateLock::guard`].
+    /// Calls `read` under the state's shared lock. During a long write, the task is suspended instead of blocking its
+    /// thread. `read` must be short and must not use the disk. If it violates an invariant, the member stops.
     pub(crate) async fn read<T>(
         &self,
         read: impl FnOnce(&StateMachine) -> Result<T, Error>,
@@ -118,6 +120,8 @@ impl MemberHandles {
     pub(crate) fn outgoing_snapshots(&self) -> OutgoingSnapshots {
         let published = Arc::clone(&self.published);
         let count = AtomicU64::new(1);
+        // A snapshot announces its estimated size on disk, and a receiver without that much space rejects it. Every few
+        // snapshots announce the lower bound instead, so that an overestimate cannot block a receiver forever.
         let stored_bytes = Box::new(move || {
             let number = count.fetch_add(1, Ordering::Relaxed);
             published.snapshot_stored_bytes(number.is_multiple_of(LOWEST_ESTIMATE_EVERY))

@@ -22,6 +22,10 @@
 //! Writes are also refused while the checkpoint waits for space ([`super::checkpoint_thread`]).
 //!
 //! A disk that does not report its size (ramfs, some FUSE file systems) is never considered full.
+//!
+//! A *shortage* is the state in which writes are refused. A disk's `kept_bytes` are the reserve plus the owed space,
+//! and its *room* is the free space beyond them. *Records* are the encoded data that a checkpoint stores, and a *delta*
+//! is the batch of changes for one checkpoint write.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -173,6 +177,7 @@ impl Shortage {
     pub(crate) fn admit(&self, bytes: u64) -> bool {
         let needed_bytes = on_disk_bytes(bytes);
         let deduct = |room: u64| match room {
+            // This value means no limit: there was no check yet, or no disk reports its size.
             u64::MAX => Some(u64::MAX),
             room => room.checked_sub(needed_bytes),
         };
@@ -203,6 +208,7 @@ impl Shortage {
     pub(crate) fn start_refusing_writes(&self) {
         // The raft thread takes this lock, so it is not held while a message is logged.
         let sample = self.sample.lock().clone();
+        // The swap starts the shortage, and only the call that starts it logs the error.
         if !self.disk_is_low.swap(true, Ordering::AcqRel)
             && let Some(DiskSample { directory, free_bytes, kept_bytes }) = sample
         {
@@ -228,6 +234,7 @@ impl Shortage {
             Some(sample) => sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX),
             None => u64::MAX,
         };
+        // Even on a large disk, the log need only hold the writes that arrive while a snapshot of the data is sent.
         room_bytes.min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
     }
 
@@ -303,6 +310,7 @@ pub(crate) fn free_bytes(directory: &Path) -> Option<u64> {
 /// The free space that new writes must leave on a disk of this size, in addition to the space
 /// needed for accepted writes, if the member holds `data_bytes` of data.
 pub(crate) fn reserve_bytes(disk_bytes: u64, data_bytes: u64) -> u64 {
+    // The reserve grows with the data, because a checkpoint rewrite needs space for a second copy.
     (2 * RESERVE_BYTES_MIN)
         .saturating_add(data_bytes)
         .min(disk_bytes / RESERVE_PART_OF_DISK)
@@ -335,6 +343,7 @@ pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) ->
 /// Whether a directory's disk has the space that a snapshot needs, and some for the log. Also `true` if the
 /// disk does not report its size.
 pub(crate) fn has_room_for_snapshot(directory: &Path, needed: SpaceNeeded) -> bool {
+    // The bytes for the version file count once. Records in sled can take a multiple of their size.
     DiskSpace::of(directory).is_none_or(|space| {
         let bytes =
             needed.versions_bytes.saturating_add(needed.records_bytes * STORE_BYTES_PER_BYTE);
@@ -418,6 +427,7 @@ impl Shortage {
         // still be refused.
         let left_bytes = if is_low { 0 } else { room_bytes.saturating_sub(in_flight_bytes) };
         self.room_bytes.store(left_bytes, Ordering::Relaxed);
+        // When little room is left, the log is truncated after this many bytes. `usize::MAX` means no limit.
         let log_bytes_max = if room_bytes < reserve_bytes {
             usize::try_from(reserve_bytes / LOG_PART_OF_RESERVE).unwrap_or(usize::MAX)
         } else {

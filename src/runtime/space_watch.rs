@@ -1,4 +1,7 @@
-//! Checks the free space of the disks: see [`super::space`].
+//! Checks the free space of the disks periodically, so that [`super::space`] can refuse writes before a disk is full.
+//!
+//! New writes cannot use the *reserve*, which stays free for the log, deletes and compactions, or the space that is
+//! *owed* to writes that are applied but not yet in the checkpoint.
 
 use std::path::PathBuf;
 
@@ -28,6 +31,7 @@ fn check_disks(directories: &[PathBuf], shared: &MemberHandles) {
     let owed_bytes = shared.shortage.owed_bytes();
     let data_bytes = shared.published.size_bytes();
     let disks = directories.iter().filter_map(|directory| {
+        // A test can simulate a full disk here. Otherwise a disk that does not report its size is skipped.
         let space = shared.shortage.apply_simulation(DiskSpace::of(directory))?;
         let name = directory.display().to_string();
         let free = i64::try_from(space.free_bytes).unwrap_or(i64::MAX);

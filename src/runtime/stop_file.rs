@@ -57,6 +57,7 @@ impl StopFile {
     pub(crate) fn write(self, member_dir: Option<&Path>) {
         let Some(path) = member_dir.map(|dir| self.path(dir)) else { return };
         let written = files::create(&path).and_then(|mut file| {
+            // An error is ignored, because an empty file is enough. Only the directory entry must be durable.
             let _ = writeln!(file, "{self}").and_then(|()| file.sync_all());
             files::sync_parent(&path)
         });

@@ -26,6 +26,7 @@ pub(crate) fn advice(
     if fsync <= heartbeat && fsync.saturating_mul(ROUND_TRIPS) <= election_timeout {
         return None;
     }
+    // The suggested heartbeat interval is the duration of the sync, rounded up.
     let steps = fsync.as_millis().div_ceil(SUGGESTED_STEP_MS).max(1);
     let heartbeat_ms = steps * SUGGESTED_STEP_MS;
     let election_ms = heartbeat_ms * u128::from(ROUND_TRIPS);

@@ -92,7 +92,8 @@ impl InFlight {
         self.waiters.len() < PENDING_MAX && self.bytes + bytes <= PENDING_BYTES_MAX
     }
 
-    /// Removes the oldest entries while they may be lost and their deadlines have passed.
+    /// Removes the oldest entries while they may be lost and their deadlines have passed. A command may be lost if it
+    /// got its sequence number before a peer connection last broke, which `maybe_lost_below` records.
     fn evict_lost(&mut self) {
         let now = Instant::now();
         while let Some((&sequence, oldest)) = self.waiters.first_key_value()
@@ -172,6 +173,7 @@ impl Waiters {
 
     /// Removes and returns the waiting caller of the command with this header.
     pub(crate) fn take(&self, header: &CommandHeader) -> Option<Waiter> {
+        // A command of another member, or of an earlier run (`boot`) of this one, can have the same sequence number.
         if header.member != self.member || header.boot != self.boot {
             return None;
         }

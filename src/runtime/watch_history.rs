@@ -39,6 +39,8 @@ impl History for StateHistory {
         History::changes(self.state.blocking_read().store(), from, max_changes, max_bytes)
     }
 
+    /// Reads these versions from disk, and replaces each with its copy in memory. After a read error, calls
+    /// `on_read_error` and returns `false`.
     fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
         let wanted = on_disk.iter().map(|kv| Kv::clone(kv)).collect();
         let Ok(found) = read_all(wanted).map_err(&self.on_read_error) else { return false };
@@ -46,6 +48,7 @@ impl History for StateHistory {
         true
     }
 
+    /// Reserves memory for large events. After an error, the hub cancels the watch.
     fn reserve(&self, bytes: usize) -> Result<Reservation, TooLarge> {
         Reservation::new(bytes).inspect_err(|error| {
             tracing::warn!(%error, "cancelled a watch with prev_kv; delete fewer keys at once, or raise the memory limit");

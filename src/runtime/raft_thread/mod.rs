@@ -16,7 +16,8 @@
 //!
 //! **A single-member cluster** has no elections and no messages that a slow disk could delay. So this thread writes
 //! the log itself, which saves two wake-ups per write. The proposals that arrive meanwhile form the next write. This
-//! mode begins once the member is a *lone leader*, whose reads do not need this thread.
+//! mode begins once the member is a *lone leader*: it leads, is the only member, and has applied every acknowledged
+//! write, so its reads do not need this thread.
 //!
 //! **Under light load,** the sender of a proposal or a message runs the turn itself (a *quick turn*, see
 //! [`mailbox`]), unless the turn would wait for the disk.
@@ -185,7 +186,8 @@ impl RaftThread {
         }
     }
 
-    /// Runs until told to stop. If this member is the only voter, it campaigns at once.
+    /// Applies a large backlog of committed entries (the *replay*), and then takes turns until told to stop. If this
+    /// member is the only voter, it campaigns at once.
     pub(crate) fn run(self) {
         // Variables are dropped in reverse order: first the thread with its mailbox, then `_stop_guard`, which
         // notifies the other threads once no new requests can arrive.
@@ -211,6 +213,8 @@ impl RaftThread {
         turn.unwrap_or_else(|error| {
             let shared = &self.parts.shared;
             if let RaftFailure::Peer(Malformed::Diverged { .. }) = error {
+                // This marker file prevents a restart, in which the leader's snapshot would overwrite the diverged
+                // data.
                 StopFile::Diverged.write(shared.member_dir.as_deref());
                 shared.fatal.raise("raft", format!("{error}; {}", StopFile::Diverged));
             } else {
@@ -252,7 +256,8 @@ impl RaftThread {
         self.end_turn(now)
     }
 
-    /// [`Worker::quick_turn`] at the time `now`.
+    /// Runs a turn with `inputs` on the sender's thread. Returns them unhandled, to be queued, if the turn could take
+    /// long, or if the member was recently under load (`busy_until`), when batching is cheaper.
     pub(crate) fn quick_turn_at(
         &mut self,
         inputs: Vec<RaftInput>,
@@ -289,6 +294,7 @@ impl RaftThread {
         if !node.progress().iter().all(|member| is_near_end(member.matched)) {
             return false;
         }
+        // A write is quick only if the log is in memory (`is_quick`) and the log thread is not using it.
         !may_write || writer.try_lock().is_some_and(|writer| writer.is_quick)
     }
 
@@ -297,11 +303,13 @@ impl RaftThread {
         self.tick_if_due(now);
         let node = &self.parts.node;
         let uncommitted = node.last_index().saturating_sub(node.committed());
+        // Concurrent writes or reads indicate load. Quick turns then pause, so that inputs collect into batches.
         if uncommitted > 1 || self.reads.queue.len() > 1 {
             self.busy_until = now + BUSY_FOR;
         }
         self.start_read_round(now);
         self.process_effects(now)?;
+        // Lagging followers can need entries that are only on disk. The log thread reads them.
         for read in self.parts.node.take_log_reads() {
             let _ = self.parts.log.send(LogTask::Read(read));
         }
@@ -337,6 +345,7 @@ impl RaftThread {
                 "leader failed to send out heartbeat on time; took too long, leader is overloaded"
             );
         }
+        // A test cluster turns this policy on so that late messages or a slow disk cause no election.
         let keeps_leader = self.parts.shared.policies.keep_leader.is_on();
         let RaftParts { node, tick, .. } = &mut self.parts;
         if !leads || keeps_leader {
@@ -349,6 +358,7 @@ impl RaftThread {
                  leadership; check the disk of --data-dir or --wal-dir"
             );
         }
+        // After a pause, only a few missed ticks are made up. All of them could start a needless election.
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
             // With `keep_leader`, a leader whose disk hangs also resumes its heartbeats.
@@ -376,6 +386,7 @@ impl RaftThread {
         node.keep_on_disk_at_most(
             shared.shortage.kept_log_bytes_max(shared.published.size_bytes()),
         );
+        // The log must keep the entries after this one. `None` lifts the limit on truncations.
         let after = node.kept_on_disk_after();
         if self.kept_after != after {
             self.kept_after = after;
@@ -384,7 +395,8 @@ impl RaftThread {
     }
 
     /// Handles a leader whose oldest write has been pending for `hangs_for`: starts a leader transfer after one
-    /// election timeout, and goes silent after two. Returns whether the node may tick.
+    /// election timeout, and goes silent after two. A silent leader neither ticks nor sends messages, so the others
+    /// elect a new one. Returns whether the node may tick.
     fn check_blocked_disk(&mut self, hangs_for: Duration) -> bool {
         let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
         let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
@@ -406,6 +418,8 @@ impl RaftThread {
         !self.is_silent
     }
 
+    /// Handles one input, usually by passing it to the node. The resulting effects wait for the end of the turn, except
+    /// after a snapshot.
     fn handle_input(&mut self, input: RaftInput, now: Instant) -> Result<(), RaftFailure> {
         let node = &mut self.parts.node;
         match input {
@@ -435,6 +449,7 @@ impl RaftThread {
             RaftInput::Unreachable { id, campaigns_early: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, campaigns_early: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
+            // `number` counts log writes, and is not an index. This write and all earlier ones are durable.
             RaftInput::Persisted(number) => {
                 node.persisted(number);
                 while self.unsynced.front().is_some_and(|(written, _)| *written <= number) {
@@ -443,7 +458,8 @@ impl RaftThread {
             }
             RaftInput::Changed { index, is_accepted } => {
                 node.change_applied(index, is_accepted)?;
-                // Must happen before a newly added member receives any message.
+                // A lone leader must stop skipping ReadIndex before a newly added member receives any message. Only the
+                // entries before the change count as applied here.
                 self.update_lone_leader(index.saturating_sub(1));
             }
             RaftInput::Applied(index) => {
@@ -454,18 +470,20 @@ impl RaftThread {
             RaftInput::TransferLeadership => {
                 node.transfer_leadership();
             }
+            // A test pauses the member: this thread blocks while the gate is held.
             RaftInput::Wait { gate, arrived } => {
                 // The sender may have given up.
                 let _ = arrived.send(());
                 gate.wait();
             }
+            // The callers that read the mailbox handle `Stop` themselves.
             RaftInput::Stop => {}
         }
         Ok(())
     }
 
-    /// Appends a proposal if this member leads in `term`. The check of the term makes retries safe: see
-    /// [`Waiters`](super::waiters::Waiters).
+    /// Appends a proposal if this member leads in `term`. The check of the term makes retries safe: once the proposer
+    /// has applied an entry of a later term, this attempt can no longer be committed.
     fn propose(&mut self, proposal: Proposal, term: u64) -> Result<(), Refused> {
         let node = &mut self.parts.node;
         if node.term() != term {
@@ -489,10 +507,12 @@ impl RaftThread {
     fn receive_snapshot(&mut self, arrived: Arrived, now: Instant) -> Result<(), RaftFailure> {
         let message = arrived.begin.message.clone();
         let stepped = self.parts.node.step_snapshot(&message);
+        // The result is `false` if another snapshot is being installed, or if the message is invalid.
         if !ignore_malformed(stepped, false)? {
             // Dropping `arrived` tells the sender to retry.
             return Ok(());
         }
+        // If raft accepts the snapshot, `process_effects` takes it out of this field and starts the installation.
         self.arrived = Some(arrived);
         self.process_effects(now)?;
         // If raft does not need the snapshot because this member is ahead of it, report success.
@@ -527,7 +547,7 @@ impl RaftThread {
         if is_suppressed || !outbox.send(message) {
             if let Kind::Snapshot(log_id) = kind {
                 // Raft sends nothing else to that member until it learns the result of the
-                // snapshot.
+                // snapshot, so the transfer is reported as failed.
                 node.report_snapshot(to, log_id.index, false);
             }
             if !is_suppressed {
@@ -570,6 +590,8 @@ impl RaftThread {
                 let traced = self.traces.take_writing();
                 let _ = self.parts.log.send(LogTask::Append(append, traced));
             }
+            // Committed entries can be applied before they are on this member's disk. `logged` is the last committed
+            // index that is on that disk, and is published before the apply thread gets the entries.
             self.parts.shared.published.set_logged(self.parts.node.logged());
             if let Some(last) = committed.last() {
                 let index = last.index;
@@ -609,6 +631,7 @@ impl RaftThread {
 
     /// Makes an append durable on this thread. Blocks.
     fn write_log(&mut self, append: &Append, now: Instant) {
+        // The trace spans of this write end when the function returns.
         let _traced = self.traces.take_writing();
         let mut writer = self.parts.writer.lock();
         let is_log_thread_idle = writer.is_attested();
@@ -620,7 +643,8 @@ impl RaftThread {
             // The append never becomes durable, so later appends go to the log thread, which rejects them.
             self.unsynced.push_back((append.number, now));
         }
-        // An idle log thread has no timer. Wake it, so that it attests the write or reports the failure.
+        // An idle log thread has no timer. Wake it, so that it reports the failure or *attests* the write: if no other
+        // write follows, it adds an empty one, which proves to recovery that this one was synced.
         if is_log_thread_idle || !is_durable {
             let _ = self.parts.log.send(LogTask::Written);
         }
@@ -635,7 +659,9 @@ impl RaftThread {
         let RaftParts { node, shared: MemberHandles { published, .. }, .. } = &self.parts;
         let leads = published.role.borrow().is_leader;
         let has_applied = |index: Option<u64>| index.is_some_and(|index| index <= applied);
+        // `term_index` is a committed entry of this leader's term, so it follows all entries of earlier terms.
         let is_own_quorum = leads && node.is_only_voter() && has_applied(self.reads.term_index);
+        // `alone_index` keeps the commit index from the moment at which this leader was first seen to be alone.
         if leads && node.is_only_member() {
             self.reads.alone_index.get_or_insert(node.committed());
         } else {
@@ -667,10 +693,12 @@ impl RaftThread {
         }
     }
 
+    /// Logs a change of leader. A leader ID of 0 means that none is known, which causes a warning unless a leader
+    /// transfer is the likely reason.
     fn log_leader_change(&self, before: Role, role: Role) {
         let member = format!("{:x}", self.parts.shared.identity.member_id);
         let leader = format!("{:x}", role.leader);
-        // The new leader can also be lost later in the term of its transfer.
+        // The term must be new, because a leader that a transfer has elected can fail later in the same term.
         let is_transfer = role.term > before.term && self.parts.node.began_with_transfer(role.term);
         if role.is_leader {
             tracing::info!(

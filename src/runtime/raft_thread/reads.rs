@@ -58,9 +58,11 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
+    /// Starts without pending reads. `boot` differs for each start of the member, which keeps contexts unique.
+    /// `timeout_max` is the election timeout.
     pub(super) fn new(member: u64, boot: u64, timeout_max: Duration) -> Reads {
         // Until a round has been measured, allow two round trips of the network that the election timeout is tuned
-        // for.
+        // for. `extra` is the amount by which the election timeout exceeds its default.
         let initial_timeout = READ_INDEX_TIMEOUT_MIN + Timeouts::of(timeout_max).extra / 2;
         Reads {
             term_index: None,
@@ -93,13 +95,18 @@ impl Reads {
         if self.round.is_some() {
             return timed_out;
         }
+        // A closed channel means that the caller has given up.
         self.queue.retain(|reply| !reply.is_closed());
         if self.queue.is_empty() {
             return timed_out;
         }
         self.rounds += 1;
         let context = context(self.member, self.boot, self.rounds);
+        // A successful round confirms the leadership as of this time. The boot clock also runs while the machine is
+        // suspended, so an old confirmation cannot look recent.
         let started_at_boot_clock = boot_clock.now();
+        // Raft drops the request if there is no leader, or if this leader has yet to commit an entry of its term. The
+        // reads then stay queued for the next call.
         if node.read_index(context) {
             let waiting = std::mem::take(&mut self.queue);
             self.round = Some(Round { context, waiting, started_at: now, started_at_boot_clock });

@@ -8,6 +8,9 @@
 //! So memory use at startup does not depend on how many committed entries the checkpoint lacks. The node treats these
 //! entries as applied from the beginning, but its configuration is correct only after the last batch. Until then the
 //! node gets no tick and no message, and the other members see it as stopped.
+//!
+//! A *span* locates consecutive entries in the log on disk. The entries to replay come first from the `unread` spans,
+//! and then from the `cached` tail of the log, which is in memory.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -64,6 +67,7 @@ impl RaftThread {
         let mut connected = BTreeSet::new();
         let mut batch = self.next_batch(&mut replay)?;
         while let Some(last) = batch.last().map(|entry| entry.index) {
+            // The node must know each configuration change before the apply thread reports whether it was accepted.
             batch.iter().try_for_each(|entry| self.parts.node.note_change(entry))?;
             self.parts.shared.published.set_committed(last);
             self.parts.shared.metrics.server_proposals_committed_total.set(last as i64);
@@ -73,6 +77,7 @@ impl RaftThread {
             if self.wait_for_batch(last, &mut connected)? == Flow::Stop {
                 return Ok(Flow::Stop);
             }
+            // The time of the replay must not count as missed ticks.
             self.next_tick = Instant::now() + self.parts.tick;
         }
         // A new connection can start a campaign, so the node learns of it only when its configuration is correct.
@@ -93,6 +98,7 @@ impl RaftThread {
             let Some(entry) = replay.read.pop_front().or_else(|| replay.cached.pop_front()) else {
                 break;
             };
+            // The first span can begin with entries that are already applied.
             if entry.index > replay.after {
                 replay.after = entry.index;
                 bytes += size_bytes(&entry);

@@ -34,6 +34,7 @@ impl SlowDisk {
             return false;
         }
         self.checked = Some((now, committed));
+        // The disk is behind if it still lacks an entry that was already committed at the previous check.
         // Equal indexes prove nothing, because there may have been no writes.
         if logged < committed_then {
             self.behind_for += tick.max(DISK_LAG_MIN);
