@@ -106,7 +106,8 @@ pub(super) fn temporary_name(name: &str) -> String {
 impl Directory {
     /// Creates the directory if necessary, and locks it.
     pub(super) fn open(path: &Path, fsync: bool) -> Result<Directory, LogError> {
-        // The name is always synced, because an earlier start may have crashed before doing so.
+        // The 1 syncs the directory's name even if it exists, because an earlier start may have crashed before doing
+        // so.
         files::create_directory_durably(path, fsync, 1)
             .map_err(|e| LogError::io("create directory", path, e))?;
         let lock_path = path.join(LOCK);

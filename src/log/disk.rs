@@ -1,4 +1,14 @@
 //! Writes the log on disk.
+//!
+//! The log is a chain of *segment* files. The *current* one is written to, and the older ones are *sealed*. A segment
+//! whose entries are all removed is *retired*: a background thread deletes it, or keeps it as a *spare*, a file that is
+//! ready to become the next segment.
+//!
+//! Each append, truncation or snapshot installation is one atomic *record*. Records wait in memory, in the *batch*,
+//! until a sync writes them together. A *span* locates a run of entries in a segment. The log's *bounds* are its hard
+//! state, its *start* (the entry before the first one) and its next index; `appended` has them including the batch.
+//!
+//! A failed write or sync *poisons* the log: all later writes return the same error.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -96,7 +106,7 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Opens the log in `options.dir`, or creates one there. All its entries are
+    /// Opens the log in `options.dir`, or creates one there. Checks all entries, but returns only their locations, in
     /// [unread](Recovered::unread).
     ///
     /// The returned data is on disk. A torn last write is removed, with a warning and a description
@@ -120,12 +130,13 @@ impl Log {
         for path in &listing.temporaries {
             super::spares::remove_unused(path);
         }
+        // The guard file keeps an etcd that is started here by mistake from deleting the directory.
         guard::write(dir.path());
         dir.sync()?;
         if let Some(repaired) = &repaired {
             tracing::warn!("{repaired}");
         }
-        // A new log has no segment yet.
+        // A new log has no segment yet. Its first one has the sequence number 1, no predecessor and no spare to reuse.
         let last = match segments.pop() {
             Some(last) => last,
             None => create_segment(&dir, identity, 1, 0, &bounds, None, segment_bytes)?,
@@ -226,7 +237,7 @@ impl Log {
         *self.open_segments.lock() = sealed.chain([self.current.to_open_segment()]).collect();
     }
 
-    /// Asks the background thread to prepare the file for the next segment.
+    /// Asks the background thread to prepare the file for the next segment. A small log gets a smaller file.
     fn request_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
@@ -240,7 +251,8 @@ impl Log {
         self.spares.retire(segments);
     }
 
-    /// Adds a record to the batch.
+    /// Adds a record to the batch. A `start` removes the entries up to it, and `resets` removes all entries, for a
+    /// snapshot. `None` leaves the hard state or the start unchanged.
     fn push(
         &mut self,
         hard_state: Option<HardState>,
@@ -251,17 +263,18 @@ impl Log {
         let offset = self.batch.len() as u64;
         self.batch.push(hard_state, start, resets, entries)?;
         self.appended.advance(hard_state, start, resets, entries);
+        // The segment number 0 is a placeholder, which `write_batch` replaces.
         self.batch_spans.extend(Span::of(entries, 0, offset));
         Ok(())
     }
 
-    /// Writes the batch, and syncs it if `syncs` is true. After an error, the log cannot be used
-    /// any more.
+    /// Writes the batch, and syncs it if `syncs` is true. An error poisons the log.
     fn write(&mut self, syncs: bool) -> Result<SyncStats, LogError> {
         self.check_poison()?;
         self.write_batch(syncs).inspect_err(|error| self.poison = Some(error.clone()))
     }
 
+    /// Writes the batch after the last record, in a new segment if the current one is too full, and empties the batch.
     fn write_batch(&mut self, syncs: bool) -> Result<SyncStats, LogError> {
         if self.batch.is_empty() {
             return Ok(SyncStats::default());
@@ -363,6 +376,7 @@ impl LogStore for Log {
         self.write(true)
     }
 
+    /// Writes and syncs a record with the new start. Only then are the sealed segments without later entries retired.
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         self.check_poison()?;
         if self.appended.check_truncate(to)? {
@@ -375,11 +389,13 @@ impl LogStore for Log {
         Ok(())
     }
 
+    /// Writes and syncs a record that resets the log to `start`, and then retires all sealed segments.
     fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.check_poison()?;
         self.appended.check_install(start)?;
         self.push(Some(hard_state), Some(start), true, &[])?;
         self.write(true)?;
+        // The entries in the current segment are obsolete too, and must not keep it from being retired later.
         self.current.last_index = 0;
         self.spans = Spans::default();
         let segments = drain_up_to(&mut self.sealed, u64::MAX);
@@ -387,6 +403,7 @@ impl LogStore for Log {
         Ok(())
     }
 
+    /// Reads the entries of a span from the segment with its sequence number, even if the log is poisoned.
     fn read(&self, span: &Span) -> Result<Vec<Entry>, LogError> {
         let Segment { path, file, sequence, .. } = &self.current;
         let sealed = self
@@ -408,6 +425,8 @@ impl LogStore for Log {
         Arc::clone(&self.open_segments)
     }
 
+    /// Writes proof that the last sync succeeded, so that recovery does not take later damage to its records for a torn
+    /// write. The proof itself is not synced, so a second call writes nothing.
     fn attest(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         let Segment { end, capacity, synced, .. } = self.current;
@@ -422,6 +441,7 @@ impl LogStore for Log {
         self.write(false).map(drop)
     }
 
+    /// Syncs the batch and writes proof of that sync, so that recovery does not take later damage for a torn write.
     fn close(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
         self.write(true)?;
@@ -438,6 +458,7 @@ impl Segment {
         OpenSegment { path: self.path.clone(), file: Arc::clone(&self.file), bytes: self.capacity }
     }
 
+    /// Prepares a recovered or new segment for writing. With `fsync`, recovery or creation has synced all its data.
     fn new(found: FoundSegment, fsync: bool) -> Segment {
         Segment {
             path: found.path,
@@ -463,6 +484,7 @@ fn largest_segment_bytes(space: Option<DiskSpace>) -> u64 {
 }
 
 /// Refuses two segments with the same sequence number. Only one of them belongs to the log.
+/// `segments` has the sequence number, first index and path of each file, and is sorted.
 fn check_unique(segments: &[(u64, u64, PathBuf)]) -> Result<(), LogError> {
     match segments.iter().zip(segments.iter().skip(1)).find(|(a, b)| a.0 == b.0) {
         Some((a, b)) => Err(LogError::Duplicate { files: [a.2.clone(), b.2.clone()] }),
@@ -470,7 +492,8 @@ fn check_unique(segments: &[(u64, u64, PathBuf)]) -> Result<(), LogError> {
     }
 }
 
-/// The start of the last run of consecutive sequence numbers.
+/// The position in the sorted `segments` after the last gap in their sequence numbers (the first field); 0 without
+/// gaps.
 fn last_run_start(segments: &[(u64, u64, PathBuf)]) -> usize {
     let gap = segments
         .iter()

@@ -1,5 +1,8 @@
 //! The format of a segment: its file name, its header page and its records.
 //!
+//! A *segment* is one file of the log, and its *salt* is a random number in its header. A *record* is one atomic change
+//! of the log, and a *batch* has the records that are written together.
+//!
 //! This module converts between values and bytes, without I/O. The parent module shows the layout. This module also
 //! decides which data is *valid*: a header page with the right checksum, and a record header with the right checksum
 //! over the segment's salt, its sequence number and the record's own offset. So data from a previous use of the file,
@@ -151,6 +154,7 @@ impl SegmentHeader {
         if version != FORMAT_VERSION {
             return Err(BadHeader::Version(version));
         }
+        // Four unused bytes follow the version.
         rest.advance(4);
         let mut word = || rest.get_u64_le();
         Ok(SegmentHeader {
@@ -267,6 +271,7 @@ pub(super) fn continuation(position: RecordPosition) -> [u8; 2 * RECORD_HEADER] 
     let mut bytes = [0; 2 * RECORD_HEADER];
     let header = bytes.first_chunk_mut::<RECORD_HEADER>().must(HAS_HEADER);
     let mut fields = header.as_mut_slice();
+    // The fields are the flags, the payload size, `synced` and the checksum of the empty payload.
     fields.put_u32_le(RECORD_MAGIC | CONTINUES);
     fields.put_u32_le(0);
     fields.put_u64_le(position.offset);
@@ -322,7 +327,8 @@ impl Batch {
         self.bytes.is_empty()
     }
 
-    /// Adds one record. On an error, the batch is unchanged.
+    /// Encodes one record at the end of the batch. A `start` removes the log's entries up to it, and `resets` removes
+    /// all of them, for a snapshot. On an error, the batch is unchanged.
     pub(super) fn push(
         &mut self,
         hard_state: Option<HardState>,
@@ -382,8 +388,9 @@ impl Batch {
         Ok(())
     }
 
-    /// Completes the headers and returns the bytes to write at `position`, followed by `zeros` zero
-    /// bytes.
+    /// Completes the headers and returns the bytes to write at `position`, followed by `zeros` zero bytes, which mark
+    /// the end of the log. Each header gets its checksum and `synced`, the offset up to which the segment is already on
+    /// disk. The batch must be cleared before it is used again.
     pub(super) fn seal(&mut self, position: RecordPosition, synced: u64, zeros: usize) -> &[u8] {
         let mut offset = position.offset;
         let mut rest = self.bytes.as_mut_slice();

@@ -39,6 +39,7 @@ pub(super) fn write(dir: &Path) {
     }
 }
 
+/// Writes the file unless a complete one exists, whose wording may be that of another version.
 fn try_write(dir: &Path) -> io::Result<()> {
     let path = dir.join(GUARD);
     // An incomplete file, left by a full disk, also protects the directory, but is rewritten to

@@ -67,6 +67,7 @@ impl MemoryLog {
         (log, recovered)
     }
 
+    /// Queues a checked change for the next sync. `bounds`, the log's index range and hard state, includes it at once.
     fn push(&mut self, record: Record) {
         let Record { hard_state, start, resets, ref entries } = record;
         self.bounds.advance(hard_state, start, resets, entries);
@@ -92,6 +93,7 @@ impl LogStore for MemoryLog {
         })
     }
 
+    /// Applies the queued changes to the `MemoryDisk`, where they survive a simulated crash.
     fn sync(&mut self) -> Result<SyncStats, LogError> {
         let mut disk = self.disk.synced.lock();
         for record in self.waiting.drain(..) {
@@ -110,6 +112,7 @@ impl LogStore for MemoryLog {
         true
     }
 
+    /// Removes the entries up to and including `to`, and syncs. Does nothing if they are already removed.
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         if self.bounds.check_truncate(to)? {
             self.push(Record { start: Some(to), ..Record::default() });
@@ -118,6 +121,7 @@ impl LogStore for MemoryLog {
         Ok(())
     }
 
+    /// Empties the log, so that it continues after the snapshot that ends at `start`, and syncs.
     fn install(&mut self, start: LogId, hard_state: HardState) -> Result<(), LogError> {
         self.bounds.check_install(start)?;
         self.push(Record {

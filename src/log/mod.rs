@@ -11,8 +11,9 @@
 //! ```
 //!
 //! The caller keeps the newest entries in memory. Startup checks all records without keeping their entries
-//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time. After that, the log is
-//! read only for a member that catches up ([`LogStore::read_from`]).
+//! ([`Log::open_unread`]), and then reads the entries that it needs, one [`Span`] at a time. A span locates a run of
+//! consecutive entries of one term on disk. After startup, the log is read only for a member that catches up
+//! ([`LogStore::read_from`]). The log's *start* is the index and term just before its first entry.
 //!
 //! # On the disk
 //!
@@ -80,8 +81,8 @@
 //!
 //! 1. Every later `open` returns the data that a successful `sync` covered, or fails.
 //! 2. The data that `open` returns is synced. It is a prefix of the appended records.
-//! 3. After any disk error, every call returns the same error and the log never retries, because
-//!    the kernel forgets which pages a failed sync did not write.
+//! 3. After a failed write or sync of records, every later one returns the same error. The log never retries, because
+//!    the kernel forgets which pages a failed sync did not write. Reads are still attempted.
 //! 4. The newest segment contains the last hard state and start, even if other segments are lost.
 //! 5. Only one process can have a directory open.
 //!
@@ -313,7 +314,8 @@ pub struct SyncStats {
 
 /// A raft log, on disk or simulated.
 ///
-/// After an error other than [`LogError::Misuse`], every call returns that error.
+/// After the disk has failed a write or sync, every method that writes returns that error. Reads are still attempted. A
+/// failed read or a [`LogError::Misuse`] does not affect later calls.
 pub trait LogStore: Send {
     /// Adds `entries` and `hard_state` (`None`: unchanged) as one record, in memory.
     ///
@@ -334,9 +336,8 @@ pub trait LogStore: Send {
         false
     }
 
-    /// Removes everything up to and including `to`, which must be an index in the log. Has no
-    /// effect if it was already removed. On return, this and all earlier appends are durable.
-    /// Blocks.
+    /// Removes everything up to and including `to`, which must be an index in the log. Does nothing if it was already
+    /// removed. Otherwise, the removal and all earlier appends are durable on return. Blocks.
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError>;
 
     /// Replaces the whole log with a snapshot that ends at `start`. The log is then empty and

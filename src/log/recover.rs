@@ -1,6 +1,9 @@
 //! Reads a log at startup: finds the segments that belong to it and the end of the last one, and
 //! distinguishes an incomplete write from damage.
 //!
+//! A *segment* is one file of the log, and all but the last are *sealed*. A *record* is one atomic change of the log,
+//! and can have many entries. A *span* locates consecutive entries of one term in a segment.
+//!
 //! # Torn write or damage
 //!
 //! Records are written in batches, with one write and one sync each, and the disk may persist the
@@ -115,6 +118,7 @@ pub(super) fn read(
     let mut repaired = None;
     for mut reader in readers {
         let is_same_log = first.is_some_and(|first| first.identity == reader.header.identity);
+        // The header must have the hard state, start and next index (the bounds) that the earlier records lead to.
         if !is_same_log || Bounds::of_header(&reader.header) != bounds {
             return Err(reader.damaged(0, "the segment does not continue the previous one"));
         }
@@ -162,7 +166,8 @@ pub(super) fn read(
                 repaired = reader.check_tail(dir, offset, may_repair)?;
             }
         }
-        // The sync of the last batch may have failed in the earlier process.
+        // The sync of the last batch may have failed in the earlier process, and left its pages marked as clean.
+        // Writing them again makes the sync below cover them.
         if sealed_end.is_none() && dir.fsync() {
             reader.rewrite(known_synced, offset)?;
         }
@@ -178,6 +183,7 @@ pub(super) fn read(
             last_index,
         });
     }
+    // If the first entries after the log's start were not found, they were in an older segment that is lost.
     let Some(spans) = spans.complete(&bounds) else {
         return Err(LogError::Missing {
             dir: dir.path().to_owned(),
@@ -200,6 +206,7 @@ pub(super) fn read_span(path: &Path, file: &File, span: &Span) -> Result<Vec<Ent
         let Some((header, record)) = read else {
             return Err(reader.damaged(offset, "the record has changed since the log was opened"));
         };
+        // The first and the last record can also have entries outside the span.
         let wanted = next_index..=span.last.index;
         entries.extend(record.entries.into_iter().filter(|entry| wanted.contains(&entry.index)));
         next_index = span.first_index + entries.len() as u64;
@@ -259,7 +266,8 @@ impl Reader {
         RecordPosition { salt: self.header.salt, sequence: self.header.sequence, offset }
     }
 
-    /// At least `wanted` bytes from `offset`, or fewer at the end of the file.
+    /// At least `wanted` bytes from `offset`, or fewer at the end of the file. They come from `window`, a buffer with
+    /// the file's content from `window_offset` on, which is refilled if it lacks some of them.
     fn bytes(&mut self, offset: u64, wanted: usize) -> Result<&[u8], LogError> {
         let left = usize::try_from(self.file_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);
@@ -318,6 +326,7 @@ impl Reader {
 
     /// Checks that the last segment has not lost its end. Its records end at the offset `end`, with the index `last`.
     /// A sealed segment needs no such check, because the next segment's header says where its records end.
+    /// `reaches` is an index that the log once had, according to the checkpoint.
     fn check_not_truncated(&self, end: u64, last: u64, reaches: u64) -> Result<(), LogError> {
         if self.file_bytes < self.header.file_bytes {
             let was = self.header.file_bytes;
@@ -342,6 +351,7 @@ impl Reader {
         let mut has_torn_data = !ends_with_zeros;
         let mut offset = end;
         while offset + RECORD_HEADER_BYTES <= self.file_bytes {
+            // Only the salt and the sequence number matter here. Each candidate header below gets its own offset.
             let position = self.position(0);
             let window = self.bytes(offset, RECORD_HEADER)?;
             // The number of offsets in the window at which a whole header fits.
@@ -416,6 +426,7 @@ impl Reader {
 
     /// Overwrites everything from `offset` on with zeros.
     fn zero_from(&mut self, mut offset: u64) -> Result<(), LogError> {
+        // The read buffer would still have the old bytes.
         self.window.clear();
         let zeros = vec![0; READ_BYTES];
         while offset < self.file_bytes {

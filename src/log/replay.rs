@@ -1,5 +1,8 @@
 //! Computes the state of a log from its records.
 //!
+//! A *record* is one atomic change of the log. It can have a hard state, entries, and a new *start*: the entry before
+//! the first one that the log keeps. A record that `resets` the log installs a snapshot, and discards all entries.
+//!
 //! The log on disk keeps only [`Bounds`], the part that is needed to check the next record. The in-memory
 //! log uses a [`Replay`] as its disk.
 
@@ -47,6 +50,7 @@ impl Bounds {
             .iter()
             .zip(entries.iter().skip(1))
             .all(|(one, next)| one.index.checked_add(1) == Some(next.index));
+        // The largest index is refused too, because `next_index` could not follow it.
         if !contiguous || entries.last().is_some_and(|last| last.index == u64::MAX) {
             return Err(LogError::Misuse(format!(
                 "entries from index {} are not consecutive",
@@ -88,6 +92,7 @@ impl Bounds {
             Some(start) => drop(self.check_truncate(start)?),
             None => {}
         }
+        // The start moves first, because the entries must fit the log as it is after the truncation or reset.
         self.advance(hard_state, start, resets, &[]);
         self.check_append(entries)?;
         self.advance(None, None, false, entries);

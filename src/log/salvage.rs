@@ -2,6 +2,9 @@
 //!
 //! Each record has its own checksums, so the records after a damaged one can be found. Unlike
 //! [`super::recover`], this module also reports a last write that may only be torn.
+//!
+//! A *record* is one atomic change of the log. `lacks_end` says that records after the last intact entry may be lost.
+//! Damage sets it, and the next intact entry or snapshot clears it, because the loss is then no longer at the end.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -93,8 +96,10 @@ fn read_lossy(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 impl Salvaged {
-    /// Adds the records of a segment. Returns whether the segment ends with a continuation marker.
+    /// Adds the intact records of a segment, with their entries from index `from` on. Returns whether the segment ends
+    /// with a continuation marker, which says that a next segment was created.
     fn add_segment(&mut self, bytes: &[u8], sequence: u64, from: u64) -> bool {
+        // The record checksums cover the segment's random salt. It is read directly, because the header may be damaged.
         let salt = bytes.get(SALT_OFFSET..).and_then(<[u8]>::first_chunk);
         let salt = salt.map_or(0, |salt| u64::from_le_bytes(*salt));
         let mut at = SEGMENT_HEADER_BYTES as usize;
@@ -135,6 +140,7 @@ impl Salvaged {
 
     /// Replays one intact record. Keeps only its entries from index `from` on.
     fn add(&mut self, record: Record, from: u64) {
+        // The record of an installed snapshot makes all earlier entries obsolete, including the lost ones.
         if record.resets
             && let Some(start) = record.start
         {
@@ -146,7 +152,9 @@ impl Salvaged {
         if let Some((first, last)) = record.entries.first().zip(record.entries.last()) {
             let is_other_term =
                 self.entries.values().next_back().is_some_and(|old| old.term != first.term);
-            // A lost record may have replaced the entries that were not committed.
+            // If the term has changed across a lost record, a new leader may have replaced the uncommitted entries in
+            // that record, so they are discarded. Otherwise (`u64::MAX`), only the entries that this record overwrites
+            // are.
             let discard_from = if self.lacks_end && is_other_term {
                 self.commit.saturating_add(1)
             } else {

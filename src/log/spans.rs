@@ -2,6 +2,9 @@
 //!
 //! Startup does not keep the entries that it checks. It keeps one [`Span`] for about every [`SPAN_BYTES`], and reads a
 //! span again when it needs its entries. An open log adds the spans of its writes.
+//!
+//! A *span* locates consecutive entries of one term in one segment file. A *record* is one atomic write in that file,
+//! and can have many entries.
 
 use std::collections::VecDeque;
 
@@ -62,6 +65,7 @@ impl Spans {
 
     /// Adds the record at `offset` in the segment `sequence`. The log has `bounds` after that record.
     pub(super) fn add(&mut self, record: &Record, sequence: u64, offset: u64, bounds: &Bounds) {
+        // The record of an installed snapshot discards all earlier entries.
         if record.resets {
             self.spans.clear();
         }
@@ -69,7 +73,8 @@ impl Spans {
         Span::of(&record.entries, sequence, offset).for_each(|span| self.push(span));
     }
 
-    /// Removes the entries up to `start`.
+    /// Removes the entries up to and including `start`. A span that loses only some entries keeps its file offset,
+    /// because a read skips the entries before `first_index`.
     pub(super) fn remove_up_to(&mut self, start: u64) {
         while self.spans.front().is_some_and(|span| span.last.index <= start) {
             self.spans.pop_front();
@@ -109,6 +114,8 @@ impl Spans {
     /// Removes the entries from `index` on.
     fn remove_from(&mut self, index: u64) {
         while let Some(span) = self.spans.back_mut().filter(|span| span.last.index >= index) {
+            // The removed entries stay in the file. A span that continued past them would read them instead of their
+            // replacements.
             self.can_extend_last = false;
             if span.first_index < index {
                 span.last.index = index - 1;
@@ -118,7 +125,8 @@ impl Spans {
         }
     }
 
-    /// The spans of all entries of a log with these bounds; `None` if some entries are missing.
+    /// The spans of all entries of a log with these bounds. `None` if there is a gap between the log's start and the
+    /// first span, which means that an old segment is missing.
     pub(super) fn complete(self, bounds: &Bounds) -> Option<Vec<Span>> {
         let first = self.spans.front().map_or(bounds.next_index, |span| span.first_index);
         if first > bounds.start.index.saturating_add(1) {

@@ -5,6 +5,9 @@
 //! with zeros in advance by the thread in this module. Filling 64 MiB takes tens to hundreds of
 //! milliseconds, which no write should wait for.
 //!
+//! Such a prepared file is a *spare*. A segment is *retired* once all its entries are removed from the log. Each
+//! segment has a random *salt* in the checksums of its records, so the records of a file's earlier use are invalid.
+//!
 //! The content of a spare does not matter, because segments are salted. Its *name* does: a retired
 //! segment is renamed, and the new name must be on disk before the file is overwritten. Otherwise,
 //! after a power failure, the name of an old segment could refer to the data of a new one. Errors
@@ -155,6 +158,7 @@ enum Job {
 }
 
 impl SparesState {
+    /// The loop of the background thread. A failed job is only logged, because the log also works without spares.
     fn run(&self) {
         while let Some(job) = self.next_job() {
             match job {
@@ -199,13 +203,15 @@ impl SparesState {
                 state.next_number += 1;
                 return Some(Job::Fill { number: state.next_number - 1, bytes });
             }
+            // Tests wait in `settle` for this sign that the thread is idle.
             state.busy = false;
             self.changed.notify_all();
             self.changed.wait(&mut state);
         }
     }
 
-    /// Renames the segments that can be reused, and removes the others.
+    /// Turns retired segments of exactly the full size into spares, until `SPARES_MAX` are ready, and removes the
+    /// others. A removed file stays open in `to_free`, so it keeps its space until the directory is synced.
     fn recycle(&self, segments: Vec<PathBuf>) -> Result<(), LogError> {
         let mut renamed = Vec::new();
         let mut to_free = Vec::new();
@@ -242,7 +248,8 @@ impl SparesState {
         Ok(())
     }
 
-    /// Creates a spare filled with zeros.
+    /// Creates a spare filled with zeros, and adds it to the ready ones. The file has a temporary name until it is
+    /// complete, and is removed after an error or if the thread is stopped.
     fn fill(&self, number: u64, bytes: u64) -> Result<(), LogError> {
         let temporary = self.dir.temporary(&format!("spare-{number:016x}"));
         let spare = self.dir.spare(number);

@@ -2,6 +2,9 @@
 //!
 //! In contrast to [`FaultyLog`](super::faulty::FaultyLog), the faults can change at any time, while
 //! the log is in use on its thread.
+//!
+//! `faults.gate` simulates the state of the member's process. Its `wait` blocks while the member is paused, and the
+//! gate is closed once the member is killed.
 
 use std::io;
 use std::path::Path;
@@ -33,10 +36,13 @@ impl LogStore for LogWithFaults {
         self.inner.append(entries, hard_state)
     }
 
+    /// Syncs after the injected delay, which counts as fsync time. An injected failure affects only this call, and does
+    /// not reach the wrapped log.
     fn sync(&mut self) -> Result<SyncStats, LogError> {
         let disk = &self.faults.disk;
         let delay = match disk.sync_delay() {
             Duration::ZERO => Duration::ZERO,
+            // The closure reads the delay again, because a test can change it during the sleep.
             _ => self.faults.gate.sleep(|| disk.sync_delay()),
         };
         self.faults.gate.wait();

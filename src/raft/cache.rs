@@ -12,6 +12,13 @@
 //! Kept entries beyond that size stay in the log on disk, up to a limit of their own. The cache knows only
 //! their terms and sizes ([`OnDisk`]), and `from_disk` sends them. A member that is further behind
 //! receives a snapshot.
+//!
+//! ```text
+//! compacted … log_start() │ only on disk … start │ in memory … last()
+//! ```
+//!
+//! The entries that are only on disk are tracked in *groups*: runs of consecutive entries of one term. A group grows
+//! until it reaches `GROUP_BYTES`, and is dropped as a whole.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -67,7 +74,8 @@ struct Group {
 }
 
 impl OnDisk {
-    /// The entries after `start` that a starting member has not read. They are kept until the limit is set.
+    /// Creates the groups for `spans`, the runs of entries after `start` that a starting member has left on disk. No
+    /// size limit applies to them until `Node::keep_on_disk_at_most` sets one.
     pub(super) fn of_spans(start: LogId, spans: &[Span]) -> OnDisk {
         let mut on_disk = OnDisk::default();
         let mut before = start;
@@ -93,7 +101,8 @@ impl OnDisk {
         }
     }
 
-    /// Drops the groups up to `index`, and then the oldest ones that exceed the size limit.
+    /// Forgets the groups that end at or before `index`, and then the oldest ones until the total size is at most
+    /// `bytes_max`. Their entries can no longer be sent to a member. The log's files do not change.
     fn drop_through(&mut self, index: u64) {
         while let Some(Group { last, bytes, .. }) = self.groups.front()
             && (last.index <= index || self.bytes > self.bytes_max)
@@ -132,6 +141,7 @@ pub struct LogCache {
 }
 
 impl LogCache {
+    /// Creates a cache with `entries`, which follow the entry `start`.
     pub(super) fn new(
         start: LogId,
         entries: Vec<Entry>,
@@ -189,6 +199,7 @@ impl LogCache {
         last.map_or(self.start, |entry| LogId { index: entry.index, term: entry.term })
     }
 
+    /// Replaces the cached hard state, and checks that raft allows the transition. A vote of 0 means no vote.
     pub(super) fn set_hard_state(&mut self, new: HardState) {
         let old = std::mem::replace(&mut self.hard_state, new);
         let keeps_vote = new.term == old.term && (old.vote == 0 || new.vote == old.vote);
@@ -204,6 +215,7 @@ impl LogCache {
         let kept = self.position(first.index).filter(|kept| *kept <= self.entries.len());
         let kept = kept.must("new entries begin in the log or at its end");
         self.bytes -= self.entries.drain(kept..).map(|entry| size(&entry)).sum::<usize>();
+        // The newest entry that removes a member is remembered, unless the new entries overwrite it.
         let kept_removal = self.last_removal.filter(|removal| removal.index < first.index);
         self.last_removal = last_removal(entries).or(kept_removal);
         for entry in entries.iter().map(to_raft) {
@@ -238,9 +250,11 @@ impl LogCache {
         true
     }
 
-    /// Drops applied entries (those before `applied`) up to `forget`. If the cache exceeds its size limits, later
-    /// ones stay only on disk, unless all members have them. The receiver of a snapshot needs those after
-    /// `needed_after`.
+    /// Evicts old entries, but never the one at `applied` or a later one.
+    ///
+    /// Entries up to the index `forget` are dropped. Later ones leave the memory only if the cache exceeds a size
+    /// limit, and can then still be sent from disk, unless all members have them (`replicated`). The entries after
+    /// `needed_after` count as needed even then, because the receiver of a snapshot continues with them.
     pub(super) fn evict_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let members = voters.len() + learners.len();
@@ -268,6 +282,7 @@ impl LogCache {
         }
     }
 
+    /// The offset of `index` in `entries`, which may be beyond the end. `None` for `start` and earlier entries.
     fn position(&self, index: u64) -> Option<usize> {
         usize::try_from(index.checked_sub(self.start.index + 1)?).ok()
     }
@@ -284,6 +299,7 @@ impl Storage for LogCache {
         Ok(RaftState { hard_state, conf_state: self.configuration.clone() })
     }
 
+    /// Returns the entries `low..high`, as far as they fit into `max_size` bytes. The first entry may exceed that size.
     fn entries(
         &self,
         low: u64,
@@ -316,6 +332,7 @@ impl Storage for LogCache {
         Ok(self.entries.range(from..to).take_while(fits).cloned().collect())
     }
 
+    /// The term of the entry at `index`. Entries that are only on disk need no read, because their group has one term.
     fn term(&self, index: u64) -> raft::Result<u64> {
         let start = self.log_start();
         let groups = &self.on_disk.groups;
@@ -345,6 +362,9 @@ impl Storage for LogCache {
 
     /// Returns only the snapshot's metadata; the data is transferred separately. The snapshot must
     /// reach at least the start of the log. Otherwise the entries after it would be missing.
+    ///
+    /// If no such snapshot was offered for the member `to`, that member is added to `wanted`, which makes the node's
+    /// caller create one. raft-rs asks again later.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let reaches = self.log_start().index.max(request_index);
         match self.offers.get(&to) {

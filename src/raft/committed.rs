@@ -56,7 +56,13 @@ impl Node {
         log.committed.min(log.persisted)
     }
 
-    /// The entries to apply now, given those that raft-rs has returned. The cache must have the whole log.
+    /// Returns the entries to apply now, given the committed `entries` of a `Ready`. The cache must already have the
+    /// new entries of that `Ready`.
+    ///
+    /// Three indexes decide the result:
+    /// - `self.logged()` is the last entry that is committed and on this member's disk.
+    /// - `self.committed.logged` is the last one that raft-rs has delivered. It can lag, as a `Ready` has a size limit.
+    /// - `self.committed.returned` is the last one that this function has returned. It can be ahead of both.
     pub(super) fn take_committed(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let before = self.committed.returned;
         if let Some(last) = entries.last() {
@@ -69,6 +75,7 @@ impl Node {
         // Once all persisted entries are returned, continue with the committed ones that are only in the cache.
         let commit = self.committed();
         if self.logged() <= returned && returned < commit {
+            // `false` means that the entries cannot be fetched asynchronously. The cache ignores the context.
             let context = GetEntriesContext::empty(false);
             let unpersisted = self.raw.store().entries(
                 returned + 1,

@@ -61,7 +61,8 @@ impl Node {
         self.election_timeout.election_ticks as u64
     }
 
-    /// [`Node::tick`], but it neither begins an election nor makes the leader step down.
+    /// [`Node::tick`], but it neither begins an election nor makes the leader step down. Only a leader's clock
+    /// advances. Test clusters use this to keep their leader on a busy machine.
     pub fn tick_and_keep_leader(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader {
@@ -84,6 +85,7 @@ impl Node {
     /// # Errors
     /// Those of [`Node::campaign`].
     pub fn peer_connected(&mut self, id: u64) -> Result<(), RaftError> {
+        // `connected` collects the members reached since the start, and is `None` once they have been a quorum.
         let Some(connected) = &mut self.connected else { return Ok(()) };
         let raft = &self.raw.raft;
         connected.extend([raft.id, id]);
@@ -100,6 +102,7 @@ impl Node {
         }
         // The first voter is also still a follower if it has yet to apply a configuration change.
         if self.raw.raft.state == StateRole::Follower {
+            // 0 means that there is no former leader to skip when the voters take turns.
             self.campaign_soon(0);
         }
         Ok(())
@@ -113,6 +116,7 @@ impl Node {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && raft.leader_id == id && raft.promotable() {
             let (term, vote) = (raft.term, raft.vote);
+            // Forgetting the leader (0) also lets this member grant votes before its election timeout has passed.
             raft.become_follower(term, 0);
             invariant!(raft.vote == vote, "the vote does not change within term {term}");
             self.campaign_soon(id);
@@ -157,6 +161,8 @@ impl Node {
         self.writes.last_pending_write == 0 && log.persisted == log.last_index()
     }
 
+    /// Makes this leader a follower if it is no longer a voter.
+    ///
     /// raft-rs does not make a removed leader step down. It then panics when it looks up its own
     /// progress. And if one voter is left, the removed leader answers reads at once as if it were
     /// that voter, although another leader may have committed entries since.

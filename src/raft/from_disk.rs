@@ -1,11 +1,18 @@
-//! Sends a member entries that are only in the log on disk.
+//! Lets the leader send a lagging member old entries that have left the cache in memory, but are still on disk.
 //!
 //! ```text
 //! take_log_reads ──▶ the caller reads the log ──▶ send_read ──▶ appends for the member
 //! ```
 //!
-//! Raft does not send these entries on its own. Each member has one read at a time, and the next one waits
-//! for acknowledgements. So the memory does not depend on how far the member is behind.
+//! A *read* is a request to the caller to load such entries (`LogRead`), and not a client's read. raft-rs builds
+//! appends from the cache, which reports these entries as temporarily unavailable. So `send_read` puts the loaded
+//! entries into the cache's `on_disk.sending`, lets raft-rs send them, and removes them again.
+//!
+//! The entries that are only on disk follow `log_start()` and end with the cache's `start`. Three fields of
+//! `self.retention` limit the reads, so that the memory does not depend on how far a member is behind:
+//! - `reading` has the members whose read the caller has not answered yet. Each member has one such read at most.
+//! - `reads_sent` has the member and the last index of each read that is *in flight*: sent, but not acknowledged.
+//! - `probed` has the members for which a read has begun in this tick. A member in the probe state gets no second one.
 
 use std::ops::RangeInclusive;
 
@@ -33,7 +40,8 @@ impl Node {
         reads
     }
 
-    /// A read is no longer in flight once its last entry is acknowledged, or must be sent again.
+    /// Forgets the reads that are no longer in flight: the member has acknowledged the last entry (`matched`), raft-rs
+    /// has gone back to send it again (`next_idx`), or the member was removed.
     fn forget_finished_reads(&mut self) {
         let members = self.raw.raft.prs();
         self.retention.reads_sent.retain(|(id, last)| {
@@ -43,14 +51,16 @@ impl Node {
         });
     }
 
-    /// The entries to read for a member, or `None` if the member must wait.
+    /// The indexes to read from disk for a member. `None` if the member must wait for its current read, for the next
+    /// tick, or until it has acknowledged earlier reads.
     fn next_read(&self, to: u64) -> Option<RangeInclusive<u64>> {
         if self.retention.reading.contains(&to) {
             return None;
         }
         let Progress { state, next_idx, .. } = *self.raw.raft.prs().get(to)?;
         if state == ProgressState::Probe {
-            // A probe has one entry and is sent once per tick, as in `shorten_probe`.
+            // The leader still searches for the index at which the logs match, so the member may reject the append. One
+            // entry per tick is enough for that search.
             return if self.retention.probed.contains(&to) {
                 None
             } else {
@@ -61,6 +71,7 @@ impl Node {
         if in_flight >= UNACKNOWLEDGED_READS_MAX {
             return None;
         }
+        // The range ends with the last entry that is only on disk. The caller stops earlier, at `READ_BYTES`.
         Some(next_idx..=self.raw.store().start.index)
     }
 
@@ -76,12 +87,13 @@ impl Node {
         self.retention.reading.remove(&to);
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             if self.next_on_disk(to).is_some() {
+                // The cache forgets the entries on disk, so raft-rs finds them compacted and asks for a snapshot.
                 self.raw.mut_store().on_disk.clear();
             }
             return;
         };
         self.raw.mut_store().on_disk.sending = Some(entries.iter().map(cache::to_raft).collect());
-        // Each append moves the next index, or pauses the member.
+        // The loop ends, because each append advances the member's next index or pauses sending to it.
         while self.next_on_disk(to).is_some_and(|next| (first.index..=last.index).contains(&next)) {
             self.raw.raft.send_append(to);
         }
@@ -92,7 +104,9 @@ impl Node {
     /// Sends an empty append to each member that catches up from disk. A member rejects it if earlier appends were
     /// lost. Without that, the next read would wait for ever for their acknowledgement.
     pub(super) fn tick_catch_up_from_disk(&mut self) {
+        // In the new tick, each member may get another probe.
         self.retention.probed.clear();
+        // With an empty list, the cache returns no entries instead of "unavailable", so raft-rs sends an empty append.
         self.raw.mut_store().on_disk.sending = Some(Vec::new());
         for to in self.members_needing_disk() {
             self.raw.raft.send_append(to);

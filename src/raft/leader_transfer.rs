@@ -6,6 +6,9 @@
 //!
 //! Raft refuses proposals from the first request until another member leads, or until an election
 //! timeout has passed since the last request.
+//!
+//! `asked` lists the voters that were tried, and ends with the current target. It is empty if the caller has chosen the
+//! target, and no other voter is tried then.
 
 use std::collections::BTreeMap;
 
@@ -66,6 +69,7 @@ impl Node {
     /// Records the term of a leader transfer, if the message begins its election.
     pub(super) fn note_transfer(&mut self, message: &Message) {
         match message.get_msg_type() {
+            // This member is the target, and will campaign in the next term.
             MessageType::MsgTimeoutNow => self.leader_transfer.transfer_term = message.term + 1,
             MessageType::MsgRequestVote if message.context == CAMPAIGN_TRANSFER => {
                 self.leader_transfer.transfer_term = message.term;
@@ -74,7 +78,8 @@ impl Node {
         }
     }
 
-    /// Asks the voter with the longest log that was not asked yet.
+    /// Begins a transfer to the responding voter with the longest log that was not asked yet. Returns `false` if there
+    /// is none, or if this node is not the leader.
     fn ask_next(&mut self) -> bool {
         let Some(successor) = self.successor() else { return false };
         self.leader_transfer.asked.push(successor);
@@ -83,6 +88,7 @@ impl Node {
         true
     }
 
+    /// The other voter with the longest log among those that respond and were not asked yet. `None` on a non-leader.
     fn successor(&self) -> Option<u64> {
         let voters = self.raw.raft.prs().conf().voters();
         let others = self.progress().into_iter().filter(|progress| {
@@ -94,7 +100,8 @@ impl Node {
         others.max_by_key(|progress| (progress.matched, progress.id)).map(|progress| progress.id)
     }
 
-    /// Records that a member responded, if the message is of such a kind.
+    /// Records the tick of a member's response to a heartbeat, append or vote request. Only a member with a recent
+    /// response is chosen to take over.
     pub(super) fn note_response(&mut self, from: u64, kind: MessageType) {
         let is_answer = matches!(
             kind,
@@ -116,7 +123,7 @@ impl Node {
         }
     }
 
-    /// Called on each tick. Asks the next voter if the last one did not take over in time.
+    /// Called on each tick. Forgets old responses, and asks the next voter if the last one did not take over in time.
     pub(super) fn tick_leader_transfer(&mut self) {
         let now = self.ticks;
         self.leader_transfer

@@ -97,6 +97,8 @@ impl Malformed {
     }
 }
 
+/// Serializes a message, and tells the transport how to send it (`Kind`) and what the receiver will expect this member
+/// to remember (`Promise`).
 pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
     let kind = match message.get_msg_type() {
         MessageType::MsgSnapshot => {
@@ -109,7 +111,8 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
     let promise = match message.get_msg_type() {
         _ if message.reject => None,
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote),
-        // An acknowledgement or a receipt. The response to a leader of an earlier term has neither index.
+        // `index` acknowledges synced entries, and `reject_hint` reports entries that have only arrived (a receipt).
+        // The response to a leader of an earlier term has neither index.
         MessageType::MsgAppendResponse if message.index > 0 || message.reject_hint > 0 => {
             Some(Promise::Entries)
         }
@@ -155,6 +158,7 @@ pub(super) fn check(node: &RawNode<LogCache>, message: &eraftpb::Message) -> Res
     match message.get_msg_type() {
         MessageType::MsgAppend => check_append(raft, message),
         MessageType::MsgHeartbeat => {
+            // A leader caps a heartbeat's commit index at what the receiver has acknowledged, so the log must reach it.
             let last_index = raft.raft_log.last_index();
             if message.term >= raft.term && message.commit > last_index {
                 let (from, commit) = (message.from, message.commit);
@@ -192,6 +196,7 @@ pub(super) fn check(node: &RawNode<LogCache>, message: &eraftpb::Message) -> Res
     }
 }
 
+/// Checks that a snapshot's metadata has a possible index and term, and a configuration that kvorum could create.
 fn check_snapshot(message: &eraftpb::Message) -> Result<(), Malformed> {
     let metadata = message.get_snapshot().get_metadata();
     if !(1..=NUMBER_MAX).contains(&metadata.index) || !(1..=message.term).contains(&metadata.term) {
@@ -212,6 +217,7 @@ fn check_snapshot(message: &eraftpb::Message) -> Result<(), Malformed> {
     Ok(())
 }
 
+/// Checks that a ReadIndex request has exactly one entry, in which raft-rs carries the request's context.
 fn check_read_index(message: &eraftpb::Message) -> Result<(), Malformed> {
     match message.entries.len() {
         1 => Ok(()),
@@ -219,6 +225,7 @@ fn check_read_index(message: &eraftpb::Message) -> Result<(), Malformed> {
     }
 }
 
+/// Checks that the entries of an append are well-formed, and contradict no entry that is committed on this member.
 fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Result<(), Malformed> {
     let (mut index, mut term) = (message.index, message.log_term);
     // raft-rs takes 0 for the term of all entries that it does not have, and would append after a
@@ -248,6 +255,7 @@ fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Resu
         }
         (index, term) = (entry.index, entry.term);
     }
+    // A deposed leader may have conflicting entries, and raft-rs does not append them.
     if message.term < raft.term {
         return Ok(());
     }
@@ -258,6 +266,7 @@ fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Resu
         if entry.index > committed {
             break;
         }
+        // The comparison covers the entries in memory, and the one just before them.
         let known = entry.index + 1 >= first;
         if known && raft.raft_log.term(entry.index).is_ok_and(|term| term != entry.term) {
             return Err(Malformed::Diverged { from: message.from, index: entry.index });

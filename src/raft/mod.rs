@@ -157,6 +157,7 @@ impl Node {
         let Start {
             id, election_ticks, pre_vote, seed, hard_state, applied, configuration, ..
         } = start;
+        // The commit index on disk can be stale, because it is usually written only together with entries.
         let commit = hard_state.commit.max(applied);
         let mut cache = LogCache::new(
             before_entries,
@@ -182,6 +183,7 @@ impl Node {
                 re_add(id),
             )));
         }
+        // The index 0 forces no entry out, so only the size limits of the cache apply.
         cache.evict_applied(applied, 0, None);
         let config = RaftConfig {
             id,
@@ -243,11 +245,13 @@ impl Node {
         self.tick_catch_up_from_disk();
         self.probed_again.clear();
         if !leads {
+            // Only a leader keeps the log for the receivers of its snapshots.
             self.retention.kept_for.clear();
         }
         if !leads && !self.may_campaign() {
             return;
         }
+        // A member that has led without committing stops its election timer, so that the others campaign first.
         if self.is_backing_off() {
             return;
         }
@@ -277,7 +281,8 @@ impl Node {
             return Vec::new();
         }
         let members = self.raw.raft.prs().iter().map(|(id, progress)| {
-            // A new leader has 0 for a member until that acknowledges an entry.
+            // A new leader has 0 for a member until that acknowledges an entry. Meanwhile the member is presumed to
+            // have all entries before the next one that raft would send it.
             let is_unknown = progress.matched == 0;
             let presumed =
                 if is_unknown { progress.next_idx.saturating_sub(1) } else { progress.matched };
@@ -326,6 +331,7 @@ impl Node {
         self.raw.propose_conf_change(command.into(), change).map_err(|_| Refused::Full)
     }
 
+    /// Refuses a proposal unless this node is the leader and is not transferring its leadership.
     fn may_propose(&self) -> Result<(), Refused> {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {
@@ -345,18 +351,20 @@ impl Node {
             }
             return has_leader;
         }
-        // A leader silently drops the request until it has committed an entry of its term.
+        // A leader silently drops the request until it has committed an entry of its term. Only the number of reads
+        // that raft-rs tracks shows whether it has accepted this one.
         let before = self.raw.raft.pending_read_count() + self.raw.raft.ready_read_count();
         self.raw.read_index(context.to_vec());
         self.raw.raft.pending_read_count() + self.raw.raft.ready_read_count() > before
     }
 
     /// Reports that the state machine has accepted or refused the configuration change at `index`.
-    /// Call this before [`Node::applied`] with that index.
+    /// An accepted change takes effect in raft now. Call this before [`Node::applied`] with that index.
     ///
     /// # Errors
     /// Raft refuses a change that the state machine accepted: their configurations differ.
     pub fn change_applied(&mut self, index: u64, is_accepted: bool) -> Result<(), RaftError> {
+        // The change is unknown if a snapshot, which includes it, has replaced the log since.
         let Some(change) = self.changes.remove(&index) else { return Ok(()) };
         #[cfg(test)]
         let is_accepted = is_accepted || self.planted.ignores_refusals;
@@ -372,8 +380,10 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
-        // The last acknowledgement may be lost, so its duplicate must not be delayed.
+        // This member's last acknowledgement may be lost. Forgetting it keeps the next one from being delayed as a
+        // duplicate.
         self.writes.acknowledged = None;
+        // The member is no target for a leader transfer until it responds again.
         self.forget_response(id);
     }
 

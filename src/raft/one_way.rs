@@ -65,6 +65,8 @@ impl Node {
         } else {
             silent_ticks.clear();
         }
+        // `unheard_at` is the tick of the last heartbeat that reported this follower as silent. Some time after it, the
+        // wait before a transfer request restarts. Still later, the requests that have doubled that wait are forgotten.
         let Some(unheard_at) = self.one_way.unheard_at else { return };
         let heard_timeouts = (self.ticks - unheard_at) / self.election_ticks();
         if heard_timeouts >= GAP_TIMEOUTS_MAX {
@@ -101,7 +103,8 @@ impl Node {
         }
     }
 
-    /// Handles a `MsgTransferLeader`, on the third voter or on the leader.
+    /// Handles a `MsgTransferLeader`. The leader transfers its leadership to the sender. A follower acts as the third
+    /// voter, and asks the leader for a transfer to itself.
     pub(super) fn step_transfer_request(&mut self, request: &Message) {
         let raft = &self.raw.raft;
         if request.term != raft.term {
@@ -117,6 +120,7 @@ impl Node {
         }
     }
 
+    /// Whether the leader streams entries to this member, and can send it the rest of the log at once from memory.
     fn is_up_to_date(&self, id: u64) -> bool {
         let Some(progress) = self.raw.raft.prs().get(id) else { return false };
         progress.state == ProgressState::Replicate && self.raw.store().is_near_end(progress.matched)
@@ -165,6 +169,7 @@ impl Node {
         others.get(position).copied()
     }
 
+    /// Queues a `MsgTransferLeader`. It asks a leader to transfer to this member, and a follower to take over itself.
     fn send_transfer_request(&mut self, to: u64) {
         let raft = &mut self.raw.raft;
         let mut request = Message { from: raft.id, to, term: raft.term, ..Message::default() };

@@ -6,7 +6,8 @@
 //! need not wait until the term is on disk either.
 //!
 //! A receipt is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
-//! `reject_hint` has the last entry that has arrived, and `commit` has [`Node::logged`].
+//! `reject_hint` has the last entry that has arrived. `commit` has [`Node::logged`], the last entry that is both
+//! committed and on the follower's disk.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, StateRole};
@@ -33,7 +34,8 @@ pub(super) fn is_acknowledgement(message: &Message) -> bool {
 }
 
 impl Node {
-    /// The receipt for a message that waits for the disk, if one is due.
+    /// The receipt to send while the acknowledgement `held` waits for the disk, if one is due. It is due for the first
+    /// append of each tick and term, and then after every `APPENDS_PER_RECEIPT` appends.
     pub(super) fn receipt_for(&mut self, held: &Message) -> Option<Outgoing> {
         let term = self.term();
         let logged = self.logged();
@@ -60,16 +62,20 @@ impl Node {
         let raft = &mut self.raw.raft;
         let logged = message.commit;
         let arrived = message.reject_hint;
+        // An ordinary acknowledgement has 0 in `reject_hint`, which is outside this range.
         let is_receipt = is_acknowledgement(message)
             && (logged + 1..=raft.raft_log.last_index()).contains(&arrived);
         if !is_receipt || raft.state != StateRole::Leader || message.term != raft.term {
             return;
         }
+        // A leader steps down if its entries do not arrive. The receipt proves that they do.
         self.stall.note_received(message.from, arrived);
         let Some(progress) = raft.mut_prs().get_mut(message.from) else { return };
         let was_paused = progress.is_paused();
         match progress.state {
+            // The appends that have arrived leave the window of messages in flight, which makes room for more.
             ProgressState::Replicate => progress.ins.free_to(arrived),
+            // The follower has accepted the probe, so the leader can stream the entries after `arrived`.
             ProgressState::Probe if arrived >= progress.next_idx => {
                 // After a lost message, raft resumes at the match index. From 0 it would need a snapshot.
                 // `logged` is committed and on the follower's disk, so it is a valid match index.

@@ -66,6 +66,7 @@ impl Node {
             self.raw.raft.msgs.push(refusal(&self.raw.raft, &message));
             return Ok(());
         }
+        // These calls track whether a leader transfer begins a term, and whether the leader hears its followers.
         self.note_transfer(&message);
         self.note_silence(&message);
         match message.get_msg_type() {
@@ -77,7 +78,8 @@ impl Node {
             MessageType::MsgAppend if self.has_backlog() => return Ok(()),
             MessageType::MsgAppend => skip_committed(&mut message, self.committed()),
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
-                // The leader cancels the transfer after an election timeout.
+                // `persisted` steps the message once the log is on disk. It expires after an election timeout, when the
+                // leader cancels the transfer.
                 let until = self.ticks + self.election_ticks();
                 self.pending_timeout_now = Some((until, message));
                 return Ok(());
@@ -94,12 +96,16 @@ impl Node {
         Ok(())
     }
 
-    /// Passes a message to raft-rs, and updates what this node tracks about the sender.
+    /// Passes a message to raft-rs. Also records what the message says about its sender, limits repeated probes, and
+    /// keeps the log for a sender that has installed a snapshot.
     fn step_raft(&mut self, message: eraftpb::Message) {
         let from = message.from;
         let kind = message.get_msg_type();
+        // The message can end a snapshot transfer or unpause a probe, so both states are read before it is handled.
         let snapshot_before = self.snapshot_in_flight(from);
         let is_probed_already = self.is_probed(from);
+        // These calls record that the sender is responsive, which entries it has received but not yet synced, and, from
+        // a heartbeat, the index that all members have.
         self.note_response(from, kind);
         self.note_receipt(&message);
         self.note_replicated(&message);
@@ -107,9 +113,11 @@ impl Node {
         // Raft returns an error for messages from members it does not know (yet, or any more).
         let _ = self.raw.step(message);
         if kind == MessageType::MsgHeartbeatResponse && is_probed_already {
+            // raft-rs repeats the unanswered probe at full size. One entry per tick is enough.
             self.shorten_probe(from, first_new_message);
         }
-        // A member that catches up after a snapshot is alive, so keep the log for it longer.
+        // A member that catches up after a snapshot is alive, so each message extends the time for which the entries
+        // after that snapshot are kept. In both calls, `true` says that the snapshot is installed.
         if let Some(kept) = self.retention.kept_for.get(&from)
             && kept.is_installed
         {
@@ -120,6 +128,7 @@ impl Node {
             // The member has acknowledged the snapshot before the thread that sent it got the result.
             self.keep_log_for(from, index, true);
         }
+        // raft-rs draws a random timeout when its term or role changes. The one from the seed replaces it.
         self.reset_election_timeout();
     }
 
@@ -151,8 +160,8 @@ impl Node {
         raft.msgs.push(response);
     }
 
-    /// Whether this member must first persist and apply what it already has. The leader sends
-    /// another message after each heartbeat response, even if nothing was acknowledged.
+    /// Whether this member must drop appends until it has persisted and applied what it already has. This bounds its
+    /// memory: the leader sends another append after each heartbeat response, even if nothing was acknowledged.
     ///
     /// A member that has nothing to persist or apply accepts entries, however large its cache is. Only an
     /// append can tell it which of its entries are committed.
@@ -176,6 +185,7 @@ impl Node {
     /// while answers many heartbeats at once. One probe with one entry per heartbeat interval is
     /// enough. With no entry, raft would treat the acknowledgement as a stale one.
     fn shorten_probe(&mut self, to: u64, first_new_message: usize) {
+        // Each tick clears `probed_again`, so only the first repeated probe of a tick is kept.
         let is_first = self.probed_again.insert(to);
         let messages = &mut self.raw.raft.msgs;
         for mut message in messages.split_off(first_new_message.min(messages.len())) {

@@ -2,7 +2,10 @@
 //!
 //! A follower keeps them too, because it may become the leader. So that it need not keep entries that nobody lacks,
 //! each heartbeat has the last committed entry that all members have. That is in the field `index`, which raft does
-//! not use in heartbeats.
+//! not use in heartbeats. The cache stores it as `replicated`.
+//!
+//! A member that gets a snapshot also needs the entries after it. The leader keeps them during the transfer. Before and
+//! after the transfer, the member's item in `kept_for` keeps them, until it expires or the member has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,6 +92,7 @@ impl Node {
         let committed = self.committed();
         invariant!(index <= committed, "applied entries are committed: {index} of {committed}");
         self.committed.applied = index;
+        // An entry can be applied before it is on this member's disk, but raft-rs must not learn that until it is.
         let index = self.committed.applied_and_logged();
         self.raw.advance_apply_to(index);
         self.evict_applied();
@@ -101,7 +105,8 @@ impl Node {
         self.evict_applied();
     }
 
-    /// The entry after which the log on disk must not be truncated, because a member may need it.
+    /// The entry after which the log on disk must not be truncated, because a member may need it. `None` if no snapshot
+    /// receiver needs the log and all kept entries are in memory, or if the limit for entries on disk is 0.
     pub fn kept_on_disk_after(&self) -> Option<LogId> {
         let cache = self.raw.store();
         let is_needed = self.needed_after().is_some() || cache.log_start() != cache.start;
@@ -141,6 +146,7 @@ impl Node {
         // Stop keeping the log for members that were removed, have caught up, or have been silent too long.
         self.retention.kept_for.retain(|id, kept| {
             let Some(progress) = members.get(*id) else { return false };
+            // As the member catches up, it needs fewer of the kept entries.
             kept.after_index = kept.after_index.max(sends_after(progress));
             let has_caught_up = progress.state == ProgressState::Replicate
                 && progress.matched >= catch_up_start
@@ -150,6 +156,7 @@ impl Node {
         let needed = self.needed_after();
         let evict_through = catch_up_start.min(needed.unwrap_or(u64::MAX));
         self.raw.mut_store().evict_applied(applied, evict_through, needed);
+        // The size limits take precedence, so they may have evicted entries that were needed.
         if needed.is_some_and(|needed| needed < self.log_start()) {
             tracing::warn!(
                 limit_bytes = self.raw.store().on_disk.bytes_max,
@@ -186,6 +193,7 @@ impl Node {
                 }
                 _ => self.raw.raft.raft_log.applied,
             };
+            // `false` says that the member has not installed the snapshot yet.
             self.keep_log_for(*id, after_index, false);
         }
         wanted

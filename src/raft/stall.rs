@@ -53,6 +53,7 @@ impl Node {
             self.stall.backoff_until = 0;
         }
         if self.raw.raft.state != StateRole::Leader {
+            // Only a leader counts these ticks, so this member has just lost its leadership with uncommitted entries.
             if self.stall.uncommitted_ticks > 0 {
                 self.end_leadership();
             }
@@ -84,7 +85,8 @@ impl Node {
         self.ticks < self.stall.backoff_until && self.raw.raft.leader_id == 0
     }
 
-    /// Called when this member has stopped leading with uncommitted entries. Begins the backoff.
+    /// Called when this member has stopped leading with uncommitted entries. Resets the stall counters, and begins a
+    /// backoff if the member had stalled and the others can elect a leader. The backoff doubles until the next commit.
     fn end_leadership(&mut self) {
         let election_ticks = self.election_ticks();
         // An entry that was proposed a moment ago shows nothing.
@@ -106,7 +108,7 @@ impl Node {
     }
 
     /// Whether other voters that respond, and have none of the uncommitted entries, are a majority. They could elect
-    /// one of them. A slow disk does not count, because its member sends receipts.
+    /// one of them. A slow disk does not count, because its member reports entries before it syncs them (`received`).
     fn majority_lacks_uncommitted(&self) -> bool {
         let raft = &self.raw.raft;
         let committed = self.committed();

@@ -1,4 +1,11 @@
 //! The effects a node returns, and the messages that wait until a write is on disk.
+//!
+//! A *write* is an `Append` to the log or the `Install` of a snapshot. It has the number of the raft-rs `Ready` that it
+//! comes from, and these numbers increase. `last_pending_write` is the newest write that is not yet on disk, and
+//! `last_pending_vote_write` the newest such write that changes the term or vote. Each is 0 if there is none.
+//!
+//! A *held* message waits for a write. Once that is on disk, the message is *released* into the next effects. An
+//! *acknowledgement* is a `MsgAppendResponse` that is not a rejection.
 
 use std::collections::VecDeque;
 
@@ -40,6 +47,7 @@ impl Writes {
         let mut outgoing = message::encode(message);
         if is_acknowledgement(message) {
             let before = self.acknowledged.replace((message.term, message.index));
+            // The message can wait if it repeats the previous term and index, and that index is already committed.
             if before == self.acknowledged && message.commit >= message.index {
                 outgoing.kind = Kind::Deferrable;
             }
@@ -47,7 +55,8 @@ impl Writes {
         outgoing
     }
 
-    /// Holds a message until the last write is on disk.
+    /// Holds a message until the last write is on disk. An acknowledgement overwrites the last held message if it
+    /// supersedes that message and both wait for the same write.
     fn hold(&mut self, message: eraftpb::Message) {
         match self.held.back_mut() {
             Some((number, last))
@@ -59,8 +68,8 @@ impl Writes {
         }
     }
 
-    /// Releases the messages that wait for the writes up to `number`. After a long sync, an acknowledgement
-    /// of each write would not fit into the queue for the leader.
+    /// Releases the messages that wait for the writes up to `number`, but drops each acknowledgement that the next one
+    /// supersedes. After a long sync, an acknowledgement of each write would not fit into the queue for the leader.
     fn release(&mut self, number: u64) {
         while self.next_releasable(number).is_some()
             && let Some((_, message)) = self.held.pop_front()
@@ -130,6 +139,7 @@ impl Node {
         let snapshots_wanted = self.take_wanted();
         self.raw.advance_append_async(ready);
         if snapshot.is_none() {
+            // The entries to apply also include committed ones that are not yet on this member's disk.
             committed = self.take_committed(committed);
         }
 
@@ -192,7 +202,10 @@ impl Node {
         Some(last)
     }
 
-    /// If the `Ready` has a new hard state, stores it in the cache and notes that it is not on disk.
+    /// If the `Ready` has a new hard state, stores it in the cache and marks it for the next write.
+    ///
+    /// A new term or vote also sets `last_pending_vote_write`. Until that write is on disk, even a leader's messages
+    /// are held, and heartbeat responses are dropped, because a crash could make this member forget the term.
     fn cache_hard_state(&mut self, ready: &Ready) {
         let Some(new) = ready.hs() else { return };
         let cache = self.raw.mut_store();
@@ -210,9 +223,11 @@ impl Node {
         must_wait: bool,
         outgoing: &mut Vec<Outgoing>,
     ) {
+        // A heartbeat also carries the index that all members have, and reports a long silence of its receiver.
         self.add_replicated(&mut message);
         self.add_silence(&mut message);
         if must_wait && !self.forgets_to_hold() {
+            // While an acknowledgement is held, a receipt can tell the leader that the entries have arrived.
             outgoing.extend(self.receipt_for(&message));
             self.writes.hold(message);
         } else {
@@ -228,8 +243,11 @@ impl Node {
         }
     }
 
-    /// Reports that the write with this number and all earlier ones are on disk.
+    /// Reports that the write with this number and all earlier ones are on disk. Informs raft-rs, and resumes what has
+    /// waited for these writes: a snapshot installation ends, held messages are released, and a postponed leader
+    /// transfer to this member begins its campaign.
     pub fn persisted(&mut self, number: u64) {
+        // Each field becomes 0, for "none pending", unless it names a later write.
         if self.writes.last_pending_write <= number {
             self.writes.last_pending_write = 0;
         }
@@ -240,11 +258,13 @@ impl Node {
         if let Some((install_number, index)) = self.writes.installing
             && install_number <= number
         {
+            // The state machine now has the snapshot, so all entries up to its index count as applied.
             self.writes.installing = None;
             self.raw.advance_apply_to(index);
         }
         self.writes.release(number);
-        // A leader transfer to this member has waited for the disk.
+        // A `MsgTimeoutNow` is postponed until the whole log is on disk. It expires after the tick `until`, when the
+        // leader has given up the transfer.
         if self.may_campaign()
             && let Some((until, message)) = self.pending_timeout_now.take()
             && self.ticks <= until
