@@ -42,11 +42,13 @@ impl Claim {
     /// # Errors
     /// The error of the operating system.
     pub fn of(data_dir: &Path, fsync: bool) -> io::Result<Option<Claim>> {
+        // The 0 means that only the names of newly created directories are synced.
         let created_dirs = files::create_directory_durably(data_dir, fsync, 0)?;
         Claim::lock_opened(data_dir, fsync, created_dirs, File::open(data_dir))
     }
 
     /// Locks an opened directory. If it was removed meanwhile, creates it again.
+    /// Returns `None` if another process holds the lock (`Kept`), or keeps removing the directory (`Gone`).
     fn lock_opened(
         data_dir: &Path,
         fsync: bool,

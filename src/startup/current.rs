@@ -10,6 +10,9 @@
 //! If the operator must choose, the error suggests the newest checkpoint that the log continues
 //! from. A member with peers gets a new checkpoint from them instead ([`super::repair`]).
 //!
+//! `CURRENT` is the file that names the checkpoint in use. A checkpoint's *head* is the record with its applied index
+//! and the member's IDs.
+//!
 //! # Why this is safe
 //!
 //! `CURRENT` only saves startup the search for the right checkpoint. It has no information that the
@@ -101,6 +104,7 @@ pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
     if !log_continues_from(dirs, &dir, &head, head.applied_index)? {
         return Ok(false);
     }
+    // This call durably writes the checkpoint's name to `CURRENT`.
     generations.name(number)?;
     tracing::warn!(
         checkpoint = %dir.display(),
@@ -118,7 +122,8 @@ fn examine(dir: &Path) -> Result<Candidate, OpenError> {
     if fs::read_dir(dir).map_err(failed)?.next().is_none() {
         return Ok(Candidate::Unfinished);
     }
-    // Avoids loading the state, and deleting leftovers, of a checkpoint that is not used.
+    // A member with peers is repaired from them. `legible` returns only the head and the members, whereas `read` would
+    // load the whole state, and delete the key versions that are newer than the head.
     if records::legible(dir).members.len() > 1 {
         return Ok(Candidate::HasPeers);
     }
@@ -151,6 +156,7 @@ fn log_continues_from(
     head: &CheckpointHead,
     reaches: u64,
 ) -> Result<bool, OpenError> {
+    // A checkpoint from a peer's snapshot could reset the log, which is unsafe if it was never current.
     if head.installed || !Log::exists(&dirs.log_dir)? {
         return Ok(false);
     }

@@ -22,6 +22,7 @@ use crate::storage::{
 /// # Errors
 /// The directory is in use or damaged, or the disk is full. The old checkpoint stays then.
 pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
+    // The claim locks the data directory against starts and restores. `true` enables fsync.
     let claim = Claim::of(data_dir, true);
     let claim = claim.map_err(|error| StorageError::io(data_dir, "lock it", error))?;
     let _claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
@@ -38,15 +39,18 @@ pub fn defragment(data_dir: &Path) -> Result<(), OpenError> {
 /// Loads the current checkpoint, writes its state to a new one, and switches `CURRENT` to that.
 fn rewrite(member_dir: &Path) -> Result<(), OpenError> {
     let (mut generations, old) = DiskGenerations::open(member_dir)?;
-    // The member may have been killed after it renamed `CURRENT`, and `begin` removes the earlier checkpoint.
+    // The member may have been killed after it renamed `CURRENT`. The sync makes that rename durable before `begin`
+    // removes the earlier checkpoint, which `CURRENT` could otherwise name again after a power failure.
     let synced = files::sync_directory(member_dir);
     synced.map_err(|error| StorageError::io(member_dir, "sync CURRENT", error))?;
     let restored = records::recover_in_parallel(&old)?;
-    // Only a start knows whether the member has the memory to move its versions into sled.
+    // The layout says whether key versions are in sled or in a separate file. Versions in the file stay there, because
+    // only a start knows whether the member has the memory to move them into sled.
     let layout = match old.usage() {
         Usage { layout: Layout::File, .. } => Layout::File,
         usage => SledLimit::default().on_disk(Some(member_dir)).layout_after(usage),
     };
+    // This flag allows the checkpoint to be ahead of the log, so the new checkpoint must keep it.
     let installed = restored.head.installed;
     let state = Arc::new(StateLock::new(StateMachine::restore(restored)));
     let written = generations

@@ -23,6 +23,7 @@ impl<'a> MemberDirs<'a> {
 
     /// Checks that the log and the checkpoint belong to the same member, and that no entries are
     /// missing between them.
+    /// `identity` and the index `applied` are those of the checkpoint.
     pub(super) fn check_log_matches_checkpoint(
         &self,
         log: &Recovered,
@@ -51,6 +52,7 @@ impl<'a> MemberDirs<'a> {
     }
 
     /// The options for opening the log. `reaches` is an index that the log is known to have contained.
+    /// A log that ends earlier counts as damaged; 0 requires no entry. `identity` is used only for a new log.
     pub(super) fn log_options(&self, identity: Identity, reaches: u64) -> Options {
         Options {
             dir: self.log_dir.clone(),

@@ -40,7 +40,7 @@ impl MemberDirs<'_> {
         let parts = [
             current.exists(),
             checkpoints.iter().any(|dir| dir.join("db").exists()),
-            // With `--wal-dir`, only the guard file is here.
+            // With `--wal-dir`, only the guard file that keeps etcd out is here, and it counts as the log.
             Log::exists(&default_log_dir)? || Log::is_guarded(&default_log_dir),
         ];
         let missing_parts = parts.iter().filter(|exists| !**exists).count();
@@ -56,7 +56,7 @@ impl MemberDirs<'_> {
         Ok(remains)
     }
 
-    /// Removes the [remains](Self::remains). The data directory must be locked.
+    /// Removes the member's remaining files if its directory counts as removed. The data directory must be locked.
     pub(super) fn clear_if_partly_deleted(&self) -> Result<(), OpenError> {
         let remains = self.remains()?;
         for path in &remains {

@@ -218,6 +218,7 @@ impl OpenError {
             }
             OpenError::Checkpoint(RecoverError::Record { .. }) | OpenError::Choose(_) => true,
             OpenError::PutBack { lost, .. } => {
+                // In both cases the log exists: only `CURRENT` is missing, or the checkpoint is older than the log.
                 matches!(lost, Lost::Current | Lost::NewCheckpoint)
             }
             _ => false,

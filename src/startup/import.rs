@@ -25,6 +25,9 @@
 //! A member of a cluster with several members that has written data is refused, because the other
 //! members would continue with etcd's log. With `--force-new-cluster` it is imported and continues
 //! alone, as in etcd.
+//!
+//! The *founders* are the initial members, which entries 1 to n of etcd's log add. The *marker* is the short text file
+//! that kvorum has in place of etcd's database. `member.new` is the *staging directory*.
 
 use std::fs;
 use std::io;
@@ -239,6 +242,7 @@ pub(crate) fn import(
     // bbolt holds the same lock while the database is open.
     let lock = FileLock::acquire(&path).map_err(failed("lock", &path))?;
     let _lock = lock.ok_or_else(|| ImportError::Running(path.clone()))?;
+    // `true` skips the hash check, because only a snapshot file has a checksum appended to the database.
     let source = Source::open(&path, true)?;
     let etcd_wal_dir = wal_dir.map_or_else(|| data_dir.join("member").join("wal"), Path::to_owned);
     let wal = wal::read(&etcd_wal_dir, source.contents.consistent_index)?;
@@ -318,6 +322,7 @@ fn plan_member(
     if has_only_founders {
         return Ok(NewMember::restored(identity, members));
     }
+    // The log starts after `BOOTSTRAP`, because a log that starts there implies an empty initial store.
     let log_start = LogId {
         index: applied.max(BOOTSTRAP.index + 1),
         // Databases from before etcd 3.5 do not store the term.
@@ -358,6 +363,7 @@ fn convert_entries(
             Change::Members => return Err(("the members", index)),
             Change::Other => return Err(("data that this version does not know", index)),
         };
+        // The entries are renumbered, because those that change no data are left out.
         last = LogId { index: last.index + 1, term: last.term.max(term) };
         entries.push(Entry {
             index: last.index,

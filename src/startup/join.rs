@@ -103,6 +103,7 @@ pub fn check_version(cluster: &MembersResponse, own: &str) -> Result<(), JoinErr
     let version = Minor::parse(own);
     let own = own.to_owned();
     let MembersResponse { cluster_version, downgrade_target, .. } = cluster;
+    // A target is set only during a downgrade. A new member must then have exactly that minor version.
     if !downgrade_target.is_empty() {
         if Minor::parse(downgrade_target) == version {
             return Ok(());
@@ -130,6 +131,7 @@ pub fn find<'a>(
     if named.len() != cluster.members.len() {
         return Err(JoinError::Count { cluster: format_cluster(cluster), named: named.len() });
     }
+    // Each member of the cluster must match an entry of the flag by its peer URLs. The cluster's names do not count.
     let mut own = None;
     for member in &cluster.members {
         let mut last_error = String::new();

@@ -2,6 +2,9 @@
 //!
 //! etcd's data is in `member/snap/db`, so scripts back up that file or its directory. They also unpack archives one
 //! level too high or too low. A member that started empty there would tell its clients that their keys are gone.
+//!
+//! `marker::path` is the path `snap/db` in a member directory. etcd has its database there, and kvorum has the
+//! *marker*, a short text file without data.
 
 use std::path::{Path, PathBuf};
 
@@ -48,6 +51,8 @@ impl MemberDirs<'_> {
         if marker::is_marker(&marker::path(dir)).map_err(|error| self.data_dir_error(error))? {
             found.push(marker::path(dir));
         }
+        // These files hold the IDs of the members' data directories, the peer proofs, and the list of restored files. A
+        // stop file records why the member has stopped.
         let names = [directories::FILE_NAME, proofs::FILE_NAME, overwritten::LIST];
         found.extend(names.map(|name| dir.join(name)));
         found.extend(StopFile::ALL.map(|stop| stop.path(dir)));

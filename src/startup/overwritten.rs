@@ -23,7 +23,7 @@ pub(super) const LIST: &str = "restored";
 /// The checksum of a file covers this many bytes. They include the first record that a member appends to its log.
 const CHECKED_BYTES: u64 = 64 * 1024;
 
-/// Lists the files of a member that was just restored.
+/// Writes and syncs the list of files of a member that was just restored.
 pub(super) fn write_list(member_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
     let lines = describe(member_dir, &log_dir)?.into_iter().map(|(_, line)| line).collect();
@@ -39,6 +39,7 @@ fn encode(lines: &BTreeSet<String>) -> String {
 }
 
 /// The files of the current checkpoint and the segments of the log, each with its line for the list.
+/// A line has the file's name, its size, and a checksum of its beginning.
 fn describe(member_dir: &Path, log_dir: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     let mut paths = Log::segment_paths(log_dir).map_err(io::Error::other)?;
     if let Some(checkpoint) = DiskGenerations::named(member_dir) {
@@ -88,9 +89,11 @@ fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<
             left.push(path);
         }
     }
+    // The lines that were found reproduce the list only if no listed file is missing or changed.
     if found.is_empty() || encode(&found) != list {
         return Ok(Vec::new());
     }
+    // A restore writes none of the following files, so they belong to the earlier member.
     left.extend([directories::FILE_NAME, proofs::FILE_NAME].map(|name| member_dir.join(name)));
     left.extend(StopFile::ALL.map(|stop| stop.path(member_dir)));
     left.retain(|path| path.exists());

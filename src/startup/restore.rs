@@ -87,6 +87,7 @@ pub fn restore(
     check_directories(restore)?;
     let failed =
         |error| StageError::Directory { action: "lock", path: restore.data_dir.clone(), error };
+    // The claim locks the data directory. `true` enables fsync, here and in `fill` below.
     let claim = Claim::of(&restore.data_dir, true).map_err(failed)?;
     let claim = claim.ok_or_else(|| StageError::InUse(restore.data_dir.clone()))?;
     // Another process may have created a member before this one got the lock.
@@ -103,10 +104,12 @@ pub fn restore(
     let bumped = source.bumped(restore.bump_revision)?;
     let member = NewMember { bumped, ..NewMember::restored(identity, members.records()) };
     let records = source.contents.records;
+    // The member is built in a staging directory, which `finish` renames to `member`.
     let mut staging = StagingDirectory::begin(&claim)?;
     let log_dir = restore.wal_dir.as_deref();
     staging.fill(&source, &member, log_dir, true, &mut |done| progress(done, records))?;
     let path = stage::directory(&restore.data_dir);
+    // If this member is later copied over an earlier one, the list lets its first start tell their files apart.
     overwritten::write_list(&path, log_dir).map_err(|error| StageError::Disk {
         action: "list the files in".to_owned(),
         path,
@@ -125,6 +128,7 @@ fn check_directories(restore: &Restore) -> Result<(), RestoreError> {
     let staging = stage::directory(&restore.data_dir);
     let wal_dir = restore.wal_dir.as_deref();
     let real_wal_dir = wal_dir.and_then(|dir| dir.canonicalize().ok());
+    // A directory counts as empty if it has only `lost+found`, the staging directory, or `--wal-dir` itself.
     let is_empty = |dir: &Path| {
         let is_allowed = |entry: &PathBuf| {
             entry.ends_with(files::LOST_AND_FOUND)

@@ -39,6 +39,7 @@ impl Answers {
         if let Some(answer) = self.received.iter().find(|answer| answer.is_from(node)) {
             return Ok(answer);
         }
+        // The node has not answered. The error says whether another node has answered at one of its URLs.
         let at_its_address = self.received.iter().find(|answer| node.urls.contains(&answer.url));
         match at_its_address.and_then(|answer| answer.cluster.responder.as_ref()) {
             Some(other) => Err(Objection::OtherNode(other.name.clone())),

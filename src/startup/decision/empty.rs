@@ -2,12 +2,18 @@
 //!
 //! A member that has run before is never created again, because it has lost its votes and the entries that it
 //! acknowledged.
+//!
+//! `founder` has the IDs and the first applied index that the flags would give this node in a new cluster. It is `None`
+//! if `--initial-cluster` lacks this node. An answer is *empty* if its sender has no data. A member is *used* if it has
+//! published its client URLs, or if the ID of its data directory is known. A cluster is *established* if its unused
+//! voters are not a quorum. An *objection* is a reason not to create the member, such as a node that does not answer.
 
 use super::answers::{Answer, Answers};
 use super::inputs::{Flags, Founder, Mode};
 use super::outcome::{Decision, Objection, Refusal};
 use crate::pb::kvorumpb::MembersResponse;
 
+/// Decides whether a node without data creates a cluster, joins one, waits or refuses to start.
 pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
     // For `new` and `existing`, the member list of any running member is enough.
     let running = answers.received.iter().find(|answer| !answer.is_empty());
@@ -22,6 +28,7 @@ pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
         },
         (Mode::Join, _) => {
             let urls = flags.others.iter().flat_map(|node| node.urls.clone());
+            // The cluster ID 0 accepts any cluster.
             Decision::Join { urls: urls.collect(), cluster_id: 0 }
         }
     }
@@ -35,6 +42,7 @@ fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> D
     match cluster.members.iter().find(|member| member.id == id) {
         // A running member publishes its client URLs.
         Some(own) if !own.client_urls.is_empty() => Decision::Refuse(Refusal::Emptied(id)),
+        // The same cluster ID means the same initial members, so this one was a member and has been removed.
         None if cluster.cluster_id == founder.identity.cluster_id => {
             Decision::Refuse(Refusal::Removed(id))
         }
@@ -59,6 +67,7 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
             objections.push((node.name.clone(), objection));
         }
         if answer.is_established() {
+            // If two nodes are in different clusters, it is unknown which one to join.
             if established.iter().any(|earlier| earlier.contradicts(answer)) {
                 return Decision::Wait(vec![(node.name.clone(), Objection::OtherCluster)]);
             }
@@ -80,12 +89,15 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
 /// The reason, if any, why this node must not create itself as an initial member, given another node's response.
 fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection> {
     let MembersResponse { cluster_id, members, applied_index, .. } = &answer.cluster;
+    // A node without data reports the ID of the cluster that it would create, or 0 if it would create none.
     if answer.is_empty() && *cluster_id == 0 {
         return Some(Objection::OnlyJoins);
     }
     if *cluster_id != founder.identity.cluster_id {
         return Some(Objection::OtherFlags);
     }
+    // The first applied index is higher with `--initial-snapshot`, so empty nodes differ here if only one has that
+    // flag.
     let has_same_start = *applied_index == founder.first_index;
     if answer.is_empty() {
         return if has_same_start { None } else { Some(Objection::OtherFlags) };
@@ -101,6 +113,7 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
         return None;
     }
     // The others elect a leader as soon as they are a quorum, so the last node to start usually gets here.
+    // That node may still create its member if the member is unused, because it then has no votes or entries to forget.
     let own = members.iter().find(|member| member.id == founder.identity.member_id);
     let is_own_unused = own.is_some_and(|own| !answer.is_used(own));
     if is_own_unused && answer.is_established() { None } else { Some(Objection::HasData) }

@@ -99,6 +99,7 @@ impl Flags {
                 answer.members.clone_from(&own.members);
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.identity.member_id;
+                // Nodes that all start with `--force-new-cluster` compare their last entries to choose one of them.
                 responder.may_force = self.force == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
@@ -115,6 +116,7 @@ impl Flags {
 }
 
 impl Founder {
+    /// Computes the IDs and the first applied index that this node would have if it created the cluster.
     fn new(bootstrap: &Bootstrap, own_urls: &[String]) -> Founder {
         let token = &bootstrap.cluster_token;
         let cluster_id = Members::bootstrap(&bootstrap.initial_cluster, token).cluster_id();

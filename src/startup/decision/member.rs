@@ -2,6 +2,12 @@
 //!
 //! With `auto`, all nodes have the same flags and can start in any order. So `--force-new-cluster` reaches members
 //! for which it was not meant, and a restored member can start before the cluster of its snapshot.
+//!
+//! A member is *forced* if `--force-new-cluster` makes it remove all other members. Each data directory has a random
+//! *directory ID*, which the peers remember, and which forcing replaces. `own` is the member in this node's directory,
+//! and its *peers* are the others in its member list. `with_data` has the nodes that the flags list and that have
+//! answered with data. A response has `may_force` if its sender has that flag too, and has yet to decide whether it
+//! applies. An *objection* is a reason to wait for a node.
 
 use std::time::Duration;
 
@@ -18,7 +24,8 @@ const GONE_AFTER: Duration = Duration::from_secs(3);
 /// The listed nodes that have data, with their answers. Some may still be starting.
 type NodesWithData<'a> = [(&'a Node, &'a Answer)];
 
-/// Applies the second table in the documentation of the parent module, row by row.
+/// Decides whether a member with data restarts, is forced, waits, is discarded or refuses to start. The checks follow
+/// the second table in the documentation of the parent module, row by row.
 pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
     let mut with_data = Vec::new();
     for node in &flags.others {
@@ -47,9 +54,11 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     if matches!(flags.force, Force::Always | Force::IfOthersAreGone) {
         return Decision::Force;
     }
+    // This field is set only for the learner of an interrupted join that the cluster has removed since.
     if answers.was_removed {
         return Decision::Discard;
     }
+    // A newly restored member waits while another node may still have the cluster that its snapshot came from.
     if flags.mode == Mode::Auto && flags.force == Force::No && own.is_restored() {
         let objections = objections_to_restored(flags, own, answers);
         if !objections.is_empty() {
@@ -83,6 +92,7 @@ fn objections_to_restored(
 fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
     let Some(founder) = flags.founder else { return false };
     let their_id = answer.cluster.cluster_id;
+    // The ID 0 means that the node would create no cluster.
     answer.is_empty() && their_id != 0 && their_id != founder.identity.cluster_id
 }
 
@@ -103,6 +113,7 @@ fn ignore_or_delay_force(
             objections.push((node.name.clone(), Objection::MayForce));
         }
     }
+    // In the first seconds, a node that does not answer may only be late.
     if answers.waited < GONE_AFTER {
         for node in &flags.others {
             if let Err(objection) = answers.of(node) {
@@ -128,11 +139,12 @@ fn reason_not_to_force(
     if has_quorum(own, answer, with_data) {
         return Some(NotForced::HasMajority);
     }
-    // A forced member has a leader only when it has applied its log.
+    // A forced member has a leader only when it has applied its log. Until then, its new directory ID reveals it.
     if answer.member_id().is_some_and(|id| own.directories.was_forced(id, &answer.directories)) {
         return Some(NotForced::WasForced);
     }
     // A rolling update gives the flag to one survivor first, whichever the operator has chosen.
+    // Forcing this member would lose the entries that the other one has applied beyond the end of this log.
     if is_own_cluster(own, answer) && answer.cluster.applied_index > own.last_entry.index {
         return Some(NotForced::HasNewerData);
     }
@@ -152,6 +164,7 @@ fn has_priority(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
 
 /// Whether a quorum of the voters that `answer` lists is reachable, counting this member.
 fn has_quorum(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
+    // A node counts, this one included, only if its cluster ID and directory IDs agree with those of `answer`.
     let mut ids = Vec::new();
     for (_, other) in with_data {
         if !other.contradicts(answer) {
@@ -192,6 +205,8 @@ fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<
 ///
 /// A member with peers can have the only copy of the data, while its flags lead to a node that has created an empty
 /// cluster by mistake. That node must not keep the real cluster from starting.
+/// So a member with peers belongs in `theirs` only if that cluster lists one of its peer URLs, and also has a node that
+/// `ours` lacks. A member without peers always does.
 pub(super) fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
     if ours.len() == 1 {
         return true;

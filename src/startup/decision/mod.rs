@@ -32,6 +32,9 @@
 //!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
 //! (`answers`).
+//!
+//! The mode is `--join` or the value of `--initial-cluster-state`. A *node* is a server that the flags name, with or
+//! without data. A *peer* is another member in the member list that the data directory holds.
 
 mod answers;
 mod empty;
@@ -53,6 +56,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
         (Mode::Join, Directory::Empty) | (Mode::New | Mode::Existing, Directory::Member(_)) => {
             Vec::new()
         }
+        // `--force-new-cluster` applies here only if the others are gone, so the peers are asked too.
         (Mode::Auto, Directory::Member(_)) if flags.force == Force::IfOthersAreGone => {
             all.collect()
         }
@@ -64,6 +68,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
 }
 
 /// The ID of the member in the directory, if [`decide`] needs to know whether it was removed.
+/// That is the case for the learner of an unfinished join: if it was removed, the node discards it and joins again.
 pub(crate) fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u64> {
     let Directory::Member(own) = directory else { return None };
     // A separate log cannot be moved aside in the same step as the other files.

@@ -91,6 +91,7 @@ pub(crate) fn remove_other_members(
 ) -> Result<(), ForceError> {
     let own_id = state.member_id();
     let applied = state.applied().index;
+    // Only a joining member that has not received its first snapshot has the applied index 0.
     if applied == 0 {
         return Err(ForceError::NoData(own_id));
     }
@@ -99,6 +100,7 @@ pub(crate) fn remove_other_members(
     let mut others: BTreeSet<u64> =
         state.members().records().iter().map(|member| member.id).collect();
     // Unapplied entries may add members, which must be removed too, or may remove this member.
+    // The older entries are only on disk (`unread`), and the newer ones are in memory (`entries`).
     let mut logged_changes = Vec::new();
     for span in recovered.unread.iter().filter(|span| span.last.index > applied) {
         logged_changes.extend(log.read(span)?.iter().filter_map(member_change));
@@ -145,6 +147,7 @@ pub(crate) fn remove_other_members(
 }
 
 /// Appends one entry for each membership change, commits the entries, and syncs the log. Updates `recovered` to match.
+/// Each pair has the same change twice: for the state machine's member list, and for raft's configuration.
 fn append_committed(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,

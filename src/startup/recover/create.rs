@@ -9,6 +9,10 @@
 //! After a crash before the last step, the log has no entries yet, and the next start continues. With
 //! `--initial-snapshot`, the checkpoint comes before the start of the log, so that a start without the
 //! flag can follow an interrupted copy.
+//!
+//! `CURRENT` is the file that names the checkpoint in use, and `generations.switch()` writes it. The *first state* has
+//! the member list but no keys. The *start* of a log is the index and term before its first entry: `RESTORED` for a
+//! member that is created from a snapshot file, and otherwise the applied index and term of the first state.
 
 use std::path::{Path, PathBuf};
 
@@ -48,12 +52,14 @@ impl MemberDirs<'_> {
             return self.open_interrupted_log(checkpoint, bootstrap).map(Some);
         }
         match checkpoint {
+            // The log is created first, so a checkpoint without a log cannot come from an interrupted start.
             Some(checkpoint) => Err(self.current_missing(Lost::CurrentAndMore, &checkpoint)),
             None => Ok(None),
         }
     }
 
-    /// Creates a new or joining member. `existing_log` is the result of [`MemberDirs::interrupted_start`].
+    /// Creates a new or joining member. `existing_log` is the unused log of an interrupted first start, if any.
+    /// `separate_log` says whether `--wal-dir` is set.
     pub(super) fn create_member(
         &self,
         existing_log: Option<(Log, Recovered)>,
@@ -63,6 +69,7 @@ impl MemberDirs<'_> {
         let mut state = first_state(bootstrap, self.data_dir)?;
         let snapshot = initial_snapshot(bootstrap)?;
         if !bootstrap.joins && snapshot.is_none() {
+            // This member would serve an empty store, which is wrong if leftover or misplaced files suggest data.
             self.refuse_signs_of_data()?;
         }
         let log_start = if snapshot.is_some() { RESTORED } else { state.applied() };
@@ -70,8 +77,10 @@ impl MemberDirs<'_> {
         let identity = identity(&state);
         let (mut log, mut recovered) = match existing_log {
             Some(existing_log) => existing_log,
+            // This call creates the log. The 0 means that it is not required to contain any entry.
             None => Log::open(self.log_options(identity, 0))?,
         };
+        // The interrupted start may have had other flags. For example, `--initial-snapshot` gives a later log start.
         let starts_later = recovered.start.index > log_start.index;
         if recovered.identity != identity || starts_later {
             return Err(OpenError::CorrectFlags(format!(
@@ -81,6 +90,7 @@ impl MemberDirs<'_> {
                 self.data_dir.display()
             )));
         }
+        // The size of the data decides whether the checkpoint keeps key versions in sled or in a separate file.
         let limit = bootstrap.sled_limit.on_disk(Some(&self.member_dir));
         let layout = limit.layout_for(snapshot.as_ref().map_or(0, Source::counted_bytes));
         if let Some(snapshot) = snapshot {
@@ -141,6 +151,7 @@ impl MemberDirs<'_> {
         bootstrap: &Bootstrap,
     ) -> Result<(Log, Recovered), OpenError> {
         // If there is a checkpoint, a record that looks torn may have been acknowledged.
+        // `REACHES_UNKNOWN` reports such a record as damage, whereas 0 lets the log truncate it.
         let reaches = if checkpoint.is_some() { REACHES_UNKNOWN } else { 0 };
         // An existing log keeps its own identity.
         let opened = Log::open_unread(self.log_options(Identity::default(), reaches));
@@ -203,6 +214,7 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
     if bootstrap.joins {
         return Ok(None);
     }
+    // `false` is `skip_hash_check`, so the file's checksum is verified.
     Source::open(path, false).map(Some).map_err(|error| match error {
         // The original error text names `--skip-hash-check`, which the server does not have.
         StageError::File(FileError::HashMissing { path, .. }) => OpenError::CorrectFlags(format!(
@@ -214,7 +226,8 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
     })
 }
 
-/// Writes the first checkpoint from a snapshot file and the members of the first state.
+/// Writes the first checkpoint from a snapshot file and the members of the first state. Unless `bump_revision` is 0,
+/// the revision is raised by that amount, and all earlier revisions count as compacted.
 fn fill_from_snapshot(
     snapshot: &Source,
     bump_revision: u64,
@@ -224,10 +237,12 @@ fn fill_from_snapshot(
     let bumped = snapshot.bumped(bump_revision).map_err(OpenError::InitialSnapshot)?;
     let member =
         NewMember { bumped, ..NewMember::restored(identity(first), first.members().records()) };
+    // `drop` ignores the progress reports.
     member.write_checkpoint(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }
 
-/// Returns the first state of a new or joining member.
+/// Returns the first state of a new or joining member. A joining member takes its ID and the member list from a peer's
+/// response, `bootstrap.running`. A new one computes them from the flags. `data_dir` is only for error texts.
 pub(crate) fn first_state(
     bootstrap: &Bootstrap,
     data_dir: &Path,
@@ -247,10 +262,12 @@ pub(crate) fn first_state(
     let (_, peer_urls) = own.ok_or_else(|| OpenError::not_listed(&bootstrap.name))?;
     let id = member_id(peer_urls, &bootstrap.cluster_token);
     let mut named = initial.clone();
+    // With `--discovery-srv`, the members use different names for each other, but their first states must be equal.
     if bootstrap.unnamed {
         named.iter_mut().for_each(|(name, _)| name.clear());
     }
     let mut members = Members::bootstrap(&named, &bootstrap.cluster_token);
+    // A single member may know its real URLs only after it has bound its ports. Its ID stays as computed above.
     if !bootstrap.own_peer_urls.is_empty()
         && let Some(own) = members.get(id).cloned()
     {

@@ -24,6 +24,10 @@
 //! directory that was removed in part (`super::disposable`). `super::overwritten` handles a restored member that
 //! was copied over an earlier one.
 //!
+//! A *stop file* records why a member has stopped itself, for example because its data has diverged. The *staging
+//! directory* is where a restore or import builds a member. `generations` manages the numbered checkpoint directories,
+//! and the file `CURRENT`, which names the one in use.
+//!
 //! # Missing or wrong files
 //!
 //! `open` refuses these cases before it changes anything:
@@ -124,6 +128,7 @@ impl Bootstrap {
             initial_cluster: members.collect(),
             joins: true,
             running: Some(cluster),
+            // The cluster has already accepted this learner, so the local limit does not apply.
             max_learners: u64::MAX,
             ..self.clone()
         }
@@ -223,6 +228,8 @@ pub fn is_new(location: &DataLocation) -> Result<bool, OpenError> {
 pub fn is_first_start(location: &DataLocation) -> Result<bool, OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(true) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
+    // Either `CURRENT` is missing, or the member runs without fsync and its directory was partly deleted. `open` clears
+    // the remains of such a directory, and starts empty.
     Ok(DiskGenerations::is_new(&dirs.member_dir)? || !dirs.remains()?.is_empty())
 }
 
@@ -244,6 +251,7 @@ pub(crate) fn check_writable(location: &DataLocation) -> Result<(), OpenError> {
     let member_dir = data_dir.join("member");
     for (dir, flag) in [(Some(&member_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
         let Some(dir) = dir else { continue };
+        // A missing directory will be created, so its nearest existing ancestor must be writable.
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
         // With the dot, the check fails if the path is not a directory.
         rustix::fs::access(existing.join("."), rustix::fs::Access::WRITE_OK).map_err(|error| {
@@ -266,7 +274,8 @@ fn data_dir_error(data_dir: &Path, error: io::Error) -> OpenError {
     OpenError::Directory { path: data_dir.to_owned(), flag: "data-dir", error }
 }
 
-/// Completes an interrupted restore or import, or refuses it. Imports the data of an etcd.
+/// Completes an interrupted restore or import, or refuses it. Imports the data of an etcd. `claim` is the lock on the
+/// data directory, and `is_forced` is `--force-new-cluster`.
 fn finish_restore_or_import(
     claim: &Claim,
     wal_dir: Option<&Path>,
@@ -275,8 +284,10 @@ fn finish_restore_or_import(
 ) -> Result<(), OpenError> {
     let data_dir = claim.data_dir();
     let failed = |error| data_dir_error(data_dir, error);
+    // This call renames a complete staging directory to `member`, and returns whether a staging directory is left.
     let has_incomplete_staging = stage::complete(data_dir).map_err(failed)?;
     if import::has_etcd_data(data_dir, wal_dir).map_err(failed)? {
+        // `CURRENT` shows that kvorum has data here too.
         if !DiskGenerations::is_new(&data_dir.join("member"))? {
             return Err(OpenError::MixedWithEtcd(data_dir.to_owned()));
         }
@@ -284,6 +295,7 @@ fn finish_restore_or_import(
     } else if has_incomplete_staging {
         return Err(OpenError::RestoreCutShort(stage::directory(data_dir)));
     }
+    // The caller overwrites this database with kvorum's marker file once the member is open.
     if let Some(path) = import::empty_etcd_database(data_dir, wal_dir) {
         let path = path.display();
         tracing::warn!(
@@ -309,6 +321,7 @@ pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, 
         }
     };
     let recovery = opened.must("an empty directory has got a member");
+    // `--force-new-cluster` removes the other members only if this one has data, from an earlier run or a snapshot.
     let starts_from_snapshot = bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
     let has_data = !recovery.is_new || starts_from_snapshot;
     if bootstrap.force_new_cluster && has_data { force(location, recovery) } else { Ok(recovery) }
@@ -323,7 +336,7 @@ pub(crate) fn open_existing(
     bootstrap: &Bootstrap,
 ) -> Result<Option<Recovery>, OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(None) };
-    // The claim would create and sync the directory, only to remove it again.
+    // Locking a missing directory would create and sync it, only to remove it again.
     if matches!(data_dir.try_exists(), Ok(false)) {
         // A log without its data directory is refused below.
         let has_log = wal_dir.as_deref().is_some_and(|dir| !matches!(Log::exists(dir), Ok(false)));
@@ -352,13 +365,18 @@ fn open_on_disk(
 ) -> Result<Option<Recovery>, OpenError> {
     let dirs = MemberDirs::of(data_dir, wal_dir, fsync);
     check_directory(data_dir)?;
+    // The claim is a lock that keeps restores and other starts out until this function returns.
     let claim = Claim::of(data_dir, fsync).map_err(|error| data_dir_error(data_dir, error))?;
     let claim = claim.ok_or_else(|| OpenError::InUse(data_dir.to_owned()))?;
     finish_restore_or_import(&claim, wal_dir, fsync, bootstrap.force_new_cluster)?;
+    // Without fsync, a directory that has lost at least two of `CURRENT`, checkpoint and log is cleared.
     dirs.clear_if_partly_deleted()?;
+    // If a restored member was copied over an earlier one, the files of the earlier one are removed.
     remove_overwritten(&dirs)?;
     refuse_if_stop_file_exists(&dirs, bootstrap.force_new_cluster)?;
     let opened = if DiskGenerations::is_new(&dirs.member_dir)? {
+        // `CURRENT` is missing. The next two calls fail if a member has run here and lost files. Otherwise
+        // `existing_log` is the unused log of an interrupted first start, if there was one.
         refuse_if_emergency_snapshot_exists(data_dir, &dirs.member_dir)?;
         match dirs.interrupted_start(bootstrap) {
             Ok(_) if if_empty == IfEmpty::Leave => return Ok(None),
@@ -375,14 +393,17 @@ fn open_on_disk(
     };
     // Two kinds of damage can be repaired without peers. Each guard attempts its repair, and is true on success.
     let recovery = match opened {
+        // `CURRENT` is written again if the member has no peers, and its only checkpoint is intact and fits the log.
         Err(error) if error.is_damaged_current() && current::repair(&dirs)? => {
             dirs.recover(bootstrap)?
         }
+        // A damaged checkpoint is rewritten if all its data can still be found in its files.
         Err(error) if rescue::rewrite(&dirs.member_dir, &error, bootstrap.sled_limit)? => {
             dirs.recover(bootstrap)?
         }
         opened => opened?,
     };
+    // A restore lists its files for `remove_overwritten`. That list is obsolete once the member is open.
     overwritten::remove_restored_file_list(&dirs.member_dir)
         .map_err(|error| dirs.data_dir_error(error))?;
     if recovery.is_new {
@@ -390,9 +411,10 @@ fn open_on_disk(
         remove_stop_files(&dirs)?;
     }
     if wal_dir.is_some() {
-        // Stops an etcd that is started by mistake with only this --data-dir.
+        // A guard file in the default log directory stops an etcd that is started by mistake with only this --data-dir.
         Log::guard(&dirs.member_dir.join("wal"));
     }
+    // The marker is a text file in place of etcd's `member/snap/db`, by which tools detect a member.
     marker::put(&dirs.member_dir, fsync);
     Ok(Some(recovery))
 }
@@ -406,6 +428,8 @@ pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recov
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
     let Recovery { state, mut log, identity, .. } = recovery;
+    // The removals are appended to the log as committed entries. So raft's input is converted back to the log's content
+    // here, and is built again at the end with those entries.
     let Start { hard_state, start: first, unread, entries, .. } = recovery.start;
     let mut recovered =
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
@@ -434,6 +458,7 @@ fn refuse_if_stop_file_exists(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<
             continue;
         }
         let path = stop.path(&dirs.member_dir);
+        // Without a log, the stop file is only a leftover of a member whose data was removed.
         if path.try_exists().map_err(|error| data_dir_error(dirs.data_dir, error))?
             && Log::exists(&dirs.log_dir)?
         {
@@ -455,6 +480,7 @@ fn refuse_if_emergency_snapshot_exists(
     data_dir: &Path,
     member_dir: &Path,
 ) -> Result<(), OpenError> {
+    // If a checkpoint is left, the caller's check for a missing `CURRENT` decides instead.
     match file_watch::saved_in(data_dir) {
         Some(file) if DiskGenerations::any(member_dir)?.is_none() => Err(OpenError::Saved(file)),
         _ => Ok(()),
@@ -474,10 +500,12 @@ impl MemberDirs<'_> {
         }
         let (mut generations, storage) = DiskGenerations::open(&self.member_dir)?;
         let restored = records::recover_in_parallel(&storage)?;
+        // An installed checkpoint, such as a snapshot from a peer, may be ahead of the log.
         let installed = restored.head.installed;
         let state = StateMachine::restore(restored);
         check_cluster_version(&state, &bootstrap.cluster_version)?;
         // Opening the checkpoint again frees the memory in which sled cached what was read.
+        // The state reads values from disk through `kv_file`, so the reopened checkpoint must share that handle.
         let kv_file = storage.kv_file();
         drop(storage);
         let mut storage = generations.reopen()?;
@@ -492,9 +520,11 @@ impl MemberDirs<'_> {
             return Err(OpenError::PutBack { lost: Lost::Log, problem });
         }
         let identity = identity(&state);
-        // The log never had the entries of an installed snapshot.
+        // A log that ends before the index `reaches` counts as damaged. The log never had the entries of an installed
+        // snapshot, so 0 turns that check off.
         let reaches = if installed { 0 } else { applied };
         let (mut log, mut recovered) = Log::open_unread(self.log_options(identity, reaches))?;
+        // `counting` returns the path of the current checkpoint, which is needed only for an error text.
         let checkpoint = generations.counting().unwrap_or_else(|| self.member_dir.clone());
         self.check_log_matches_checkpoint(&recovered, &checkpoint, identity, applied)?;
         if installed {
@@ -503,7 +533,8 @@ impl MemberDirs<'_> {
         read_log_tail(&log, &mut recovered, applied)?;
         // The current checkpoint is usable, so the others can be removed.
         generations.discard();
-        // Raise the format first, so that an earlier kvorum reports the format, and not a missing log.
+        // An earlier kvorum does not find the segments once they are renamed from `.log` to `.segment`. The format
+        // version in `CURRENT` is raised first, so that it reports a newer format, and not a missing log.
         generations.raise_format()?;
         log.rename_old_segments()?;
         Ok(Recovery {
@@ -523,6 +554,7 @@ impl MemberDirs<'_> {
 fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
     let committed = recovered.hard_state.commit.max(applied);
     let mut bytes = 0;
+    // Spans of consecutive entries move from `unread` to `entries`, newest first, until the closure returns false.
     log::read_tail(log, &mut recovered.unread, &mut recovered.entries, |span| {
         bytes += span.weight();
         span.last.index > committed || bytes <= REPLICATED_BYTES_MAX

@@ -14,6 +14,9 @@
 //! missing checkpoint, or is still missing next to `member/healing`. The next start detects this as
 //! damage too, and begins with step 1. Nothing is deleted.
 //!
+//! A checkpoint's *head* is the record with its applied index and the member's IDs. `Legible` has the head and the
+//! member list of a damaged checkpoint, as far as they are readable.
+//!
 //! # Why this is safe
 //!
 //! A raft member must not forget two things: *its votes* (the hard state) and *the entries that it
@@ -157,6 +160,7 @@ impl Damage {
         let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
         let what = error.to_string();
         let generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
+        // `counting` returns the checkpoint that `CURRENT` names, if both exist.
         let current_dir = generations.counting();
         // Without a name in `CURRENT`, any checkpoint may know the log's end and the peers.
         let checkpoints: Vec<Legible> = match &current_dir {
@@ -174,7 +178,9 @@ impl Damage {
             );
             OpenError::ReAdd { member, problem }
         };
+        // Without a head, the IDs are 0 for unknown, and those of the log are accepted.
         let expected_identity = current_head.map_or(Identity::default(), records::identity);
+        // `Choose` means that `CURRENT` is damaged or missing, and that there are several checkpoints.
         let is_current_lost = matches!(error, OpenError::Choose(_)) || error.lacks(Lost::Current);
         if !Log::exists(&dirs.log_dir)? {
             if is_current_lost {
@@ -183,6 +189,8 @@ impl Damage {
             let missing = LogError::Missing { dir: dirs.log_dir.clone(), sequence: 1 };
             return Err(log_damaged_too(missing, expected_identity.member_id));
         }
+        // A log that ends before the index `reaches` counts as damaged. 0 requires no entry, and `REACHES_UNKNOWN`
+        // treats a torn last write as damage.
         let reaches = match current_head {
             // An old checkpoint does not know how far the log reached.
             _ if error.lacks(Lost::NewCheckpoint) => REACHES_UNKNOWN,
@@ -281,6 +289,7 @@ impl Damage {
         let Identity { cluster_id, member_id } = self.log.identity;
         let mut storage =
             self.begin_checkpoint(received_snapshot.counted_bytes()).map_err(FillError::from)?;
+        // `fill` writes the snapshot to the new checkpoint and reads it back. The closure says never to cancel.
         let restored =
             transfer::fill(&mut received_snapshot, &mut storage, cluster_id, member_id, &|| false)?;
         drop((storage, received_snapshot));
@@ -300,7 +309,8 @@ impl Damage {
         Ok(self.install_checkpoint()?)
     }
 
-    /// Rebuilds the state of a member without peers from its log.
+    /// Rebuilds the state of a member without peers from its log. This function only replaces the checkpoint with the
+    /// state before the first entry. The member then applies the whole log when it starts.
     ///
     /// # Errors
     /// [`OpenError::Restore`] if the log does not have all entries since the cluster was
@@ -315,6 +325,7 @@ impl Damage {
                 && identity(state) == self.log.identity
         });
         let Some(mut state) = first else {
+            // If only `CURRENT` is lost, a checkpoint may be intact, so the original error has the better advice.
             if let Some(lost_current_error) = self.lost_current_error.take() {
                 return Err(lost_current_error);
             }
@@ -328,6 +339,7 @@ impl Damage {
                 self.data_dir.display()
             )));
         };
+        // The first state has no keys, so its size is 0.
         let mut storage = self.begin_checkpoint(0)?;
         records::fill(&mut storage, &state.take_delta())?;
         drop(storage);

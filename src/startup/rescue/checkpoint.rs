@@ -1,4 +1,9 @@
 //! Builds a state from what is left of a checkpoint.
+//!
+//! The *head* is the checkpoint's record with its applied index, revision and compact revision. A compact revision of
+//! -1 means that the store was never compacted. A *version* is one change of a key, stored under its revision (`main`)
+//! and its position within that revision (`sub`). `tables` has the intact records that were found in sled. `Restore`
+//! builds a key-value store from versions, and its constructor also serves to validate revisions.
 
 use std::path::{Path, PathBuf};
 
@@ -42,6 +47,7 @@ impl Checkpoint {
         };
         let mut found = Vec::new();
         for dir in dirs {
+            // If sled is needed to read the files, it opens a temporary copy, so that the original stays unchanged.
             let tables = Tables::read(&dir, TemporaryDirectory::new()?.path())?;
             found.push(Checkpoint { dir, tables });
         }
@@ -72,6 +78,7 @@ impl Checkpoint {
 
     /// The highest revision of the head and the intact versions.
     fn last_revision(&self) -> Result<i64, RescueError> {
+        // An empty store has revision 1.
         let mut last = self.head().map_or(1, |head| head.revision);
         self.tables.versions(&self.dir, b"", &mut |found| {
             let revision = records::revision(&found.key).unwrap_or_default().main;
@@ -98,6 +105,7 @@ impl Checkpoint {
         let compact_revision = if lacks_history { revision } else { -1 };
         let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
         let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
+        // The versions may be newer than the leases, users and roles that were found.
         candidate.record_stale_tables();
         let cause = "the checkpoint's position in the raft log is lost".to_owned();
         candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
@@ -118,6 +126,8 @@ impl Checkpoint {
         lost_value: &Bytes,
     ) -> Result<Candidate, StorageError> {
         let mut candidate = Candidate::empty(lost_value);
+        // After damage, the records may be older than the last sync. An installed checkpoint, such as a snapshot from
+        // the leader, may include entries that the log never had.
         candidate.is_stale = !self.tables.is_latest;
         candidate.may_be_ahead = head.installed && self.tables.is_latest;
         let Ok(mut store) = Restore::new(head.revision, head.compact_revision) else {
@@ -128,7 +138,8 @@ impl Checkpoint {
         let mut has_gap = false;
         let mut added = 0;
         let mut lost = Vec::new();
-        // Only versions before the compact revision can be stored in sorted runs.
+        // Only versions before the compact revision can be stored out of revision order, in sorted runs. An empty
+        // `runs_end` says that there are no runs. The closure gets the versions in revision order.
         let compacted = Revision { main: head.compact_revision, sub: 0 };
         let runs_end = if compacted.main > 0 { records::key(compacted) } else { Bytes::new() };
         self.tables.versions(&self.dir, &runs_end, &mut |found| {
@@ -145,7 +156,8 @@ impl Checkpoint {
                     .into();
                 candidate.has_lost_values = true;
             } else if place.is_none() {
-                // A slice would keep its block in memory.
+                // Without a place on disk to read it from, the store keeps `kv`. A slice would keep its whole block in
+                // memory.
                 kv = Bytes::copy_from_slice(&kv);
             }
             if store.add((revision, tombstone, kv), place).is_err() {
@@ -161,6 +173,7 @@ impl Checkpoint {
             last = revision;
             added += 1;
         })?;
+        // The checkpoint has recorded its last version, and the number of versions up to that one.
         let expected = records::revision(&self.tables.last_version).unwrap_or_default();
         // Gaps only show where versions may be lost. The version count shows whether any is.
         let expected_count = if last == expected { self.tables.version_count } else { None };
@@ -189,7 +202,8 @@ impl Checkpoint {
         Ok(candidate)
     }
 
-    /// The users and roles. Notes in `missing` if some may be lost.
+    /// Loads the users and roles, and notes in `missing` if some may be lost. If the rows are invalid, the result is
+    /// empty and has authentication disabled. `token_key` is the key that signs simple tokens.
     fn load_auth(&self, token_key: Bytes, missing: &mut Vec<Missing>) -> AuthStore {
         let mut rows = Vec::new();
         let mut is_complete = true;
@@ -199,7 +213,7 @@ impl Checkpoint {
             }
             is_complete &= self.tables.is_complete(records::auth_table(table));
         }
-        // The names are keys in the snapshot file.
+        // The names become keys in the snapshot file, so they must not be empty or too long.
         let is_valid = |row: &AuthRow| (1..=KEY_MAX_BYTES).contains(&row.key.len());
         let auth = AuthStore::from_rows(&rows, token_key).ok();
         let auth = auth.filter(|auth| auth.rows().iter().all(is_valid));

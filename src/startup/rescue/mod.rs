@@ -10,6 +10,9 @@
 //! An entry is applied only if its effect does not depend on data that is lost.
 //!
 //! If the checkpoint lacks nothing, a start repairs it without an operator: see `rewrite`.
+//!
+//! A checkpoint's *head* is the record with its applied index, its revision and the member's IDs. A *version* is one
+//! change of a key. The *marker* is the text file that kvorum has in place of etcd's database, `member/snap/db`.
 
 mod checkpoint;
 mod missing;
@@ -129,12 +132,14 @@ pub fn rescue(path: &Path, wal_dir: Option<&Path>, file: &Path) -> Result<Rescue
     files::entries(&member_dir).map_err(failed("read", &member_dir))?;
     let _lock = lock(&member_dir)?;
     let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
+    // This random placeholder stands for each unreadable value until `write` turns those versions into deletes.
     let lost_value = replay::lost_value().map_err(failed("get random numbers for", file))?;
     let candidate = best_candidate(&member_dir, &log_dir, &lost_value)?;
     write::write(candidate.ok_or_else(|| RescueError::NoData(path.to_owned()))?, file)
 }
 
-/// Keeps servers from using the directory. Does not create the lock file.
+/// Keeps servers from using the directory while the returned file is open. Does not create the lock file, and returns
+/// `None` if it cannot be opened.
 fn lock(member_dir: &Path) -> Result<Option<File>, RescueError> {
     let path = member_dir.join("LOCK");
     let Ok(file) = File::open(&path) else { return Ok(None) };
@@ -154,6 +159,7 @@ fn best_candidate(
 ) -> Result<Option<Candidate>, RescueError> {
     let checkpoint = Checkpoint::find(member_dir)?;
     let head = checkpoint.as_ref().and_then(Checkpoint::head);
+    // Only the entries from the applied index on are kept, or all entries if there is no head.
     let log = salvage::read(log_dir, head.as_ref().map_or(0, |head| head.applied_index))?;
     if let Some(head) = &head
         && let Some(log_identity) = log.as_ref().and_then(|log| log.identity)

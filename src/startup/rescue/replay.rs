@@ -1,4 +1,8 @@
 //! Applies the intact entries of a raft log to a rescued state, as far as their effects are certain.
+//!
+//! A `Candidate` is such a state. It has the random placeholder `lost_value` for each value that could not be read, and
+//! lists all other lost data in `missing`. It `may_be_ahead` of the log if, for example, it came from a leader's
+//! snapshot.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,6 +42,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// The state before the first entry of a cluster. No key, lease or user depends on its members.
+    /// The member ID and the cluster ID are 0, which means unknown.
     pub(super) fn empty(lost_value: &Bytes) -> Candidate {
         Candidate {
             state: StateMachine::bootstrap(
@@ -75,6 +80,7 @@ impl Candidate {
             None => Missing::Log { dir: dir.to_owned(), revision: self.revision() },
             Some(log) => {
                 let Err(cause) = self.apply_all(log) else { return };
+                // The operator is told what the intact but unapplied entries may have changed.
                 let mut changed = BTreeSet::new();
                 let first_unapplied = self.state.applied().index.saturating_add(1);
                 for (_, entry) in log.entries.range(first_unapplied..) {
@@ -85,6 +91,7 @@ impl Candidate {
             }
         };
         self.missing.push(missing);
+        // Damage has set the checkpoint back to an earlier state, and the replay may not have made up for that.
         if self.is_stale {
             self.record_stale_tables();
         }
@@ -114,11 +121,13 @@ impl Candidate {
             };
             let compares_lost =
                 matches!(&command.request, Some(Request::Txn(txn)) if self.compares_lost(txn));
+            // A lost value can change which branch a transaction takes. Any other loss can affect every command.
             if compares_lost || !self.missing.is_empty() {
                 return Err(format!(
                     "entry {index} of the raft log may depend on data that is lost"
                 ));
             }
+            // Only a failure to read a value stops the replay. Other errors are the command's ordinary result.
             if let Err(Error::Unreadable(error)) =
                 self.state.apply(log_id, command, &mut Effects::default())
             {
@@ -132,7 +141,7 @@ impl Candidate {
         Ok(())
     }
 
-    /// Whether a transaction compares a value that is lost.
+    /// Whether a transaction, or one that is nested in it, compares a value that is lost.
     fn compares_lost(&self, txn: &TxnRequest) -> bool {
         if !self.has_lost_values {
             return false;
@@ -143,6 +152,7 @@ impl Candidate {
             txn.compare.iter().filter(|compare| compare.target == CompareTarget::Value as i32);
         for compare in compares {
             let range = KeyRange::from_wire(compare.key.clone(), compare.range_end.clone());
+            // The scan has no limits. Placeholders exist only in memory, so values on disk need not be read.
             store.scan(&range, store.revision(), usize::MAX, usize::MAX, &mut |_, version| {
                 is_lost |= version
                     .kv
@@ -197,6 +207,7 @@ fn changed_by(request: &Request) -> Vec<String> {
     }
 }
 
+/// Describes what a transaction may change, in either of its branches.
 fn changed_by_txn(txn: &TxnRequest) -> Vec<String> {
     let changed = operations(txn).flat_map(|request| match request {
         request_op::Request::RequestPut(put) => vec![format!("key {}", quoted(&put.key))],
@@ -207,6 +218,8 @@ fn changed_by_txn(txn: &TxnRequest) -> Vec<String> {
     changed.collect()
 }
 
+/// Describes the keys of a delete. As in etcd, an empty `range_end` means one key, and a zero byte means no upper
+/// bound.
 fn deleted_by(DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest) -> String {
     match &range_end[..] {
         [] => format!("key {}", quoted(key)),

@@ -37,14 +37,17 @@ pub(in crate::startup) fn rewrite(
     let Ok((mut generations, dir)) = DiskGenerations::of_current(member_dir) else {
         return Ok(false);
     };
+    // The records that are found must be those of the last sync, and no table may lack any.
     let is_complete = |tables: &Tables| {
         tables.is_latest && Table::ALL.iter().all(|table| tables.is_complete(*table))
     };
     let Some(tables) = Tables::search(&dir)?.filter(is_complete) else { return Ok(false) };
     let checkpoint = Checkpoint { dir, tables };
     let Some(head) = checkpoint.head() else { return Ok(false) };
+    // `load` puts this random placeholder in place of each value that it cannot read.
     let lost_value = replay::lost_value()
         .map_err(|error| StorageError::io(member_dir, "get random numbers", error))?;
+    // This flag allows the checkpoint to be ahead of the log, so the new checkpoint must keep it.
     let installed = head.installed;
     let candidate = checkpoint.load(head, &lost_value)?;
     drop(checkpoint);
@@ -61,6 +64,8 @@ pub(in crate::startup) fn rewrite(
         return Ok(false);
     }
 
+    // The layout says whether the versions go into sled or into a separate file. The new checkpoint is filled in a
+    // directory beside the old one, and then becomes current.
     let layout = limit.on_disk(Some(member_dir)).layout_for(kept_bytes);
     records::fill_sorted(&mut generations.begin_beside(layout)?, &state, installed)?;
     generations.switch_to_beside()?;

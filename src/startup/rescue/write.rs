@@ -1,4 +1,6 @@
 //! Writes a rescued state to a snapshot file, and finds the lost values that are part of it.
+//!
+//! A value is *lost* if it could not be read from the damaged checkpoint. The state has a random placeholder instead.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,6 +18,7 @@ use crate::snapshot::save::Save;
 use crate::snapshot::state_lock::StateLock;
 
 /// Writes the snapshot file at `path`. A lost value becomes a delete, so that its key does not get an earlier value.
+/// The result is the summary for the operator, which lists the lost values and all other missing data.
 pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, RescueError> {
     let Candidate { state, lost_value: lost_value_placeholder, missing: other_missing, .. } =
         candidate;
@@ -26,6 +29,8 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     part.push(".part");
     files::if_there(fs::remove_file(&part)).map_err(failed("remove", part.as_ref()))?;
     let save = Save::new(&state, &Arc::default());
+    // The closure maps each key version to the one that is written. `true` makes it a tombstone. The closure sees each
+    // version twice, so `lost` is a map by revision.
     let written = save.write_file(path, |(revision, tombstone, kv)| {
         let Some(key) = lost_key(&kv, &lost_value_placeholder) else {
             return (revision, tombstone, kv);
@@ -36,7 +41,8 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     written.map_err(failed("write", path))?;
     let state = state.blocking_read();
     let store = state.store();
-    // Without the checkpoint's head, the first members of the cluster are unknown.
+    // The member ID is 0 if the state was rebuilt without the checkpoint's head, the record that stores this ID. The
+    // member list may then be incomplete, so a list of one does not prove that the member was alone.
     let is_alone = state.member_id() != 0 && state.members().records().len() == 1;
     let mut keys = store.keys_total();
     let mut missing = Vec::new();
@@ -44,6 +50,7 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
         let is_current =
             store.get(&key, store.revision()).is_some_and(|latest| latest.revision == revision);
         if is_current {
+            // The state counts this key, but the file has it as deleted.
             keys -= 1;
         }
         missing.push(Missing::Value { key, revision: revision.main, is_current });

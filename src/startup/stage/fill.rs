@@ -1,4 +1,8 @@
 //! Fills the staging directory: copies etcd's database to a checkpoint, and creates the raft log.
+//!
+//! The staging directory becomes the directory `member` once it is complete. A checkpoint's *head* is the record with
+//! its applied index, revisions and IDs. The *rolling hash* is a chained hash of all changes, which members compare to
+//! detect divergence. `bumped` is the raised revision of `--bump-revision`, if that flag is set.
 
 use std::path::Path;
 
@@ -92,9 +96,11 @@ impl NewMember {
             return Err(StageError::Changed(file.path().to_owned()));
         }
         if let Some(bumped) = self.bumped {
+            // An empty record that is not a tombstone (`false`) marks the bumped revision.
             batch.push((records::key(bumped), records::value(false, b"")));
         }
         storage.append_versions(&mut batch.into_iter())?;
+        // Everything but the key versions is written as one set of changes, in which `None` would be a deletion.
         let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
         let auth = contents.auth.iter().cloned();
         let auth = auth.map(|row| ((row.table, row.key), Some(row.value)));
@@ -168,6 +174,7 @@ impl StagingDirectory {
         fsync: bool,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
+        // The size of the data decides whether the checkpoint keeps key versions in sled or in a separate file.
         let layout =
             SledLimit::default().on_disk(Some(&self.dir)).layout_for(source.counted_bytes());
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir, layout)?;
@@ -219,6 +226,8 @@ impl StagingDirectory {
             log.append(&[], Some(member.hard_state))?;
         }
         log.close()?;
+        // etcd fails on the guard file in its default log directory, and on the marker file in place of its database.
+        // `true` syncs the marker.
         if log_dir.is_some() {
             Log::guard(&self.dir.join("wal"));
         }

@@ -240,6 +240,7 @@ impl Drop for StagingDirectory {
             // attempt removes it.
             let _ = fs::remove_dir_all(&path);
         }
+        // A log directory that existed before stays, and loses only the files that this attempt has added.
         let Some((dir, before)) = self.existing_log_dir.take() else { return };
         for name in entry_names(&dir).unwrap_or_default().difference(&before) {
             // The log creates no directories here.

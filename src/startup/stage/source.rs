@@ -91,6 +91,7 @@ const REVISION_MAX: i64 = i64::MAX / 2;
 
 impl Source {
     /// The revision after `--bump-revision`, as etcdutl computes it: the newest revision plus `by`.
+    /// Returns `None` if `by` is 0, which means that the flag is not set.
     pub(in crate::startup) fn bumped(&self, by: u64) -> Result<Option<Revision>, StageError> {
         if by == 0 {
             return Ok(None);
