@@ -51,7 +51,8 @@ impl Audit {
         self.count().0
     }
 
-    /// Logs a call to the peer port that was denied. `call` is `None` if it names no member.
+    /// Logs a call to the peer port that was denied. `call` is `None` if it names no member. The message is
+    /// rate-limited, and its field `omitted` counts the denials that the previous interval did not log.
     pub(crate) fn log_denied_peer(
         &self,
         method: &str,
@@ -157,7 +158,7 @@ impl Engine {
         task.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Logs a change that succeeded, or whose result is unknown.
+    /// Logs a change that succeeded, or whose result is unknown. A change that certainly failed is not logged here.
     fn log_change(
         &self,
         change: &str,

@@ -3,6 +3,10 @@
 //! A password never leaves this file: only its bcrypt hash is proposed. A login writes nothing, except that the
 //! first one proposes the key that signs simple tokens. Lists of users and roles are linearizable reads, as in
 //! etcd.
+//!
+//! A *simple token* is the alternative to a JWT. It is signed with that replicated key and the user's password hash, so
+//! any member can verify it. The *outline* is a copy of the state without keys and leases, which is read without the
+//! state's lock.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -135,6 +139,7 @@ impl Engine {
             state.authorize(Some(&identity), Access::Root)
         };
         check().inspect_err(|error| self.log_denied(error, Some(&identity)))?;
+        // The client has no token, so the member takes the snapshot on its own behalf.
         let snapshot = self.for_member().begin_snapshot().await?;
         // Check again: users or roles may have changed before the snapshot was taken.
         check().map(|()| snapshot)
@@ -172,15 +177,17 @@ impl Engine {
             Tokens::Simple(tokens) => {
                 self.ensure_token_key().await?;
                 let state = self.outline();
-                // The password may have changed meanwhile.
+                // The password may have changed since it was verified. The token is signed with the current hash, so
+                // without this check the old password would yield a valid token.
                 let is_same = state.auth.user(name).is_ok_and(|user| user.password == stored);
                 if !is_same {
                     return Err(Error::AuthFailed);
                 }
                 let secret = state.auth.token_secret(name).ok_or(Error::AuthFailed)?;
+                // The token carries the applied index, so that a lagging member knows to catch up before verifying it.
                 tokens.issue(name, state.applied.index, &secret)
             }
-            // As in etcd.
+            // As in etcd, a login fails if `--auth-token` selects no kind of token.
             Tokens::None => Err(Error::AuthFailed),
         }
     }
@@ -227,6 +234,7 @@ impl Engine {
     ) -> Result<AuthUserChangePasswordResponse, Error> {
         let identity = self.authorize(Access::Root)?;
         let password = std::mem::take(&mut request.password);
+        // An empty password leaves the `hashed_password` that the client sent.
         if !password.is_empty() {
             request.hashed_password = self.hash_password(password).await?;
         }
@@ -298,8 +306,8 @@ impl Engine {
         read(&self.outline().auth)
     }
 
-    /// Proposes a change on behalf of `identity`, waits until it is applied, and writes it to the audit log.
-    /// Returns the header of the response.
+    /// Proposes a change on behalf of `identity`, waits until it is applied, and writes it to the audit log. Returns
+    /// the header of the response. `kind` and `subject` name the operation and its target in the audit log.
     async fn change_auth(
         &self,
         kind: &'static str,
@@ -313,11 +321,13 @@ impl Engine {
             _ => false,
         };
         if is_too_long {
+            // This path awaits nothing else, so a caller's retry loop would otherwise never yield to other tasks.
             tokio::task::coop::consume_budget().await;
             return Err(Error::RequestTooLarge);
         }
         let request = Request::Auth(AuthChange { change: Some(change) });
         let commit = |engine: Engine, identity| async move {
+            // The state must first record that members now need the protocol version that supports users and roles.
             engine.use_auth_protocol().await?;
             response!(Auth, engine.commit(identity, request).await?)
         };

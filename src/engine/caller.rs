@@ -3,6 +3,8 @@
 //! The program that embeds kvorum, and the member itself, may do everything. The API gives each
 //! request an engine that acts for its client ([`Engine::for_client`]). While authentication is on,
 //! such an engine has the permissions of the client's user, and none if the client is unauthenticated.
+//!
+//! The *outline* is a copy of the state without keys and leases, which is read without the state's lock.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -85,6 +87,7 @@ impl Engine {
     /// [`Error::InvalidAuthToken`].
     pub(super) fn identity(&self) -> Result<Option<Identity>, Error> {
         let Some(client) = &self.client else { return Ok(None) };
+        // An absent engine is only a placeholder for a server in another process.
         if self.parts.is_absent.load(Ordering::Relaxed) {
             return Err(Error::Unimplemented(crate::advice::ONLY_IN_PROCESS));
         }
@@ -112,6 +115,7 @@ impl Engine {
             return Some(Identity::default());
         }
         let revision = auth.revision();
+        // A JWT carries the auth revision of its login. Simple tokens and certificates use the current one.
         let (user, auth_revision) = match (&client.token, &client.common_name) {
             (Some(token), _) => match &self.parts.tokens {
                 Tokens::Simple(tokens) => {
@@ -166,8 +170,9 @@ impl Engine {
         shared.read(|state| state.authorize(Some(identity), access)).await
     }
 
-    /// Checks a request that another member forwards for `client`. That member has verified the client's
-    /// token, but may not know of a revoked permission yet.
+    /// Checks a request that another member forwards for `client`. That member has verified the client's token, but may
+    /// not know of a revoked permission yet. `client` is `None` if that member acts on its own behalf, which needs no
+    /// permission.
     ///
     /// # Errors
     /// The errors of [`StateMachine::authorize`], or no response from the cluster.

@@ -2,6 +2,10 @@
 //! [`Engine::commit`].
 //!
 //! The texts of timeout errors are etcd's: clients and operators tell the causes apart by them.
+//!
+//! With `--drain-after-leader-loss`, a member that has lost its leader *drains*: it refuses calls that have proposed
+//! nothing, so that clients can safely retry them on another member. `self.call` tracks this for the client's call, and
+//! is `None` if the call cannot be refused.
 
 use std::time::Instant;
 
@@ -47,6 +51,7 @@ impl Engine {
         // For a change of users, errors such as `UserNotFound` can refer to the user that the request names, not to
         // the caller. Only `PermissionDenied` is certain to be a denial then.
         let names_user = matches!(request, Request::Auth(_));
+        // The proposer uses `call` to ensure that a call is either refused by a drain or proposed, but never both.
         let call = self.call.as_deref();
         let proposed = self.parts.proposer.propose_for(call, identity, trace, request).await;
         let mut response = proposed.map_err(|error| {
@@ -84,6 +89,7 @@ impl Engine {
         }
         let leader = self.parts.shared.published.role.borrow().leader;
         let members: Vec<u64> = self.member_records().iter().map(|member| member.id).collect();
+        // A peer counts as connected only if its connection has lasted for the whole request.
         let is_connected =
             |id| self.parts.peers.active_since(id).is_some_and(|since| since < began);
         if is_partitioned(self.member_id(), leader, &members, is_connected) {

@@ -39,13 +39,15 @@ impl Engine {
 
         let members = self.member_records();
         let max_learners = self.parts.limits.max_learners;
+        // An obstacle is a member with the node's name or peer URL or, at the learner limit, another unfinished join.
+        // It can be removed only if it no longer runs.
         let is_gone = match join::obstacle(&members, &node, max_learners) {
             Some(member) => self.is_gone(&members, member.id).await,
             None => false,
         };
         let step = join::next_step(&members, &node, max_learners, is_gone);
-        // Change the membership only if the node is reachable at its peer URLs. An earlier kvorum sends no proof,
-        // so it cannot be checked.
+        // The membership changes only if the node is reachable: it must confirm the bytes of `proof` at one of its peer
+        // URLs. An earlier kvorum sends no proof, so it cannot be checked.
         if matches!(step, JoinStep::Add(_) | JoinStep::Remove(_))
             && !node.proof.is_empty()
             && let Err(reason) = self.peers().reach_node(&node.peer_urls, &node.proof).await

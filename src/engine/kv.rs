@@ -1,6 +1,9 @@
 //! etcd's KV service: ranges, puts, deletes, transactions and compactions.
 //!
 //! Each request is checked here before it waits for the cluster.
+//!
+//! A *record* is an encoded `KeyValue`. The state returns records that may still be on disk, and `read_records` loads
+//! them into the response. An *allowance* is the memory reserved for them.
 
 use std::time::Instant;
 
@@ -31,7 +34,8 @@ impl Engine {
         Ok(self.list(request, false).await?.response)
     }
 
-    /// Like [`Engine::range`]. For `may_encode`, see [`ListAnswer`].
+    /// Like [`Engine::range`]. With `may_encode`, key-value pairs may be returned in wire format in `encoded_kvs`
+    /// instead of in `response.kvs`, which saves a copy when they are sent.
     pub(crate) async fn list(
         &self,
         request: RangeRequest,
@@ -131,6 +135,7 @@ impl Engine {
     async fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.before_read(check::is_txn_serializable(request)).await?;
         let began = Instant::now();
+        // Compares run under the state's lock, so the values that they need are loaded into the page cache first.
         self.prefetch(request).await;
         let scanned = if request.compare.iter().all(|compare| compare.range_end.is_empty()) {
             self.scan_txn(request).await
@@ -172,6 +177,7 @@ impl Engine {
                 Ok(_) => request.revision,
                 Err(_) => self.outline().compact_revision,
             };
+            // `removed_below` is the revision below which compacted versions have been removed from memory.
             let removed_below = &self.parts.shared.published.removed_below;
             self.wait_for(removed_below, |below| *below >= revision).await?;
         }

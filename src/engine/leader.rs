@@ -1,4 +1,6 @@
 //! Routes requests that only the leader can serve, transfers leadership, and detects the loss of the leader.
+//!
+//! `role` is the published raft state of this member. Its `leader` is 0 while no leader is known.
 
 use std::time::Duration;
 
@@ -68,6 +70,7 @@ impl Engine {
         let deadline = Instant::now() + self.request_timeout();
         let mut role = self.parts.shared.published.role.subscribe();
         let mut stopped = self.parts.shared.published.stopped.subscribe();
+        // By default, a forwarded call moves to a newly elected leader. A test cluster can turn that off.
         let waits_for_leader = !self.parts.shared.policies.abandon_unresponsive_leader;
         // Only set with `waits_for_leader`: a leader whose call failed slowly, without a response. Retries keep
         // going to it, even if another member is elected.
@@ -87,6 +90,8 @@ impl Engine {
                 if leader == self.member_id() {
                     return local().await;
                 }
+                // If a user's test has paused tokio's clock, this guard keeps it from jumping to a timeout during the
+                // wait.
                 let _slow = paused_clock::slow_down();
                 let client = self.parts.peers.client_for(leader, identity);
                 let began = Instant::now();
@@ -163,7 +168,8 @@ impl Engine {
         self.parts.proposer.transfer_leadership().await;
     }
 
-    /// Commits the remaining TTLs of the leases, so that the next leader does not restart them in full.
+    /// Commits the remaining TTLs of the leases, so that the next leader does not restart them in full. A violated
+    /// invariant during this work stops the member.
     async fn checkpoint_leases(&self) -> Result<(), Error> {
         Error::check_runtime()?;
         let shared = &self.parts.shared;

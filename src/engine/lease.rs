@@ -2,6 +2,8 @@
 //!
 //! Grants and revocations are commands. Only the leader knows the deadlines, so it answers
 //! keepalives and questions about the remaining time.
+//!
+//! `fatal.guard` and `fatal.guard_future` run work so that a violated invariant stops the member and becomes an error.
 
 use std::time::Duration;
 
@@ -70,7 +72,7 @@ impl Engine {
         let header = Some(self.header());
         Error::check_runtime()?;
         let shared = &self.parts.shared;
-        // Fast path: renew the lease here if that needs no waiting.
+        // Fast path: a leader that a quorum has recently confirmed renews the lease without waiting.
         let at_once = || shared.leases.keep_alive_at_once(id, &self.parts.proposer);
         if let Some(ttl) = shared.fatal.guard("leases", at_once)? {
             shared.metrics.debugging_lease_renewed_total.inc();
@@ -86,7 +88,7 @@ impl Engine {
         Ok(LeaseKeepAliveResponse { header, ..response })
     }
 
-    /// Renews a lease if this member is the leader.
+    /// Renews a lease if this member is the leader. A TTL of 0 in the response means that the lease does not exist.
     pub(crate) async fn keep_alive_here(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
         let header = Some(self.header());
         let renewal = self.parts.shared.leases.keep_alive(id, &self.parts.proposer);
@@ -114,6 +116,7 @@ impl Engine {
         };
         let local = || self.time_to_live_here(request);
         let pending = self.run_on_leader(identity.as_ref(), local, forward);
+        // `self.call` is set if `--drain-after-leader-loss` may refuse the client's call, which ends the wait.
         let response = match &self.call {
             None => pending.await?,
             Some(call) => call.unless_refused(pending).await?,
@@ -138,7 +141,7 @@ impl Engine {
         if request.keys { Access::ReadLease(request.id) } else { Access::User }
     }
 
-    /// Returns the remaining TTL if this member is the leader.
+    /// Returns the remaining TTL if this member is the leader. A TTL of -1 means that the lease does not exist.
     pub(crate) async fn time_to_live_here(
         &self,
         request: LeaseTimeToLiveRequest,
@@ -155,6 +158,7 @@ impl Engine {
         };
         let read = self.parts.shared.read(|state| {
             if let Some(lease) = state.lessor().get(id) {
+                // Only the leader has deadlines, so a missing one is treated as a loss of leadership.
                 let remaining =
                     self.parts.shared.leases.remaining(id).ok_or(Error::LeaderChanged)?;
                 response.ttl = i64::try_from(remaining.as_secs()).unwrap_or(i64::MAX);
@@ -168,7 +172,7 @@ impl Engine {
         read.await
     }
 
-    /// Lists all leases, the next to expire first.
+    /// Lists all leases, the next to expire first. Only the leader knows the deadlines, so other members sort by id.
     ///
     /// # Errors
     /// None for a program that embeds the server.

@@ -1,5 +1,8 @@
 //! etcd's Maintenance service: alarms, the member's status, checksums and defragmentation. Snapshot
 //! files are in [`super::snapshot`], and the transfer of leadership is in [`super::leader`].
+//!
+//! The *outline* is a copy of the state without keys and leases, which is read without the state's lock. A `HashJob`
+//! hashes the keys in steps, and pins the history that it reads against compaction.
 
 use std::time::Instant;
 
@@ -97,6 +100,7 @@ impl Engine {
             let hash = state.store().hash_kv_begin(state.store().revision());
             Ok((HashJob::new(hash, &self.parts.shared.pins), state.hash_of_rest()))
         });
+        // `rest` is the checksum of everything except the keys. `after` combines it with that of the keys.
         let (job, rest) = begun.await?;
         let keys = self.compute_hash(job).await?;
         Ok(HashResponse { header: Some(self.header()), hash: rest.after(keys.hash) })
@@ -110,6 +114,7 @@ impl Engine {
         consume_budget().await;
         self.authorize(Access::Root)?;
         let began = Instant::now();
+        // The hashes of recent compactions are stored, so their revisions need no scan.
         let cached = self.parts.hashes.get(request.revision).await;
         let KeyValueHash { hash, compact_revision, revision } = match cached {
             Some(cached) => cached,
@@ -142,7 +147,7 @@ impl Engine {
         self.compute_hash(job.await?).await
     }
 
-    /// Computes a hash on a thread that may block.
+    /// Computes a hash on a thread that may block. A version that cannot be read from disk stops the member.
     async fn compute_hash(&self, job: HashJob) -> Result<KeyValueHash, Error> {
         let engine = self.clone();
         let hashing = task::spawn_blocking(move || work_out(&engine.parts.shared.state, job));

@@ -7,6 +7,8 @@
 //!
 //! Only the leader promotes a learner, because only the leader knows the learner's progress. Other
 //! members forward the request to it.
+//!
+//! The *outline* is a copy of the state without keys and leases, which is read without the state's lock.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -82,10 +84,11 @@ impl Engine {
     ) -> Result<(), Error> {
         let id = self.member_id();
         let request = Request::MemberPublish(MemberPublish { id, name, client_urls });
-        // Peers reject a member that has published and then returns with an empty data directory. So they must
-        // learn the ID of this directory first.
+        // Peers reject a member that has published and then returns with an empty data directory. So they must learn
+        // the ID of this directory first: `promise` makes it reach each peer before any further message.
         self.parts.peers.promise();
         self.parts.proposer.propose(request).await?;
+        // The proposal is applied, and so is every entry that was committed before this member started.
         self.parts.shared.published.set_caught_up();
         Ok(())
     }
@@ -115,6 +118,7 @@ impl Engine {
         let is_learner = request.is_learner;
         self.check_strict_reconfig(|view| view.may_add(is_learner))?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        // As in etcd, the id is a hash of the peer URLs and the current time.
         let id = member_id(&peer_urls, &now.as_secs().to_string());
         let record = MemberRecord { id, peer_urls, is_learner, ..MemberRecord::default() };
         let member = Some(Member::from(&record));
@@ -186,6 +190,8 @@ impl Engine {
     ) -> Result<MemberPromoteResponse, Error> {
         consume_budget().await;
         let identity = self.authorize(Access::Root)?;
+        // The leader may propose the promotion from here on, so `--drain-after-leader-loss` must no longer refuse this
+        // call as unprocessed.
         self.begin_indirect_proposal()?;
         let id = request.id;
         let promote = |engine: Engine, identity: Option<Identity>| async move {
@@ -251,7 +257,8 @@ impl Engine {
             return Err(Error::NotLeader);
         }
         let is_learner = self.outline().members.get(id).ok_or(Error::MemberNotFound)?.is_learner;
-        // The raft thread learns of a new learner slightly later than the state machine.
+        // A new learner that the raft thread does not know yet also counts as not ready. A voter passes this check, and
+        // gets `MemberNotLearner` when the change is applied.
         if is_learner && !self.is_in_sync(id) {
             return Err(Error::LearnerNotReady);
         }

@@ -241,8 +241,9 @@ impl Engine {
     pub fn watch(&self) -> Result<WatchStream, Error> {
         self.check_tasks_running()?;
         let engine = self.clone();
+        // The watch hub runs this permission check for each watch that the stream creates.
         let check: Check = Box::new(move |create| {
-            // The smallest key has one byte.
+            // An empty key stands for the smallest key, which is one zero byte.
             let key = if create.key.is_empty() { b"\0" } else { create.key.as_ref() };
             let allowed = engine.authorize(Access::Read(key, &create.range_end));
             allowed.map(drop).map_err(|error| cancel_reason(&error))
@@ -361,6 +362,7 @@ impl Engine {
         published: &watch::Sender<T>,
         condition: impl FnMut(&T) -> bool,
     ) -> Result<(), Error> {
+        // If a user's test has paused tokio's clock, this guard keeps it from jumping to a timeout during the wait.
         let _slow = paused_clock::slow_down();
         let mut value = published.subscribe();
         let mut stopping = self.stopping();

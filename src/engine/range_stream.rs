@@ -72,7 +72,9 @@ impl Engine {
         self.list_stream(request, false, as_message).await
     }
 
-    /// Like [`Engine::range_stream`]. For `may_encode`, see [`ListAnswer`].
+    /// Like [`Engine::range_stream`], but `as_message` converts each part of the range to a message. With `may_encode`,
+    /// key-value pairs may be returned in wire format in `encoded_kvs` instead of in `response.kvs`, which saves a copy
+    /// when they are sent.
     pub(crate) async fn list_stream<M: Send + 'static>(
         &self,
         request: RangeRequest,
@@ -110,6 +112,7 @@ impl<M> Reader<M> {
         loop {
             let ready = self.engine.parts.shared.read(|state| {
                 check_auth_revision(state.auth(), self.identity.as_ref())?;
+                // This also renews a released pin, unless a compaction has passed the revision.
                 if !self.pin.is_readable(state.store()) {
                     return Err(Error::Compacted);
                 }

@@ -10,6 +10,9 @@
 //! The lock is not held while values are read from disk: a read finds the keys and the locations of their values
 //! under the lock, and reads the values afterwards. So does a write that returns previous values. Only a compared
 //! value is needed under the lock, so [`Engine::prefetch`] loads it into the page cache first.
+//!
+//! A *record* (`Kv`) is one version of a key, as an encoded `KeyValue` in memory or on disk. The *read cache* is the
+//! member's own cache of data from disk, as opposed to the kernel's page cache.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,9 +48,13 @@ impl Engine {
     /// No response from the cluster.
     pub async fn linearizable_barrier(&self) -> Result<(), Error> {
         let proposer = &self.parts.proposer;
+        // `read_barrier` gets the commit index with ReadIndex, and waits until it is applied. `self.call` is set if the
+        // client's call is subject to `--drain-after-leader-loss`, with which a member that has lost its leader sends
+        // its clients to other members.
         match &self.call {
             None => proposer.read_barrier().await,
-            // This rare path is boxed to keep the caller's future small.
+            // Such a drain ends the wait with `NoLeader`, unless the call has already proposed a command. This rare
+            // path is boxed to keep the caller's future small.
             Some(call) => Box::pin(call.unless_refused(proposer.read_barrier())).await,
         }
     }
@@ -67,7 +74,8 @@ impl Engine {
         if has_stopped { Err(Error::Stopped) } else { Ok(()) }
     }
 
-    /// Like [`Engine::serializable_check`], for watches and leases, which also need the server's tasks.
+    /// Fails if the member has stopped, or if the tokio runtime that ran its tasks has ended. Watches and leases need
+    /// those tasks. The watch hub is one of them, so its end without a shutdown shows that the runtime is gone.
     pub(super) fn check_tasks_running(&self) -> Result<(), Error> {
         // A shutdown or a fatal error also ends the watch hub, but is published first. Checking the hub first
         // therefore keeps them from being mistaken for the end of the runtime.
@@ -92,7 +100,9 @@ impl Engine {
         self.read_records_within(answer, Allowance::default())
     }
 
-    /// Like [`Engine::read_records`], with memory that may be reserved already.
+    /// Builds the client's response by loading the records of `answer`, on a thread that may block if that can take
+    /// long. Their memory is charged to `allowance`, which may hold a reservation already. An unreadable record stops
+    /// the member, and so does a violated invariant inside `state.guard`.
     pub(super) async fn read_records_within<A>(
         &self,
         mut answer: A,
@@ -150,7 +160,8 @@ impl Engine {
         }
     }
 
-    /// Reads the values that a transaction compares into the page cache: see [`NeededValues`].
+    /// Reads the values that a transaction compares ([`NeededValues`]) into the page cache, so that the compares do not
+    /// wait for the disk under the state's lock. Errors are ignored, because the transaction itself reports them.
     pub(super) async fn prefetch(&self, request: &TxnRequest) {
         let mut needed = NeededValues::default();
         needed.add_txn(request);
@@ -213,6 +224,7 @@ impl Engine {
             tokio::task::yield_now().await;
             let next = shared.read(|state| {
                 check_auth_revision(state.auth(), identity.as_ref())?;
+                // A pin holds back compaction, but an installed snapshot may lack the pinned revision.
                 if pin.is_lost() {
                     return Err(Error::Compacted);
                 }
@@ -225,7 +237,8 @@ impl Engine {
     }
 }
 
-/// Reads a record if it is in the page cache. Returns whether it is in memory now.
+/// Reads a record if it is in the page cache. Returns whether it is in memory now. A record that is read replaces its
+/// location in `kv`, and is offered to the read cache.
 fn load_now(cache: &ReadCache, kv: &mut Kv) -> bool {
     let Kv::Disk(place) = &*kv else { return true };
     let Some(record) = place.read_now() else { return false };

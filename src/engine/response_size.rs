@@ -2,6 +2,8 @@
 //!
 //! The size is that of the records that the write would return now. Other writes can add records
 //! before it is applied. If the response does not fit then, the error says that the write happened.
+//!
+//! A *record* is an encoded `KeyValue`. Only records on disk count, because the others are sent without a copy.
 
 use bytes::Bytes;
 
@@ -39,6 +41,7 @@ impl Engine {
             Request::Txn(txn) => [&txn.success, &txn.failure],
             _ => return Ok(allowance),
         };
+        // An admitted response is so small that it needs no reservation, and is never refused for its size.
         allowance.is_admitted = branches.into_iter().all(is_small);
         // An unauthorized client must not learn the size of the data. Its write fails when it is applied. The
         // future is lazy, so a small response does not take the state's lock.
@@ -60,7 +63,8 @@ impl Engine {
         Ok(allowance)
     }
 
-    /// The memory that the records of a range need.
+    /// Scans a range, and returns the memory that its records need; 0 if the scan fails. The caller has checked the
+    /// client's permission for the keys.
     async fn range_bytes(&self, range: RangeRequest) -> usize {
         let begin =
             |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());

@@ -114,6 +114,8 @@ impl Snapshot {
                 None => Err(Error::from(SaveError::Stalled)),
             }
         };
+        // Exactly one blob follows the end of the database: the trailer with its SHA-256. That blob or any error ends
+        // the stream.
         self.progress = match (self.progress, &received) {
             (Progress::Database, Ok(Blob { remaining_bytes: 0, .. })) => Progress::Trailer,
             (Progress::Database, Ok(_)) => Progress::Database,

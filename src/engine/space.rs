@@ -1,4 +1,7 @@
 //! Decides whether there is space for a write: in the quota and on the disk.
+//!
+//! The *cost* of a write is its estimated size in bytes. `shortage` tracks the free disk space, and the backlog of data
+//! that the checkpoint has yet to write. A shortage is *present* while the member refuses all writes that need space.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,13 +17,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const DISK_SPACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Engine {
-    /// Checks that a write of this cost fits on the disk and into the quota. If it exceeds the
-    /// quota, raises this member's NOSPACE alarm and refuses the write, as etcd does.
+    /// Checks that a write of this cost fits on the disk and into the quota. If it exceeds the quota, raises this
+    /// member's NOSPACE alarm and refuses the write, as etcd does. The write may first be delayed if the checkpoint is
+    /// far behind.
     pub(super) async fn reserve_space(&self, cost: u64) -> Result<(), Error> {
         if self.parts.shared.shortage.is_throttled() {
             // This rare path is boxed to keep the caller's future small.
             Box::pin(self.wait_for_checkpoint(cost)).await?;
         }
+        // A negative quota means no limit.
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
         let size = self.parts.shared.published.size_bytes().saturating_add(cost);
         if size <= quota {
@@ -64,12 +69,14 @@ impl Engine {
     async fn wait_for_checkpoint(&self, cost: u64) -> Result<(), Error> {
         let shortage = &self.parts.shared.shortage;
         let now = Instant::now();
+        // Above the backlog's soft limit, large writes share a fixed rate. `turn` is when this one may begin.
         let turn = self.parts.throttle.take_turn(cost, now);
         while shortage.is_throttled() && Instant::now() < turn {
             tokio::time::sleep(POLL_INTERVAL.min(turn.saturating_duration_since(Instant::now())))
                 .await;
         }
         let deadline = now + self.request_timeout();
+        // Above the hard limit, writes of any size wait until the backlog shrinks.
         while shortage.is_behind() {
             if Instant::now() >= deadline {
                 return Err(Error::TooManyRequests);

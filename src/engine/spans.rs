@@ -32,6 +32,7 @@ impl Engine {
         match &self.trace {
             Some(call) => Some(call.child(name, attributes())),
             None if self.client.is_none() => self.tracer()?.root(name, attributes),
+            // The client's gRPC call was not sampled, so its request is not either.
             None => None,
         }
     }
@@ -61,6 +62,7 @@ pub(super) fn delete_range(request: &DeleteRangeRequest) -> Vec<KeyValue> {
     vec![text("range_begin", &request.key), text("range_end", &request.range_end)]
 }
 
+/// The span attributes of a transaction.
 pub(super) fn txn(request: &TxnRequest) -> Vec<KeyValue> {
     let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     vec![
@@ -92,6 +94,7 @@ fn first_compared(compares: &[Compare]) -> &[u8] {
     compares.iter().map(|compare| &compare.key[..]).find(|key| !key.is_empty()).unwrap_or_default()
 }
 
+/// The first non-empty key of the operations, ignoring nested transactions; empty if there is none.
 fn first_key(operations: &[RequestOp]) -> &[u8] {
     let keys = operations.iter().map(|operation| match &operation.request {
         Some(Op::RequestPut(put)) => &put.key[..],
@@ -102,6 +105,7 @@ fn first_key(operations: &[RequestOp]) -> &[u8] {
     keys.into_iter().find(|key| !key.is_empty()).unwrap_or_default()
 }
 
+/// The name of the first operation's type; empty if there is no operation.
 fn first_type(operations: &[RequestOp]) -> &'static str {
     let types = operations.iter().filter_map(|operation| {
         Some(match operation.request.as_ref()? {

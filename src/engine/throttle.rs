@@ -33,6 +33,7 @@ impl Throttle {
         }
         let mut next_turn = self.next_turn.lock();
         let turn = next_turn.unwrap_or(now).clamp(now, now + DELAY_MAX);
+        // This write uses up `bytes / BYTES_PER_SEC` seconds of the shared rate.
         *next_turn = Some(turn + Duration::from_secs(bytes) / BYTES_PER_SEC);
         turn
     }

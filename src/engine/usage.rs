@@ -48,7 +48,8 @@ impl Traffic {
         self.running.load(Ordering::Relaxed) > 0
     }
 
-    /// Adds a call to all running measurements. `bytes` has the sizes of its request and its response.
+    /// Adds a call to all running measurements. `bytes` has the sizes of its request and its response. Calls are
+    /// grouped into rows by IP address, user, and the shortest prefix of `key`, such as `/registry/`.
     pub(crate) fn count(
         &self,
         remote: Option<SocketAddr>,
@@ -63,6 +64,7 @@ impl Traffic {
             let mut id = (remote.map(|remote| remote.ip()), user.to_owned(), prefix.clone());
             let mut address =
                 remote.map_or_else(|| "local".to_owned(), |remote| remote.to_string());
+            // In a full table, all further clients share the row with the empty id.
             if clients.len() >= CLIENTS_MAX && !clients.contains_key(&id) {
                 id = Default::default();
                 address = "others".to_owned();
@@ -103,6 +105,7 @@ impl Engine {
         self.authorize(Access::Root)?;
         let traffic = self.traffic();
         let _slot = traffic.slots.try_acquire().map_err(|_| Error::TooManyRequests)?;
+        // Calls are counted in this guard's table from its registration until the guard is dropped.
         let counting = CountingGuard(traffic, Arc::default());
         traffic.change(|counts| counts.push(Arc::clone(&counting.1)));
         let began = Instant::now();
@@ -124,6 +127,7 @@ impl Engine {
             .collect();
         clients.sort_by_key(|client| std::cmp::Reverse(load_of(client)));
         clients.truncate(limit);
+        // An empty key asks for no statistics of keys.
         let keys = if request.key.is_empty() {
             None
         } else {

@@ -18,6 +18,10 @@
 //! **Concurrent changes.** A change is a compare-and-swap. The proposer reads the versions, and may then wait for
 //! other members. The command therefore carries the applied index of that read. If a later entry has set the
 //! versions, the command changes nothing, and the proposer retries from the read.
+//!
+//! *The versions* of a member are the cluster version and the downgrade target in its state. Its *server version* is
+//! the etcd version that its binary implements. The *outline* is a copy of the state without keys and leases, which is
+//! read without the state's lock.
 
 use std::time::Duration;
 
@@ -78,7 +82,7 @@ fn check_members_can_downgrade(responses: &[PeerResponse]) -> Result<(), Error> 
     )))
 }
 
-/// The versions of all members; `None` if one did not answer or runs an earlier kvorum.
+/// The server versions of all members; `None` if one did not answer or runs an earlier kvorum.
 fn server_versions(responses: &[PeerResponse]) -> Option<Vec<Minor>> {
     let others = responses.iter().map(|(_, answer)| Minor::parse(&answer.as_ref()?.server_version));
     others.chain([Minor::parse(ETCD_VERSION)]).collect()
@@ -153,13 +157,15 @@ impl Engine {
             downgrade_target: state.downgrade_target.clone().unwrap_or_default(),
             versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
+            // `level` is the newest protocol version that this member supports.
             level: ProtocolVersion::OWN.0,
             responder: None,
         }
     }
 
-    /// Records in the state that [`ProtocolVersion::AUTH`] is in use, even while authentication is disabled. To do
-    /// so, proposes the current versions unchanged, unless an entry has already set them.
+    /// Records in the state that [`ProtocolVersion::AUTH`] is in use, even while authentication is disabled. To do so,
+    /// proposes the current versions unchanged, unless an entry has already set them. The state treats any entry that
+    /// has set the versions (`versions_set_at > 0`) as that marker.
     pub(super) async fn use_auth_protocol(&self) -> Result<(), Error> {
         let state = self.outline();
         if state.versions_set_at > 0 {
@@ -168,6 +174,7 @@ impl Engine {
         let unchanged = VersionsSet {
             cluster_version: state.cluster_version.clone(),
             downgrade_target: String::new(),
+            // With 0, the command changes nothing if another entry sets the versions first.
             decided_at: 0,
         };
         self.begin_indirect_proposal()?;
@@ -189,6 +196,7 @@ impl Engine {
             let next = if let Some(newest) = missed_update(&known) {
                 VersionState { applied: own.applied, ..newest }
             } else {
+                // If a member's server version is unknown, the list is empty, and the cluster version stays as it is.
                 let versions = server_versions(&responses).unwrap_or_default();
                 let next = next_cluster_version(own.cluster, own.target, &versions);
                 let Some(cluster) = next else { continue };
@@ -220,6 +228,7 @@ impl Engine {
                 Ok(true) => {
                     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
                 }
+                // Another entry changed the versions meanwhile. The next round reads them again.
                 Ok(false) => {}
                 Err(error) => {
                     tracing::warn!(%error, "cannot end the downgrade; the leader tries again");
@@ -272,7 +281,8 @@ impl Engine {
                     let call = client.members(MembersRequest::default());
                     Some(timeout(request_timeout, call).await.ok()?.ok()?.into_inner())
                 };
-                // Another member may have the address of one that is down.
+                // Another member may have the address of one that is down, so a response with a different id is
+                // dropped.
                 let answer =
                     answer.await.filter(|response| responder_of(response, member.id) == member.id);
                 (member, answer)

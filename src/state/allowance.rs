@@ -1,4 +1,7 @@
 //! Reads the records of one response, within the memory limit of the process.
+//!
+//! A *record* (`Kv`) is an encoded `KeyValue`, in memory or on disk. A response is *small* below `LARGE_BYTES`, and
+//! needs no reservation. A larger one reserves its memory from the budget of the process, and can be refused.
 
 use std::sync::Arc;
 
@@ -47,7 +50,9 @@ impl Allowance {
         Ok(())
     }
 
-    /// Charges `bytes` for a part of the response. Returns their reservation; `None` while the response is small.
+    /// Charges `bytes` for a part of the response. Returns their reservation; `None` while the response is small. An
+    /// admitted response gets its reservation even beyond the limit. Any other draws on the memory reserved in advance,
+    /// and fails if it needs more than is available.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
         let reservation = if !is_large {
@@ -61,7 +66,8 @@ impl Allowance {
         Ok(reservation)
     }
 
-    /// Returns the bytes of the records, in the same order. Blocks if some are on disk.
+    /// Returns the bytes of the records, in the same order. Blocks if some are on disk. Records from disk are also
+    /// offered to the read cache, if there is one.
     pub(super) fn read(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         if self.cache.is_none() {
             return self.read_without_offer(kvs);
@@ -76,6 +82,7 @@ impl Allowance {
     pub(super) fn encode(&mut self, field: u32, kvs: &[Kv]) -> Result<Option<Bytes>, Error> {
         let len_of = |kv: &Kv| key_len(field) + encoded_len_varint(kv.len() as u64) + kv.len();
         let cost: usize = kvs.iter().map(Allowance::cost).sum();
+        // A cost of 0 means that no record is on disk.
         if cost == 0 {
             return Ok(None);
         }
@@ -96,6 +103,7 @@ impl Allowance {
             rest = rest.get_mut(kv.len()..).must(FITS);
         }
         read_into(&mut buffer.bytes, parts, self.cache.as_deref())?;
+        // Each record is the end of its field in the buffer, and is offered to the read cache from there.
         let mut end = 0;
         for kv in kvs {
             end += len_of(kv);
@@ -111,7 +119,8 @@ impl Allowance {
         }
     }
 
-    /// Like [`Allowance::read`], but does not offer the records to the cache.
+    /// Returns the bytes of the records in order, and charges their memory to this response. Unlike
+    /// [`Allowance::read`], it does not offer the records to the cache.
     fn read_without_offer(&mut self, kvs: Vec<Kv>) -> Result<Vec<Bytes>, Error> {
         let Some(reservation) = self.take(kvs.iter().map(Allowance::cost).sum())? else {
             return Ok(read_all_with(kvs, self.cache.as_deref(), &mut || {})?);

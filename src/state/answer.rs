@@ -3,6 +3,9 @@
 //! Applying a command, and reading the state under its lock, must not wait for the disk. So the
 //! responses refer to records ([`Kv`]). The member that sends a response to a client reads them first
 //! ([`Answer::response`]). Other members that apply the same command do not.
+//!
+//! A *record* is one version of a key, as an encoded `KeyValue`. The `Allowance` reads records within the memory budget
+//! of the response.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -147,6 +150,8 @@ impl Answer for ListAnswer {
         self.range.visit(visit);
     }
 
+    /// Finishes a pending sort by value, and reads the records. They go either into `encoded_kvs`, in wire format, or
+    /// into the response's `kvs`; the other stays empty.
     fn response(self, allowance: &mut Allowance) -> Result<List, Error> {
         let RangeAnswer { header, kvs, more, count, by_value } = self.range;
         let kvs = match by_value {
@@ -205,6 +210,7 @@ impl Answer for TxnAnswer {
         }
     }
 
+    /// Builds the response of each operation in order. All operations share one memory budget.
     fn response(self, allowance: &mut Allowance) -> Result<TxnResponse, Error> {
         let responses = self.operations.into_iter().map(|operation| {
             let response = match operation {

@@ -1,5 +1,8 @@
 //! Sorts the rows of a range by their values. Values may be on disk, so this happens after the state's
 //! lock was released.
+//!
+//! A *row* is a `KeyValue` of the response, and has no value with `keys_only`. So the sort reads the values from
+//! `versions`, which has the full stored `KeyValue` of each row, in the same order.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -58,6 +61,7 @@ impl ByValue {
                 }
                 ranked.push((value, row));
             }
+            // Truncating at twice the limit bounds the memory without a sort after every step.
             if ranked.len() / 2 >= self.limit {
                 self.sort_and_truncate(&mut ranked);
             }

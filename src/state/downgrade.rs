@@ -61,6 +61,8 @@ pub(crate) fn next_cluster_version(
 ) -> Option<Minor> {
     let oldest = *members.iter().min()?;
     match target {
+        // A downgrade lowers the version only if both the cluster and its oldest member are exactly one minor version
+        // above the target.
         Some(target) => {
             let is_valid = cluster.previous() == Some(target) && oldest.previous() == Some(target);
             is_valid.then_some(target)

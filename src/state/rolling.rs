@@ -54,7 +54,8 @@ impl RollingHash {
         self.fold([kind, main.cast_unsigned(), sub.cast_unsigned(), checksum(kv)]);
     }
 
-    /// Adds the new content of an authentication row; `None` if it was removed.
+    /// Adds the new content of an authentication row; `None` if it was removed. A row is a stored user, role or
+    /// setting. `table` says which, and goes into the upper half of the type tag.
     pub fn auth_row(&mut self, table: u64, key: &[u8], value: Option<&[u8]>) {
         match value {
             Some(value) => self.fold([AUTH_ROW | table << 32, checksum(key), checksum(value)]),
@@ -94,6 +95,7 @@ impl RollingHash {
         self.fold([COMPACTION, revision.cast_unsigned()]);
     }
 
+    /// Mixes the words into the hash, in order. Callers pass a tag for the kind of change as the first word.
     fn fold<const N: usize>(&mut self, words: [u64; N]) {
         for word in words {
             // Add the multiplier first: otherwise a zero hash and a zero word would give zero

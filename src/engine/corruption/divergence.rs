@@ -25,6 +25,9 @@
 //!
 //! The rolling hash is a chain: each hash covers all entries before it. So a member that agreed at
 //! an index is not asked for that index again.
+//!
+//! A *milestone* is the hash at a multiple of 1024. Members keep milestones longer than other hashes, so that they can
+//! be compared even when they are far apart.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -78,7 +81,9 @@ type HashesByIndex = BTreeMap<u64, u64>;
 /// The highest index at which each other member is known to agree.
 type AgreedUpTo = BTreeMap<u64, u64>;
 
-/// Compares the hashes of `this` member, newest first, with the answers of the others.
+/// Compares the hashes of `this` member, newest first, with the answers of the others. `agreed` has the highest index
+/// at which each of them matched in earlier rounds. The newest index at which a majority outvotes a member decides the
+/// result.
 fn judge(
     this: u64,
     own: &[At],
@@ -143,7 +148,8 @@ impl Engine {
     /// Compares this member with the others until the future is dropped or the member has to stop.
     pub(crate) async fn compare_states(self) {
         let mut rounds = Rounds::default();
-        // `verify_alarm_at_start` handles an alarm from before the start.
+        // This is when the member next compares all its data because an alarm names it; with `None`, it does so as soon
+        // as one does. An alarm from before the start can wait, because `verify_alarm_at_start` handles it.
         let mut next_verification =
             self.is_named_corrupt().then(|| Instant::now() + VERIFY_ALARM_INTERVAL);
         let mut ticks = interval(INTERVAL);
@@ -206,6 +212,7 @@ impl Engine {
         is_outvoted.is_some()
     }
 
+    /// Stops this member with a fatal error that tells the operator how to replace it.
     fn stop_as_corrupt(&self, why: &str) {
         let this = self.member_id();
         self.parts.shared.fatal.raise(
@@ -222,7 +229,7 @@ impl Engine {
     async fn compare(&self, rounds: &mut Rounds) {
         let hashes = &self.parts.shared.rolling_hashes;
         let replaced = hashes.replaced();
-        // An installed snapshot invalidates the results of earlier rounds.
+        // `replaced` counts the installed snapshots. Each one invalidates the results of earlier rounds.
         if rounds.replaced != replaced {
             *rounds = Rounds { replaced, ..Rounds::default() };
         }
@@ -331,9 +338,11 @@ impl Engine {
             }
             RoundResult::Undecided { index, all } => {
                 rounds.undecided += 1;
+                // Unless all members have answered, a later round may still find a majority.
                 if !all && rounds.undecided < UNDECIDED_ROUNDS {
                     return;
                 }
+                // Member 0 means the whole cluster.
                 if rounds.logged.insert(0) {
                     tracing::error!(
                         index,

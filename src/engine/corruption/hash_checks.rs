@@ -16,6 +16,8 @@
 //!
 //! Hashes are only comparable at the same compact revision. A member that does not answer does not
 //! count as agreeing: it is skipped, and the log says so.
+//!
+//! As in etcd, a `HashKV` request for revision 0 hashes the current revision.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -221,7 +223,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Compares the newest compaction that all members have hashed, if it is newer than `checked`.
+    /// Compares the newest compaction that all members have hashed, if it is newer than `checked`. A mismatch raises
+    /// the CORRUPT alarm. `checked` is the newest compaction revision on which all members agreed, and advances when
+    /// they agree again.
     async fn check_newest_compaction(&self, checked: &mut i64) {
         let unchecked = self.parts.hashes.newest_first();
         for own in unchecked.into_iter().take_while(|hash| hash.revision > *checked) {
@@ -252,7 +256,8 @@ impl Engine {
                     tracing::info!(revision, "successfully checked hash on whole cluster");
                     return;
                 }
-                // All members may have hashed an older compaction.
+                // Some members could not be compared. The loop tries the next older compaction, which all may have
+                // hashed.
                 Vote::Equal => {}
                 Vote::Outvoted(wrong) => {
                     for member in wrong {
@@ -300,7 +305,8 @@ impl Engine {
         }
     }
 
-    /// Asks all other members for their hash at a revision.
+    /// Asks all other members for their hash at a revision. The result has one item per peer, including those that
+    /// failed. `Err(None)` means that the peer gave no usable response.
     async fn hashes_of_peers(&self, revision: i64) -> Vec<PeerHash> {
         let mut calls = JoinSet::new();
         for id in self.other_members() {

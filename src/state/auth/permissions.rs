@@ -66,6 +66,7 @@ impl Permissions {
                 // A type that does not exist allows nothing. `perm_type()` would take it for `Read`.
                 .filter(|one| [Type::Readwrite as i32, of as i32].contains(&one.perm_type))
                 .map(|one| {
+                    // As in etcd, an empty end means the single key, and `OPEN` (a zero byte) means no upper bound.
                     let end = match one.range_end.as_ref() {
                         b"" => Some([one.key.as_ref(), b"\0"].concat().into()),
                         OPEN => None,

@@ -95,6 +95,7 @@ pub(crate) fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), Err
 /// transaction may use what the enclosing one has left. [`TXN_DEPTH_MAX`] limits the nesting depth.
 pub(crate) fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Error> {
     check_txn_ops(request, max_ops, TXN_DEPTH_MAX)?;
+    // Collecting the changes of a branch fails on a duplicate key. The changes themselves are not needed.
     branch_changes(&request.success)?;
     branch_changes(&request.failure)?;
     Ok(())
@@ -120,7 +121,8 @@ pub(crate) fn txn_has_put(request: &TxnRequest) -> bool {
     txn_write_cost(request) > 0
 }
 
-/// Whether a transaction has few operations, each of one key, and needs no stored value.
+/// Whether a transaction has few operations, each of one key, and needs no stored value. Applying such a transaction is
+/// fast and cannot block on the disk, so it need not run on the apply thread.
 pub(crate) fn is_txn_quick(request: &TxnRequest) -> bool {
     const OPERATIONS_MAX: usize = 16;
     let is_quick = |op: &RequestOp| match &op.request {
@@ -177,9 +179,12 @@ fn both_branches(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     request.success.iter().chain(&request.failure)
 }
 
-/// Checks everything except duplicate keys. The recursion ends because every level with a nested
-/// transaction uses up at least one of `max_ops`.
+/// Checks the size and nesting depth of a transaction, and the fields of its compares and operations, recursively.
+/// Duplicate keys are checked separately. `max_ops` limits the length of each of its three lists, and `depth_left` is
+/// the number of levels that may still be nested in it.
 fn check_txn_ops(request: &TxnRequest, max_ops: usize, depth_left: usize) -> Result<(), Error> {
+    // As in etcd, only the longest list counts against `max_ops`. Each nested transaction gets all that is left as its
+    // own limit; siblings do not share it.
     let widest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let Some(budget) = max_ops.checked_sub(widest) else {
         return Err(Error::TooManyOps);
@@ -194,6 +199,7 @@ fn check_txn_ops(request: &TxnRequest, max_ops: usize, depth_left: usize) -> Res
         Some(Request::RequestTxn(txn)) => {
             check_txn_ops(txn, budget, depth_left.checked_sub(1).ok_or(Error::TooManyOps)?)
         }
+        // etcd returns this error for an operation without a request.
         None => Err(Error::KeyNotFound),
     })
 }
@@ -207,6 +213,8 @@ struct Changes<'a> {
 
 /// Collects the changes of a branch, or returns an error if it changes a key twice.
 fn branch_changes(ops: &[RequestOp]) -> Result<Changes<'_>, Error> {
+    // The three passes follow etcd's order: deletes, nested transactions, puts. A put thus conflicts with a delete of
+    // this branch even if the delete comes later.
     let mut all = Changes::default();
     for op in ops {
         if let Some(Request::RequestDeleteRange(delete)) = &op.request {
@@ -275,7 +283,8 @@ impl Intervals {
 
     /// Adds `[start, end)`, merged with all intervals that it overlaps or touches.
     fn insert(&mut self, mut start: Bytes, mut end: Bytes) {
-        // Every removed interval was inserted once, so the amortized cost is O(log n).
+        // Each pass merges the last interval that starts at or before `end`, until one ends before `start`. Every
+        // removed interval was inserted once, so the amortized cost is O(log n).
         while let Some((at, until)) = self.0.range::<Bytes, _>(..=&end).next_back() {
             if *until < start {
                 break;
@@ -292,6 +301,7 @@ impl Intervals {
         self.0.insert(start, end);
     }
 
+    /// Whether an interval contains `key`. Intervals are disjoint, so only the last that starts at or before it can.
     fn contains(&self, key: &[u8]) -> bool {
         self.0
             .range::<[u8], _>((Unbounded, Included(key)))
@@ -299,6 +309,7 @@ impl Intervals {
             .is_some_and(|(_, end)| key < &end[..])
     }
 
+    /// Whether any of `keys` lies in an interval. The search iterates over the smaller of the two collections.
     fn intersects(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() <= self.0.len() {
             return keys.iter().any(|key| self.contains(key));
@@ -308,6 +319,7 @@ impl Intervals {
         })
     }
 
+    /// Adds all intervals of `other`, by inserting the smaller set into the larger one.
     fn absorb(&mut self, mut other: Intervals) {
         if self.0.len() < other.0.len() {
             std::mem::swap(self, &mut other);

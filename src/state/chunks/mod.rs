@@ -80,13 +80,15 @@ impl Chunks {
         }
     }
 
-    /// Returns the message that is ready.
+    /// Returns the message that is ready, and uses its size to choose the number of keys in the next one.
     pub(crate) fn take(&mut self) -> RangeAnswer {
         let kvs = self.scan.take_kvs(self.keys);
-        // Like etcd, use the size that the message would have with all its fields.
+        // Like etcd, the size includes a header, `more` and `count`, although this message is sent without them. `rest`
+        // exists only to measure those fields.
         let header = super::header(self.scan.header_revision);
         let count = i64::try_from(kvs.len()).unwrap_or(i64::MAX).saturating_add(1);
         let rest = RangeResponse { header, kvs: Vec::new(), more: true, count };
+        // Each key is encoded as a one-byte tag, a length and its bytes.
         let field_len = |len: usize| 1 + encoded_len_varint(len as u64) + len;
         let kvs_bytes: usize = kvs.iter().map(|kv| field_len(kv.len())).sum();
         self.keys = next_keys(self.keys, rest.encoded_len() + kvs_bytes, self.target_bytes);

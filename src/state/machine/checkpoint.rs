@@ -2,6 +2,9 @@
 //!
 //! The state machine records its changes in [`Dirty`]. [`StateMachine::take_delta`] takes them as a
 //! consistent delta up to one index.
+//!
+//! A *record* is one stored version of a key. The *head* holds the applied index and the small parts of the state, such
+//! as alarms and the cluster version. A delta always has the whole head and all members.
 
 use std::collections::BTreeMap;
 
@@ -112,18 +115,22 @@ impl StateMachine {
         Delta { head: self.head(), members: self.members.records(), dirty }
     }
 
-    /// Returns the whole state without the records, in the form of a delta. Does not reset the
-    /// delta.
+    /// Returns everything except the keys and their history, as a delta against an empty checkpoint: the head, and all
+    /// members, leases and authentication rows. A reader of the whole state, such as a snapshot, combines it with the
+    /// key versions, which it reads in steps. The changes that wait for the next checkpoint are unaffected.
     pub fn delta_without_key_versions(&self) -> Delta {
+        // In a delta, `Some` stores an item and `None` deletes it.
         let leases = self.lessor.iter().map(|lease| (lease.id(), Some(lease.to_record())));
         let auth = self.auth.rows().into_iter().map(|row| ((row.table, row.key), Some(row.value)));
         let (leases, auth) = (leases.collect(), auth.collect());
+        // `rest` marks the head and the members as changed.
         let dirty = Dirty { leases, auth, rest: true, ..Dirty::default() };
         Delta { head: self.head(), members: self.members.records(), dirty }
     }
 
     /// The checkpoint head: the applied index and the small parts of the state.
     pub fn head(&self) -> CheckpointHead {
+        // This unwinds if a violated invariant has left the state half-changed, so that it is never stored.
         self.abandon_if_interrupted();
         CheckpointHead {
             applied_index: self.applied.index,
@@ -133,8 +140,10 @@ impl StateMachine {
             cluster_id: self.members.cluster_id(),
             member_id: self.member_id,
             cluster_version: self.versions.cluster.clone(),
+            // The type `None` selects all alarms.
             alarms: self.alarms(AlarmType::None),
             removed_members: self.members.removed(),
+            // This flag marks a checkpoint that came from another member.
             installed: false,
             rolling_hash: self.rolling.0,
             token_key: self.auth.token_key().clone(),

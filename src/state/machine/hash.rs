@@ -51,6 +51,7 @@ impl StateMachine {
         for id in self.members.removed() {
             rest.add(&id.to_be_bytes());
         }
+        // The type `None` selects all alarms.
         for alarm in self.alarms(AlarmType::None) {
             rest.add(&alarm.encode_to_vec());
         }

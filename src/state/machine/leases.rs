@@ -1,4 +1,7 @@
 //! Leases in the state machine: grants, revocations, remaining times, and which keys have a lease.
+//!
+//! The `record_` methods add a change to the next checkpoint, and to the rolling hash that members compare. `effects`
+//! collects what the apply thread must act on: events for watchers, and leases whose deadlines start or end.
 
 use bytes::Bytes;
 
@@ -10,6 +13,7 @@ use crate::pb::etcdserverpb::{LeaseCheckpoint, LeaseGrantRequest, LeaseGrantResp
 use crate::state::response::{Effects, LeaseChange, Outcome, Response};
 
 impl StateMachine {
+    /// Creates a lease. The state has no clock, so the leader sets the deadline when it sees the grant in `effects`.
     pub(super) fn grant(&mut self, request: LeaseGrantRequest, effects: &mut Effects) -> Outcome {
         let LeaseGrantRequest { id, ttl } = request;
         self.lessor.grant(id, ttl)?;
@@ -54,7 +58,7 @@ impl StateMachine {
     }
 }
 
-/// Updates the lease of `key` to that of its newest version.
+/// Updates the lease of `key` to that of its newest version. A `lease` of 0 means none.
 pub(super) fn attach_lease(lessor: &mut Lessor, key: &Bytes, lease: i64) {
     // Puts with an unknown lease are refused. If a stored record has an unknown lease, the key is
     // treated as having none.

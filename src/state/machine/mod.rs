@@ -10,6 +10,10 @@
 //!
 //! A violated invariant can interrupt a change. From then on, work that asks for the keys, the leases or the
 //! checkpoint head is [abandoned](abandon), so that the half-changed state is neither served nor stored.
+//!
+//! A change is noted in up to three places. `dirty` collects it for the checkpoint, where `dirty.rest` marks a change
+//! of the members or of metadata such as alarms. `rolling` is the hash that members compare to detect divergence.
+//! `effects` tells the apply thread what to do afterwards, such as notifying watchers.
 
 mod checkpoint;
 mod hash;
@@ -101,6 +105,7 @@ impl StateMachine {
     ) -> StateMachine {
         let members = Members::restore(cluster_id, members, Vec::new());
         let bootstrapped = StateMachine::bootstrap(member_id, members, cluster_version);
+        // The applied index 0 marks the state as waiting for its first snapshot.
         StateMachine { applied: LogId::default(), ..bootstrapped }
     }
 
@@ -247,16 +252,19 @@ impl StateMachine {
         let applied_before = self.applied;
         let rolling_before = self.rolling;
         let protocol_before = self.protocol();
+        // The entry advances the applied index and the rolling hash even if its command is rejected.
         self.apply_empty(entry);
         let outcome = self.change(|state| state.execute(entry, command, effects));
         if matches!(outcome, Err(Error::Unreadable(_))) {
             self.applied = applied_before;
             self.rolling = rolling_before;
         }
+        // A change of the protocol version that members must support is reported like a membership change.
         effects.members_changed |= self.protocol() != protocol_before;
         outcome
     }
 
+    /// Checks a command against the alarms and the client's permissions, and then makes its changes.
     fn execute(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
         let Some(request) = command.request else { return Ok(Response::Done) };
         self.admit(command.identity.as_ref(), &request)?;
@@ -307,6 +315,8 @@ impl StateMachine {
                 self.set_remaining(request.checkpoints);
                 Ok(Response::Done)
             }
+            // This is a lease checkpoint (the remaining TTLs) that is valid only in the term of the leader that
+            // measured it, because a later leader may have renewed the leases.
             Request::LeaseRemainders(request) if request.term == entry.term => {
                 self.set_remaining(request.checkpoints);
                 Ok(Response::Done)
@@ -379,6 +389,8 @@ impl StateMachine {
 
     /// Advances the compact revision. [`StateMachine::compact_step`] removes the compacted versions later.
     fn compact(&mut self, revision: i64, effects: &mut Effects) -> Outcome {
+        // Members compare a hash of the history that each compaction covers. The hash must be set up before the compact
+        // revision changes, and is computed later.
         let hash = self.store.compaction_hash_begin(revision);
         self.store.compact(revision)?;
         effects.compactions.push(hash);
@@ -406,6 +418,7 @@ impl StateMachine {
             },
             Ok(AlarmAction::Activate) if request.alarm != AlarmType::None as i32 => {
                 self.alarms.insert(record);
+                // The last argument says whether the alarm is now active.
                 self.rolling.alarm(record.0, record.1, true);
                 vec![member]
             }
@@ -427,6 +440,7 @@ impl StateMachine {
             } else {
                 attach_lease(&mut self.lessor, &change.key, change.lease);
             }
+            // The record is the stored form of the new version or tombstone: an encoded `KeyValue`.
             let record = change.record();
             let record = record.in_memory().must("a new record is in memory").clone();
             self.rolling.record(change.revision, change.deleted, &record);
@@ -437,7 +451,9 @@ impl StateMachine {
     }
 }
 
-/// Whether `term`, in which a leader made the decision, is the term of the entry.
+/// Whether `term`, in which a leader made the decision, is the term of the entry. Otherwise the decision to expire
+/// leases is stale, because a later leader may have renewed them. The simulator can disable this check to show that it
+/// finds the resulting bug.
 fn is_decided_in(term: u64, entry: LogId) -> bool {
     #[cfg(test)]
     if TRUSTS_STALE_LEADERS.get() {

@@ -46,13 +46,16 @@ impl StateMachine {
         }
     }
 
-    /// Sets the cluster version and the downgrade target, unless an entry after `request.decided_at` has set them.
+    /// Sets the cluster version and the downgrade target, unless an entry after `request.decided_at` has set them. This
+    /// is a compare-and-swap: `decided_at` is the applied index at which the proposer read them, and `index` is that of
+    /// this entry.
     pub(crate) fn set_versions(&mut self, index: u64, request: VersionsSet) -> Response {
         let VersionsSet { cluster_version, downgrade_target, decided_at } = request;
         if decided_at < self.versions.set_at {
             return Response::Outdated;
         }
         self.versions = Versions { cluster: cluster_version, downgrade_target, set_at: index };
+        // The next checkpoint must store the new versions.
         self.dirty.rest = true;
         Response::Done
     }

@@ -224,6 +224,8 @@ impl Members {
 }
 
 impl From<&MemberRecord> for Member {
+    /// Converts a stored member to the form that clients see. A member without client URLs publishes one empty URL as a
+    /// marker, which is dropped here.
     fn from(member: &MemberRecord) -> Member {
         Member {
             id: member.id,

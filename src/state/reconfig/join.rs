@@ -53,7 +53,8 @@ pub(crate) fn obstacle<'a>(
         .or_else(|| find(&|member| is_full && is_joining(member)))
 }
 
-/// Chooses the next step of a join. `is_gone` tells whether the [`obstacle`] [is gone](is_gone).
+/// Chooses the next step of a join. The [`obstacle`] is the member that blocks it, if any. `is_gone` tells whether a
+/// quorum of voters has probed that member and found no sign that it runs.
 pub(crate) fn next_step(
     members: &[MemberRecord],
     node: &JoinRequest,
@@ -88,7 +89,8 @@ pub(crate) fn next_step(
     }
 }
 
-/// Why the node could not be added even after the removal of its earlier member and of all other joins.
+/// Why the node could not be added even after the removal of its earlier member and of all other joins. The result is
+/// `None` if it could be added. Its earlier member is the one with its name or peer URL, which it replaces.
 fn refusal(members: &[MemberRecord], node: &JoinRequest, max_learners: u64) -> Option<String> {
     let mut staying_learners = 0;
     for member in members {

@@ -79,6 +79,7 @@ impl View<'_> {
             return Ok(());
         }
         let others = self.members.voters().count().saturating_sub(1);
+        // The count is taken to include the member that leaves, so it must exceed the new quorum by one.
         if self.connected_voters() < 1 + quorum(others) {
             return Err(Error::UnhealthyCluster);
         }
@@ -144,6 +145,7 @@ pub(crate) fn peer_urls(given: &[String]) -> Result<Vec<String>, Error> {
     if are_good { Ok(urls) } else { Err(Error::MemberBadUrls) }
 }
 
+/// Whether `url` is `http(s)://host:port` without a path, or has the scheme `unix` or `unixs`.
 fn is_peer_url(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     match scheme {

@@ -25,6 +25,8 @@ pub(super) fn holds(store: &impl Reads, compare: &Compare) -> Result<bool, Error
     let mut found = false;
     loop {
         let mut all = Ok(true);
+        // The visitor cannot stop a scan, so the range is read in batches to end soon after a mismatch. `resume` is the
+        // key at which the next batch starts.
         let resume = store.scan(&range, at, COMPARE_STEP_KEYS, usize::MAX, &mut |_, version| {
             found = true;
             if all == Ok(true) {
@@ -59,6 +61,7 @@ fn holds_for(compare: &Compare, version: Option<&Version>) -> Result<bool, Error
         Ok(CompareTarget::Create) => compared(|version| version.create_revision),
         Ok(CompareTarget::Mod) => compared(|version| version.revision.main),
         Ok(CompareTarget::Version) => compared(|version| version.version),
+        // An unknown target compares as equal.
         Err(_) => Ordering::Equal,
     };
     Ok(has_result(compare, ordering))

@@ -13,6 +13,10 @@
 //! nested transaction has an empty header.
 //!
 //! [`RangeScan`] reads a range in steps, and [`TxnScan`] a read-only transaction.
+//!
+//! A *path* is the branch that the compares choose, together with the paths of its nested transactions. A put with
+//! `ignore_value` *keeps* the key's current value. Reading that value can fail, so the checks do it, and pass it on as
+//! `kept`.
 
 mod compare;
 mod needed;
@@ -105,6 +109,7 @@ impl TxnScan {
     /// cannot be read.
     pub(crate) fn new(store: &impl Reads, request: &TxnRequest) -> Result<TxnScan, Error> {
         let mut path = choose_path(store, request)?;
+        // A read-only transaction has no puts, so the callback that checks whether a lease exists is never called.
         check_path(store, &mut path, &|_| true)?;
         let ranges = path.operations.iter().filter_map(|op| match &op.request {
             Some(Request::RequestRange(range)) => Some(begin_checked(store, range)),

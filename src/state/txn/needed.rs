@@ -46,7 +46,8 @@ impl NeededValues {
         self.0.is_empty()
     }
 
-    /// The needed versions that are on disk.
+    /// The current versions of the needed keys that are only on disk. Only the first `PREFETCHED_KEYS_MAX` keys of each
+    /// range are examined.
     pub(crate) fn on_disk(&self, store: &impl Reads) -> Vec<Kv> {
         let mut found = Vec::new();
         let max = PREFETCHED_KEYS_MAX;

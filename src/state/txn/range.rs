@@ -3,6 +3,9 @@
 //! A range over many keys would block others that need the store. The store may change between the
 //! steps, because all steps read the same revision. The caller must keep this revision from being
 //! compacted.
+//!
+//! A *row* is a key-value pair of the response. The response's `count` covers all keys of the range, regardless of the
+//! limit and the filters, so a scan may have to continue after its last row.
 
 use super::rows::Rows;
 use super::store::Reads;
@@ -87,7 +90,8 @@ impl RangeScan {
         self.step_to(store, usize::MAX, max_keys)
     }
 
-    /// Like [`RangeScan::step`], but returns after at most `max_rows` rows (at least one).
+    /// Continues the scan in `self.rest`, the unread part of the range. The step ends after `max_rows` rows, or after
+    /// examining `max_keys` keys, live or deleted. A limit of 0 counts as 1.
     pub(crate) fn step_to(
         &mut self,
         store: &impl Reads,
@@ -107,6 +111,7 @@ impl RangeScan {
             }
         }
         let known = self.is_count_known;
+        // `max` limits the live keys that this step visits. `wanted` is how many more the rows can need.
         let max = match (self.rows.wanted(), known) {
             (0, true) => {
                 self.done = true;
@@ -156,7 +161,8 @@ impl RangeScan {
         self.rows.take_kvs(max)
     }
 
-    /// Returns the response, after the last step.
+    /// Returns the response, after the last step. A sort by value may need the disk, so it is left to the caller in
+    /// `by_value`.
     pub(crate) fn finish(self) -> RangeAnswer {
         let (kvs, more, by_value) = self.rows.finish();
         RangeAnswer {

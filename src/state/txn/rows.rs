@@ -1,6 +1,10 @@
 //! Selects the rows of a range's response: revision filters, sorting and the limit, like etcd.
 //!
 //! Only rows that can still be in the response are kept.
+//!
+//! A *row* is an encoded `KeyValue` of the response. The scan offers keys in key order. Their rows collect in `kvs`, or
+//! in `ranked`, with a numeric sort key, if they need sorting. A sort by value is deferred, because values may be on
+//! disk: its rows stay in `kvs`, and `versions` has the stored version of each.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -57,6 +61,7 @@ pub(super) struct Ranked {
 }
 
 impl Rows {
+    /// Chooses how the rows of `request` are sorted and limited. A limit of 0 or less means no limit.
     pub(super) fn new(request: RangeRequest) -> Rows {
         let limit = match usize::try_from(request.limit) {
             Ok(limit) if limit > 0 => limit,
@@ -65,6 +70,8 @@ impl Rows {
         let filtered = has_revision_filters(&request);
         let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
         let descending = request.sort_order == SortOrder::Descend as i32;
+        // With sort order `NONE` and a target other than the key, etcd sorts ascending, but only the rows that it has
+        // read. It reads the whole range if there are filters, and otherwise one row beyond the limit.
         let order = if has_default_order(&request) {
             match target {
                 SortTarget::Key => Order::AsStored,
@@ -126,6 +133,7 @@ impl Rows {
             Order::SortThenCut { target, .. } => {
                 self.taken = self.taken.saturating_add(1);
                 self.rank(target, key, version);
+                // Occasional truncation bounds the memory. One row beyond the limit stays, to show that there are more.
                 let keep = self.limit.saturating_add(1);
                 if self.ranked.len() >= keep.saturating_mul(2).saturating_add(SORT_SLACK_ROWS) {
                     self.sort();
@@ -140,14 +148,16 @@ impl Rows {
         if self.request.keys_only { without_value(key, version) } else { version.kv.clone() }
     }
 
-    /// Adds a row that is to be sorted. Its place in key order is the number of accepted rows.
+    /// Adds a row with its sort key for `target`.
     fn rank(&mut self, target: SortTarget, key: &[u8], version: &Version) {
         let kv = self.row(key, version);
         let number = match target {
+            // Rows arrive in key order, so the count of rows so far sorts like the key.
             SortTarget::Key => i64::try_from(self.taken).unwrap_or(i64::MAX),
             SortTarget::Version => version.version,
             SortTarget::Create => version.create_revision,
             SortTarget::Mod => version.revision.main,
+            // The value may be on disk, so this row is sorted later, without the state's lock.
             SortTarget::Value => {
                 self.kvs.push(kv);
                 return self.versions.push(version.kv.clone());
@@ -156,6 +166,7 @@ impl Rows {
         self.ranked.push(Ranked { number, kv });
     }
 
+    /// Whether the version's mod or create revision is outside the request's bounds. A bound of 0 is not set.
     fn is_filtered_out(&self, version: &Version) -> bool {
         let request = &self.request;
         let outside = |revision: i64, min: i64, max: i64| {
@@ -174,7 +185,7 @@ impl Rows {
         matches!(self.order, Order::SortThenCut { descending: true, .. })
     }
 
-    /// Rows with equal sort keys stay in key order. (In etcd their order is undefined.)
+    /// Sorts `ranked`. Rows with equal sort keys stay in key order. (In etcd their order is undefined.)
     fn sort(&mut self) {
         let descending = self.is_descending();
         self.ranked.sort_by(|left, right| {
@@ -190,6 +201,7 @@ impl Rows {
 
     /// Returns the rows, whether there are more, and the sort by value that is still to be done, if any.
     pub(super) fn finish(mut self) -> (Vec<Kv>, bool, Option<Box<ByValue>>) {
+        // Only a sort by value fills `versions`. That sort also applies the limit, so all rows are returned.
         if !self.versions.is_empty() {
             let descending = self.is_descending();
             let limit = self.limit;

@@ -61,6 +61,8 @@ impl Reads for Store {
         self.get(key, self.revision())
     }
 
+    /// Forwards to the store's own `scan`, which visits up to `max` keys that are live at revision `at`, examines at
+    /// most `looked_max` keys, and returns the key at which to continue.
     fn scan(
         &self,
         range: &KeyRange,

@@ -105,6 +105,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
+    /// Checks that the client has the permission that `access` names.
     fn access(&self, access: Access<'_>) -> Result<(), Error> {
         match access {
             Access::Nothing => Ok(()),
@@ -159,6 +160,7 @@ impl Check<'_> {
         if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
+    /// Checks write permission for the key, and read permission if the put returns the previous version.
     fn put(&self, request: &PutRequest) -> Result<(), Error> {
         self.keys(&request.key, b"", Use::Write)?;
         // As in etcd, attaching a key to a lease needs write permission for the lease's other keys.
@@ -166,6 +168,7 @@ impl Check<'_> {
         if request.prev_kv { self.keys(&request.key, b"", Use::Read) } else { Ok(()) }
     }
 
+    /// Checks write permission for the range, and read permission if the delete returns the previous versions.
     fn delete(&self, request: &DeleteRangeRequest) -> Result<(), Error> {
         self.keys(&request.key, &request.range_end, Use::Write)?;
         if request.prev_kv {
@@ -175,6 +178,7 @@ impl Check<'_> {
         }
     }
 
+    /// Checks the compares and the operations of both branches, regardless of which branch will run.
     fn txn(&self, request: &TxnRequest) -> Result<(), Error> {
         for compare in &request.compare {
             self.keys(&compare.key, &compare.range_end, Use::Read)?;

@@ -2,6 +2,9 @@
 //!
 //! Every change increments the auth revision, except enabling authentication and setting the token key. A request
 //! of a client that authenticated at an older revision is rejected, and the client authenticates again.
+//!
+//! A *row* is the stored form of a user, a role or a setting, as in etcd's buckets. A change returns its rows for the
+//! checkpoint and the rolling hash. A row with the value `None` was removed.
 
 mod encoding;
 
@@ -147,6 +150,7 @@ impl AuthStore {
     /// etcd's errors for users and roles. Then nothing was changed.
     pub fn apply(&mut self, change: Change) -> Result<Vec<ChangedRow>, Error> {
         let mut changed = Vec::new();
+        // An arm that returns early leaves the auth revision unchanged.
         match change {
             Change::Enable(_) => {
                 if self.enabled {
@@ -167,6 +171,7 @@ impl AuthStore {
                 // All simple tokens become invalid.
                 self.token_key = Bytes::new();
             }
+            // Concurrent logins can each propose a key, and the first one wins. The key is not stored as a row.
             Change::TokenKey(key) => {
                 if self.token_key.is_empty() {
                     self.token_key = Bytes::copy_from_slice(&key);
@@ -202,6 +207,7 @@ impl AuthStore {
             }
             Change::UserGrantRole(request) => {
                 let mut user = self.user(&request.user)?.clone();
+                // The role root can be granted without having been added.
                 if request.role != ROOT {
                     self.role(&request.role)?;
                 }
