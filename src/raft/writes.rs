@@ -144,9 +144,9 @@ impl Node {
         }
 
         // A changed commit index alone is not worth a write: at startup it is raised to the applied
-        // index, and the next entries carry it. A committed configuration change is written at
-        // once. After a crash it tells this member which voters to ask, and the last of two voters
-        // may be alone.
+        // index, and the next entries carry it. The exception is the commit of a membership change.
+        // If one of two voters is removed, and the other forgets that commit in a crash, it would
+        // wait for the vote of the removed member.
         let needs_write =
             must_sync || (self.writes.hard_state_is_new && committed.iter().any(is_change));
         let hard_state = self.raw.store().hard_state;

@@ -138,11 +138,11 @@ pub(crate) fn assemble(
     let read = read.map(|entry| (LogId { index: entry.index, term: entry.term }, entry.data.len()));
     let applied_entries = unread.chain(read).filter(|(log_id, _)| log_id.index <= applied.index);
     let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
+    // The log is truncated at earlier snapshots, which a restart forgets, so other entries take their place.
     let large_log = large_log_id(applied_entries);
     let snapshots = truncation_points(&start, applied, settings.catch_up_entries, large_log);
-    // The index of the last snapshot is not stored, but the log was truncated after it, so its
-    // start is used instead. If the count started at the current index, a member that restarts
-    // often would never take a snapshot.
+    // The index of the last snapshot is not stored. Truncation keeps `catch_up_entries` before it, so the start of the
+    // log gives an estimate. Counting from the applied index, a member that restarts often would never take a snapshot.
     let snapshot_index =
         applied.index.min(start.start.index.saturating_add(settings.catch_up_entries));
     let recovered_index =

@@ -77,7 +77,7 @@ pub struct Restored {
 /// is read until the restore ends.
 ///
 /// # Errors
-/// [`RestoreError`]. Everything that was written is removed again.
+/// [`RestoreError`]. What was written is removed, unless only the final rename has failed.
 pub fn restore(
     restore: &Restore,
     progress: &mut dyn FnMut(u64, u64),

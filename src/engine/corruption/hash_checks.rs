@@ -223,9 +223,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Compares the newest compaction that all members have hashed, if it is newer than `checked`. A mismatch raises
-    /// the CORRUPT alarm. `checked` is the newest compaction revision on which all members agreed, and advances when
-    /// they agree again.
+    /// Compares the hashes of the compactions after `checked`, newest first. Stops at a mismatch, which raises the
+    /// CORRUPT alarm, or at a compaction on which all members agree, which becomes the new `checked`.
     async fn check_newest_compaction(&self, checked: &mut i64) {
         let unchecked = self.parts.hashes.newest_first();
         for own in unchecked.into_iter().take_while(|hash| hash.revision > *checked) {
@@ -280,12 +279,12 @@ impl Engine {
         }
     }
 
-    /// Whether a majority of the voters has other data than this member; `None` if too few members
+    /// Whether a majority of the voters agrees on another hash than this member's; `None` if too few members
     /// can be compared.
     pub(super) async fn is_outvoted(&self) -> Option<bool> {
         let own = self.hash_kv(HashKvRequest { revision: 0 }).await.ok()?;
-        // Ask for the current revision (0). For a compacted revision, peers would return the hash
-        // that they stored at the compaction, and a restarted member no longer has that.
+        // Ask for the current revision (0), not for `own.hash_revision`. If a compaction was at that revision, peers
+        // would return the hash that they stored then, and a restarted member no longer has that.
         let mut answers = self.hashes_of_peers(0).await;
         answers.push(PeerHash { id: self.member_id(), answer: Ok(own) });
         let (voters, _) = self.outline().members.voters_and_learners();

@@ -34,7 +34,7 @@ const SHORTAGE_POLL: Duration = Duration::from_millis(100);
 /// after this time.
 const BUSY_RETRY: Duration = Duration::from_millis(10);
 
-/// The entry up to which a starting member truncates a large log: the newest entry that is followed by at least
+/// Where the first snapshot after a start truncates a large log: the newest entry that is followed by at least
 /// `SNAPSHOT_BYTES` of entries, or `None` if the log is smaller. `applied` yields the applied entries with their
 /// sizes, oldest first.
 pub(crate) fn large_log_id(

@@ -68,7 +68,8 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     Decision::Restart
 }
 
-/// The listed nodes that are not peers of a restored member, and may have the cluster of its snapshot.
+/// The nodes that a restored member must wait for: listed nodes that are not its peers, and have given no usable answer.
+/// One of them may still run the cluster that its snapshot came from.
 fn objections_to_restored(
     flags: &Flags,
     own: &OwnMember,
@@ -78,7 +79,8 @@ fn objections_to_restored(
     for node in flags.others.iter().filter(|node| !own.has_peer(node)) {
         match answers.of(node) {
             Err(objection) => objections.push((node.name.clone(), objection)),
-            // The pods of another namespace have the same names, but another token.
+            // An empty node with other flags may only have the same name, like a pod of another Kubernetes namespace.
+            // Its answer does not prove that the listed node is empty.
             Ok(answer) if would_create_other_cluster(flags, answer) => {
                 objections.push((node.name.clone(), Objection::OtherFlags));
             }
@@ -206,7 +208,7 @@ fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<
 /// A member with peers can have the only copy of the data, while its flags lead to a node that has created an empty
 /// cluster by mistake. That node must not keep the real cluster from starting.
 /// So a member with peers belongs in `theirs` only if that cluster lists one of its peer URLs, and also has a node that
-/// `ours` lacks. A member without peers always does.
+/// `ours` lacks. A cluster of only our own nodes could be such a mistake. A member without peers always belongs there.
 pub(super) fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
     if ours.len() == 1 {
         return true;

@@ -95,7 +95,7 @@ impl AuthStore {
     }
 
     /// The secret that signs a user's simple tokens. It changes with the user's password. `None` if
-    /// there is no such user, or no token was issued yet.
+    /// there is no such user, or nobody has logged in since authentication was enabled.
     pub fn token_secret(&self, user: &str) -> Option<Vec<u8>> {
         let user = self.users.get(user)?;
         if self.token_key.is_empty() {
