@@ -99,7 +99,7 @@ impl Engine {
         identity.map(Some).inspect_err(|error| self.log_denied(error, None))
     }
 
-    /// The name of a client's user, for the log. Empty if the client is unauthenticated.
+    /// The name of a client's user, for the log. Empty if the client is unauthenticated, or authentication is disabled.
     pub(crate) fn user_of(&self, client: &Credentials) -> String {
         if !self.parts.shared.published.is_auth_enabled() {
             return String::new();

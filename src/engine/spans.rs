@@ -107,15 +107,13 @@ fn first_key(operations: &[RequestOp]) -> &[u8] {
 
 /// The name of the first operation's type; empty if there is no operation.
 fn first_type(operations: &[RequestOp]) -> &'static str {
-    let types = operations.iter().filter_map(|operation| {
-        Some(match operation.request.as_ref()? {
-            Op::RequestPut(_) => "put",
-            Op::RequestRange(_) => "range",
-            Op::RequestDeleteRange(_) => "delete_range",
-            Op::RequestTxn(_) => "txn",
-        })
-    });
-    types.into_iter().next().unwrap_or_default()
+    match operations.iter().find_map(|operation| operation.request.as_ref()) {
+        Some(Op::RequestPut(_)) => "put",
+        Some(Op::RequestRange(_)) => "range",
+        Some(Op::RequestDeleteRange(_)) => "delete_range",
+        Some(Op::RequestTxn(_)) => "txn",
+        None => "",
+    }
 }
 
 /// The lease of the first put; -1 if there is no put.

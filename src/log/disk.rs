@@ -19,8 +19,8 @@ use std::time::Instant;
 
 use super::dir::{CrashPoint, Directory, Listing};
 use super::format::{
-    Batch, RECORD_HEADER_BYTES, RecordPosition, SEGMENT_HEADER_BYTES, SegmentHeader, continuation,
-    segment_numbers,
+    Batch, PAGE_BYTES, RECORD_HEADER_BYTES, RecordPosition, SEGMENT_HEADER_BYTES, SegmentHeader,
+    continuation, segment_numbers,
 };
 use super::guard;
 use super::recover::{self, FoundLog, FoundSegment};
@@ -118,7 +118,7 @@ impl Log {
         let segment_bytes = segment_bytes
             .min(largest_segment_bytes(DiskSpace::of(dir.path())))
             .clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
-            .next_multiple_of(SEGMENT_HEADER_BYTES);
+            .next_multiple_of(PAGE_BYTES);
         let mut listing = Listing::of(dir.path())?;
         check_unique(&listing.segments)?;
         // Segments before a gap in the sequence numbers are left over from an interrupted truncation.
@@ -241,8 +241,9 @@ impl Log {
     fn request_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
-        // A segment that has grown for a large write can have any size, but a spare consists of whole pages.
-        self.spares.request(log_bytes.next_multiple_of(SEGMENT_HEADER_BYTES));
+        // The spare gets a multiple of the log's size, and must consist of whole pages. A segment that has grown for a
+        // large write can have any size, so the sum is rounded up.
+        self.spares.request(log_bytes.next_multiple_of(PAGE_BYTES));
     }
 
     /// Recycles segments that were removed from `sealed`.

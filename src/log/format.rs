@@ -18,8 +18,10 @@ use crate::invariant::Must as _;
 
 /// Format version, stored in every segment header.
 pub(super) const FORMAT_VERSION: u32 = 1;
+/// New segments consist of whole pages of this size.
+pub(super) const PAGE_BYTES: u64 = 4096;
 /// The header uses a whole page, so that no later write touches its sector again.
-pub(super) const SEGMENT_HEADER_BYTES: u64 = 4096;
+pub(super) const SEGMENT_HEADER_BYTES: u64 = PAGE_BYTES;
 /// Size of a record header. The same number of zero bytes marks the end of the log.
 pub(super) const RECORD_HEADER_BYTES: u64 = 24;
 /// Record offsets are multiples of this number of bytes.

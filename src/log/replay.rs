@@ -75,6 +75,7 @@ impl Bounds {
 
     /// Checks that a snapshot at `start` can replace the log.
     pub(super) fn check_install(&self, start: LogId) -> Result<(), LogError> {
+        // `u64::MAX` would leave no index for the next entry.
         if start.index < self.start.index || start.index == u64::MAX {
             return Err(LogError::Misuse(format!(
                 "cannot install a snapshot at index {} in a log that starts after {}",

@@ -81,8 +81,8 @@ const MAX_MESSAGE_BYTES: u64 = 1024 * 1024;
 const MAX_MESSAGES_IN_FLIGHT: usize = 512;
 /// Maximum size of proposed entries that are not yet committed, in bytes. The engine admits less.
 const MAX_UNCOMMITTED_BYTES: u64 = 256 * 1024 * 1024;
-/// Maximum size of entries that wait to be persisted or applied, in bytes. Above this limit the
-/// node drops appends from the leader, which sends them again. It must exceed
+/// Maximum size of the entries in memory while some wait to be persisted or applied, in bytes. Above this
+/// limit the node drops appends from the leader, which sends them again. It must exceed
 /// [`MAX_UNCOMMITTED_BYTES`], because a follower must be able to accept everything that a leader
 /// has uncommitted.
 const BACKLOG_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -380,10 +380,10 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
-        // This member's last acknowledgement may be lost. Forgetting it keeps the next one from being delayed as a
-        // duplicate.
+        // If `id` is the leader, our last acknowledgement may not have reached it. `Writes::encode` delays one that
+        // repeats the last, so the last one is forgotten.
         self.writes.acknowledged = None;
-        // The member is no target for a leader transfer until it responds again.
+        // `id` is no target for a leader transfer until it responds again.
         self.forget_response(id);
     }
 

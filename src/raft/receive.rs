@@ -160,11 +160,12 @@ impl Node {
         raft.msgs.push(response);
     }
 
-    /// Whether this member must drop appends until it has persisted and applied what it already has. This bounds its
-    /// memory: the leader sends another append after each heartbeat response, even if nothing was acknowledged.
+    /// Whether this member must drop appends: while it installs a snapshot, or while its entries in memory are at their
+    /// limit and some wait to be persisted or applied. This bounds its memory, because the leader sends another append
+    /// after each heartbeat response, even if nothing was acknowledged.
     ///
-    /// A member that has nothing to persist or apply accepts entries, however large its cache is. Only an
-    /// append can tell it which of its entries are committed.
+    /// A member with nothing to persist or apply accepts appends even above the limit. Otherwise it could be stuck: its
+    /// uncommitted entries stay in memory, and a heartbeat commits only those that the leader knows to match.
     pub(super) fn has_backlog(&self) -> bool {
         let is_busy =
             self.writes.last_pending_write != 0 || self.committed.applied < self.committed();

@@ -18,7 +18,8 @@ use crate::state::StateMachine;
 /// See the module documentation. Each value has one writer: the raft thread writes `role`, `role_changed_at`,
 /// `committed`, `logged`, `last_removed`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
 /// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
-/// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes`, and `lag_watch` writes `lags`.
+/// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes` and `checkpoint_stored_bytes`; `lag_watch` writes
+/// `lags`; and the engine writes `caught_up`.
 #[derive(Debug)]
 pub(crate) struct Published {
     /// The current leader, as far as this member knows.
@@ -45,6 +46,7 @@ pub(crate) struct Published {
     applied_term: AtomicU64,
     // These three change with every write. Nobody waits for them, and an atomic takes no lock.
     committed: AtomicU64,
+    /// The last committed index that is on this member's disk.
     logged: AtomicU64,
     size_bytes: AtomicU64,
     last_removed: AtomicU64,
@@ -72,7 +74,8 @@ impl Published {
             stopped: watch::Sender::new(false),
             applied_term: AtomicU64::new(applied_term),
             committed: AtomicU64::new(applied),
-            // No entry counts as ahead of the log on disk until the raft thread publishes the real index.
+            // All that is applied at the start comes from disk, so `is_ahead_of_log` is false for every index until
+            // the raft thread publishes the real one.
             logged: AtomicU64::new(u64::MAX),
             last_removed: AtomicU64::new(0),
             lone_leader: AtomicBool::new(false),

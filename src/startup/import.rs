@@ -361,7 +361,9 @@ fn convert_entries(
             // `--force-new-cluster` removes all other members anyway.
             Change::Members if is_forced => continue,
             Change::Members => return Err(("the members", index)),
-            Change::Other => return Err(("data that this version does not know", index)),
+            Change::Other => {
+                return Err(("a password, or data that this version does not know", index));
+            }
         };
         // The entries are renumbered, because those that change no data are left out.
         last = LogId { index: last.index + 1, term: last.term.max(term) };

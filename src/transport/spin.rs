@@ -1,6 +1,6 @@
 //! Lets a connection wait for a lone, quick write without sleeping.
 //!
-//! Without fsync, the raft thread of a single member answers a write within some ten microseconds. If the thread of
+//! Without fsync, the raft thread of a single member answers a write within microseconds. If the thread of
 //! the connection sleeps meanwhile, tokio wakes it and one more worker, which takes longer than the write. So that
 //! thread spins for a short time. It does not do the write itself, because a disk can block it.
 //!

@@ -203,12 +203,12 @@ fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<
     is_other_forced && has_quorum(own, answer, with_data)
 }
 
-/// Whether the member `own_id` of the cluster `ours` is meant to be in the cluster `theirs`, which its flags lead to.
+/// Whether the member `own_id` of the cluster `ours` is meant to be in `theirs`, another cluster on a node in its
+/// flags. If so, the member refuses to start.
 ///
-/// A member with peers can have the only copy of the data, while its flags lead to a node that has created an empty
-/// cluster by mistake. That node must not keep the real cluster from starting.
-/// So a member with peers belongs in `theirs` only if that cluster lists one of its peer URLs, and also has a node that
-/// `ours` lacks. A cluster of only our own nodes could be such a mistake. A member without peers always belongs there.
+/// That is always true of a member without peers. A member with peers can have the only copy of the data, and `theirs`
+/// can be an empty cluster that some of our nodes have created by mistake. So `theirs` must list this member's own URL,
+/// and also have a node that `ours` lacks.
 pub(super) fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
     if ours.len() == 1 {
         return true;

@@ -89,8 +89,9 @@ pub(crate) fn next_step(
     }
 }
 
-/// Why the node could not be added even after the removal of its earlier member and of all other joins. The result is
-/// `None` if it could be added. Its earlier member is the one with its name or peer URL, which it replaces.
+/// The reason to refuse a join at once, if there is one: a member with another name has the node's peer URL, or the
+/// learner limit is reached. Learners that the join may remove do not count. Those are unfinished joins, and the
+/// node's own earlier member, which has its name or peer URL.
 fn refusal(members: &[MemberRecord], node: &JoinRequest, max_learners: u64) -> Option<String> {
     let mut staying_learners = 0;
     for member in members {
