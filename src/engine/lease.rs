@@ -54,6 +54,7 @@ impl Engine {
         request: LeaseRevokeRequest,
     ) -> Result<LeaseRevokeResponse, Error> {
         let span = self.span("lease_revoke", || spans::lease(request.id));
+        // Only the login is checked here. Permission to write the lease's keys is checked when the entry is applied.
         let identity = self.authorize(Access::User)?;
         let request = Request::LeaseRevoke(request);
         response!(LeaseRevoke, self.commit_traced(span.as_deref(), identity, request).await?)

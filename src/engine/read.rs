@@ -177,8 +177,9 @@ impl Engine {
         });
         let Ok(mut kvs) = found.await else { return };
         let is_short = values::is_short_read(kvs.len(), kvs.iter().map(Kv::read_bytes).sum());
-        let is_in_page_cache = is_short && kvs.iter_mut().all(Kv::load_now);
-        if !is_in_page_cache {
+        // This thread tries a short read itself, because `load_now` fails instead of waiting for the disk.
+        let is_loaded = is_short && kvs.iter_mut().all(Kv::load_now);
+        if !is_loaded {
             // An error means that the runtime stops.
             let _ = task::spawn_blocking(move || values::prefetch(&kvs)).await;
         }

@@ -4,6 +4,9 @@
 //! member of an old cluster still runs at an address that now belongs to a new one. A member that
 //! accepted messages for another member could vote twice or accept the wrong entries.
 //!
+//! Each data directory has a random ID. A call carries those that the caller knows, so that a member which has lost its
+//! directory is recognized (`super::directories`).
+//!
 //! A *proof* authenticates the caller. It is a MAC of the cluster ID and both member IDs, under a key that only the
 //! caller has. The receiver cannot verify it, and so asks the claimed member with the call `Confirm`.
 

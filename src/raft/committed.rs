@@ -19,8 +19,8 @@ use crate::log::Entry;
 /// The progress of committed entries from raft-rs to the state machine.
 #[derive(Debug)]
 pub(super) struct Committed {
-    /// The last index that raft-rs has returned.
-    logged: u64,
+    /// The last index that raft-rs has delivered in a `Ready`. It is on this member's disk.
+    delivered: u64,
     /// The last index that the node has returned.
     returned: u64,
     /// The last index that was reported as applied.
@@ -30,7 +30,7 @@ pub(super) struct Committed {
 impl Committed {
     /// The state after a start or a snapshot at `index`.
     pub(super) fn after(index: u64) -> Committed {
-        Committed { logged: index, returned: index, applied: index }
+        Committed { delivered: index, returned: index, applied: index }
     }
 
     /// Checks that new entries of the log overwrite no entry that was returned as committed.
@@ -45,7 +45,7 @@ impl Committed {
 
     /// The applied index for raft-rs.
     pub(super) fn applied_and_logged(&self) -> u64 {
-        self.applied.min(self.logged)
+        self.applied.min(self.delivered)
     }
 }
 
@@ -61,16 +61,16 @@ impl Node {
     ///
     /// Three indexes decide the result:
     /// - `self.logged()` is the last entry that is committed and on this member's disk.
-    /// - `self.committed.logged` is the last one that raft-rs has delivered. It can lag, as a `Ready` has a size limit.
+    /// - `self.committed.delivered` is the last one that raft-rs has delivered. It can lag, as a `Ready` has a size limit.
     /// - `self.committed.returned` is the last one that this function has returned. It can be ahead of both.
     pub(super) fn take_committed(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let before = self.committed.returned;
         if let Some(last) = entries.last() {
-            self.committed.logged = last.index;
+            self.committed.delivered = last.index;
         }
         // Skip the entries that were already returned before they were on disk.
         entries.retain(|entry| entry.index > before);
-        let mut returned = before.max(self.committed.logged);
+        let mut returned = before.max(self.committed.delivered);
 
         // Once all persisted entries are returned, continue with the committed ones that are only in the cache.
         let commit = self.committed();

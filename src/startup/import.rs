@@ -261,7 +261,7 @@ pub(crate) fn import(
     fs::rename(&member_dir, &aside).map_err(failed("rename", &member_dir))?;
     // etcd's directory is gone from `member`, so after an error the next start must find the staging directory.
     staging.keep();
-    // Sync before the next rename. Otherwise a power failure could leave both names for one member.
+    // The first rename must be durable before the second one reuses the name `member`.
     files::sync_directory(data_dir).map_err(failed("sync", data_dir))?;
     staging.finish()?;
     if let Some(wal_dir) = wal_dir {

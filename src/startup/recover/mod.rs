@@ -30,7 +30,7 @@
 //!
 //! # Missing or wrong files
 //!
-//! `open` refuses these cases before it changes anything:
+//! `open` refuses these cases, and leaves the files that it has found:
 //!
 //! | found                                          | reason                                    |
 //! |------------------------------------------------|-------------------------------------------|
@@ -311,8 +311,8 @@ fn finish_restore_or_import(
 /// compare URLs with host names.
 ///
 /// # Errors
-/// [`OpenError`]. Nothing was changed, except that a new member may be incomplete. The next attempt
-/// completes it.
+/// [`OpenError`]. Finished steps, such as an import or a repair, are not undone. A new member may be incomplete, and
+/// the next attempt completes it.
 pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let opened = match location {
         DataLocation::Memory => return create::in_memory(bootstrap),
@@ -320,7 +320,7 @@ pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, 
             open_on_disk(data_dir, wal_dir.as_deref(), *fsync, bootstrap, IfEmpty::Create)?
         }
     };
-    let recovery = opened.must("an empty directory has got a member");
+    let recovery = opened.must("`IfEmpty::Create` always returns a member");
     // `--force-new-cluster` removes the other members only if this one has data, from an earlier run or a snapshot.
     let starts_from_snapshot = bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
     let has_data = !recovery.is_new || starts_from_snapshot;

@@ -282,7 +282,7 @@ impl Damage {
     /// snapshot takes longer.
     ///
     /// # Errors
-    /// [`ReplaceError`]. Nothing was changed, unless it is [`ReplaceError::Open`].
+    /// [`ReplaceError`]. The checkpoint and the log are unchanged, unless it is [`ReplaceError::Open`].
     pub(crate) fn replace(&mut self, pulled: Pulled) -> Result<(), ReplaceError> {
         let Pulled { mut received_snapshot, index, term } = pulled;
         let announced = LogId { index, term };

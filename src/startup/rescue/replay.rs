@@ -103,7 +103,8 @@ impl Candidate {
         let applied = self.state.applied();
         let end_lost = || Err("the end of the raft log is lost".to_owned());
         if log.entries.get(&applied.index).is_some_and(|entry| entry.term != applied.term) {
-            // The log conflicts with the state. A snapshot from the leader, or a lost record, has replaced its entries.
+            // The log has another term at the applied index, so its entries from there on are obsolete. Either the
+            // state is a snapshot from the leader, and needs no entry, or the record that overwrote them is lost.
             return if self.may_be_ahead && !log.lacks_end { Ok(()) } else { end_lost() };
         }
         for index in applied.index.saturating_add(1)..=log.last_index {
