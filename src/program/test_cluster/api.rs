@@ -37,6 +37,7 @@ use kvorum::testing::{
     Action, Cluster, DownloadEvent, Error, Exception, Journal, Raised, Schedule, Target,
 };
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
+use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -112,7 +113,8 @@ impl Told {
     async fn watch_download(self: Arc<Told>, journal: Journal, plane: Pid) {
         while self.planes.borrow().downloading.contains(&plane) {
             tokio::time::sleep(INTERVAL).await;
-            if test_kill_process(plane).is_err() {
+            // A process of another user causes a different error.
+            if test_kill_process(plane) == Err(Errno::SRCH) {
                 self.note_download(&journal, plane, DownloadEvent::Failed);
             }
         }

@@ -304,12 +304,13 @@ impl<'a, S: Service> Attempt<'a, S> {
     }
 
     fn is_start_slow(&self) -> bool {
-        let Some(started) = self.observed.reader().model.process.started else { return false };
-        !self.is_downloading() && self.observed.elapsed() >= started + NOTE_AFTER
+        let now = self.observed.elapsed();
+        let started = self.observed.reader().model.process.started(now);
+        started.is_some_and(|started| now >= started + NOTE_AFTER)
     }
 
     fn is_downloading(&self) -> bool {
-        self.observed.reader().model.process.downloads > 0
+        self.observed.reader().model.process.downloads.is_running()
     }
 
     /// Explains a long wait, because the output of the service is hidden.

@@ -30,7 +30,7 @@ const CAREFUL_WARM_UP: Duration = Duration::from_secs(10);
 /// What the service does without faults. `None` until the run has been long enough.
 pub(super) fn profile(service: &ServiceModel, now: Duration) -> Option<Profile> {
     let ServiceModel { model, probes, start, .. } = service;
-    let started = model.process.started?;
+    let started = model.process.started(now)?;
     let ready = model.process.ready?;
     if now < end_of_survey(service, ready, now) {
         return None;
@@ -143,7 +143,7 @@ fn exits_early(service: &ServiceModel) -> Option<String> {
     let exit = &process.last_exit.as_ref()?.instance;
     let exited = exited(exit);
     if process.first_answer.is_none() && !process.is_operator() {
-        if process.has_failed_download {
+        if process.downloads.has_failed {
             return Some(format!("the {exited} after its download of Kubernetes had failed"));
         }
         return Some(format!("the {exited} before its first request; {GIVE_ENDPOINTS}"));
@@ -168,20 +168,17 @@ fn has_bad_probe(service: &ServiceModel) -> Option<String> {
 
 fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     let ServiceModel { model: Model { process, .. }, expected, probes, .. } = service;
-    let mut limit = expected.start_max;
-    if process.downloads > 0 {
-        limit += DOWNLOAD_WAIT_MAX;
-    }
-    if process.ready.is_some() || now <= process.started? + limit {
+    let limit = expected.start_max;
+    if process.ready.is_some() || now <= process.started(now)? + limit {
         return None;
     }
     let output = quote_last_lines(&probes.failure_output);
-    let lacks_kubernetes = process.downloads > 0 || process.has_failed_download;
     Some(match process.first_answer {
-        None if !process.is_operator() && lacks_kubernetes => {
-            format!(
-                "the download of Kubernetes did not succeed within {limit:?}; check the network and the mirror"
-            )
+        None if !process.is_operator() && process.downloads.is_running() => format!(
+            "the download of Kubernetes did not end within {DOWNLOAD_WAIT_MAX:?}; check the network and the mirror"
+        ),
+        None if !process.is_operator() && process.downloads.has_failed => {
+            "the download of Kubernetes has failed; check the network and the mirror".to_owned()
         }
         None if !process.is_operator() && !expected.has_probe => format!(
             "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \

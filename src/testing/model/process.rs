@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use super::faults::Faults;
-use crate::testing::trace::download::DownloadEvent;
+use crate::testing::trace::download::{DOWNLOAD_WAIT_MAX, DownloadEvent};
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, InstanceExit, UNNAMED};
 
@@ -21,17 +21,47 @@ const LEASE_OBJECTS_OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-n
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
-    /// When its start began: at its first launch, or after its download of Kubernetes.
-    pub(crate) started: Option<Duration>,
-    /// The number of its downloads of Kubernetes that are running, and whether the last one has failed.
-    pub(crate) downloads: usize,
-    pub(crate) has_failed_download: bool,
+    first_launch: Option<Duration>,
+    pub(crate) downloads: Downloads,
     pub(crate) ready: Option<Duration>,
     pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
     pub(crate) first_answer: Option<Duration>,
     role: Role,
     has_probe: bool,
+}
+
+/// The program's downloads of Kubernetes. Those of several instances can overlap.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Downloads {
+    running: usize,
+    /// When the last one began or ended.
+    last_change: Duration,
+    /// For how long at least one was running, up to `last_change`.
+    time: Duration,
+    /// Whether the last one that has ended has failed.
+    pub(crate) has_failed: bool,
+}
+
+impl Downloads {
+    fn read(&mut self, now: Duration, event: DownloadEvent) {
+        self.time = self.time_until(now);
+        self.last_change = now;
+        if event == DownloadEvent::Started {
+            self.running += 1;
+        } else {
+            self.running = self.running.saturating_sub(1);
+            self.has_failed = event == DownloadEvent::Failed;
+        }
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.running > 0
+    }
+
+    fn time_until(&self, now: Duration) -> Duration {
+        if self.is_running() { self.time + now.saturating_sub(self.last_change) } else { self.time }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -55,17 +85,11 @@ impl Process {
         match event {
             Event::Expected(expected) => self.has_probe = expected.has_probe,
             Event::Started => {
-                self.started.get_or_insert(now);
+                self.first_launch.get_or_insert(now);
                 self.first_answer = None;
             }
-            Event::Download(DownloadEvent::Started) => self.downloads += 1,
-            Event::Download(end) => {
-                self.downloads = self.downloads.saturating_sub(1);
-                self.has_failed_download = *end == DownloadEvent::Failed;
-                if *end == DownloadEvent::Done && self.ready.is_none() {
-                    self.started = Some(now);
-                }
-            }
+            // Only the start of the program gets more time for a download.
+            Event::Download(event) if self.ready.is_none() => self.downloads.read(now, *event),
             Event::Ready => self.ready = Some(now),
             Event::Ended { code: Some(code), instance, .. } => {
                 let instance = InstanceExit { name: instance.clone(), code: *code };
@@ -78,6 +102,12 @@ impl Process {
             _ if self.is_answered_in(event, faults) => _ = self.first_answer.get_or_insert(now),
             _ => {}
         }
+    }
+
+    /// The time from which its start is measured: its first launch, postponed by the length of its downloads.
+    pub(crate) fn started(&self, now: Duration) -> Option<Duration> {
+        let downloading = self.downloads.time_until(self.ready.unwrap_or(now));
+        Some(self.first_launch? + downloading.min(DOWNLOAD_WAIT_MAX))
     }
 
     pub(crate) fn is_operator(&self) -> bool {

@@ -77,9 +77,10 @@ impl Environment<'_> {
         self.none_starts().await;
     }
 
-    /// Whether the command could not download Kubernetes.
+    /// Whether the command, which has ended, could not finish its download of Kubernetes.
     pub(super) fn has_failed_download(&self) -> bool {
-        self.control.told.planes.borrow().has_failed_download
+        let planes = self.control.told.planes.borrow();
+        planes.has_failed_download || !planes.downloading.is_empty()
     }
 
     /// Returns `None` if the work does not end within the limit. Downloads of Kubernetes extend the limit.
@@ -91,12 +92,12 @@ impl Environment<'_> {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.sleep(limit) => None,
+            () = self.sleep_plus_downloads(limit) => None,
         }
     }
 
     /// Sleeps for this time, plus that of the downloads of Kubernetes.
-    pub(super) async fn sleep(&self, time: Duration) {
+    pub(super) async fn sleep_plus_downloads(&self, time: Duration) {
         let _ = timeout(time.saturating_add(DOWNLOAD_WAIT_MAX), self.sleep_outside_downloads(time))
             .await;
     }

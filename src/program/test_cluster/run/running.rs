@@ -309,7 +309,9 @@ impl Running<'_> {
         }
         // A service does not end. Its timeout is for `--ready` and `--check`.
         match runs.timeout {
-            Some(limit) if runs.duration.is_none() => self.environment.sleep(limit).await,
+            Some(limit) if runs.duration.is_none() => {
+                self.environment.sleep_plus_downloads(limit).await
+            }
             _ => pending().await,
         }
         if *self.has_begun.borrow() && self.trial.schedule.as_ref().is_none_or(Schedule::has_faults)

@@ -29,7 +29,7 @@ impl Recovery<'_> {
     pub(super) fn of(service: &ServiceModel, now: Duration) -> Option<Recovery<'_>> {
         let Model { faults, process, .. } = &service.model;
         let end_of_faults = faults.recovery_start?;
-        let started = process.started?;
+        let started = process.started(now)?;
         // During the allowance, the scenario has yet to kill the member that hangs.
         if faults.works_since.is_none() || now < end_of_faults + service.allowance {
             return None;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::verdict::{Pass, ScenarioVerdict};
 use crate::testing::model::ServiceModel;
 use crate::testing::model::tests::{STEP, events, wait};
+use crate::testing::trace::download::DownloadEvent;
 use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
 
 pub(super) fn word(verdict: &ScenarioVerdict) -> &'static str {
@@ -263,4 +264,21 @@ fn a_pass_has_the_time_to_recover_and_what_was_checked() {
         };
         assert_eq!((time, &*checked.to_string()), (Duration::from_secs(20), expected));
     }
+}
+
+#[test]
+fn a_download_of_kubernetes_does_not_count_as_the_start_of_a_service() {
+    let at = Duration::from_secs;
+    let mut service = ServiceModel::default();
+    let expected = Expected { within: at(30), ..Expected::default() };
+    let start = [Event::Expected(expected)].into_iter().chain(events("kill 1", 1));
+    for event in start.chain([Event::Started]) {
+        service.read(Duration::ZERO, &event);
+    }
+    service.read(at(10), &Event::Download(DownloadEvent::Started));
+    assert_eq!(super::verdict(&service, at(90)), None);
+    service.read(at(100), &Event::Download(DownloadEvent::Done));
+    // The ten seconds before the download count, so twenty are left.
+    assert_eq!(super::verdict(&service, at(119)), None);
+    assert_eq!(super::verdict(&service, at(121)).as_ref().map(word), Some("not-ready"));
 }
