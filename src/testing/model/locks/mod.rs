@@ -162,7 +162,7 @@ impl Locks {
 
     /// Whether the end of this key has given the client a lock in this period. If that end was an expiry, it can be
     /// recorded a moment later.
-    pub(super) fn got_turn_after(&self, client: &str, key: &[u8], period: Period) -> bool {
+    pub(super) fn got_lock_from(&self, client: &str, key: &[u8], period: Period) -> bool {
         let Some(contender) = self.contenders.get(client) else { return false };
         let times = period.first..=period.last + EXPIRY_RECORDING_DELAY;
         contender.predecessors.iter().any(|(ended, at)| ended == key && times.contains(at))
@@ -196,10 +196,12 @@ impl Locks {
         effects: &mut Effects<'_>,
     ) {
         let Some((key, lease)) = self.contender(context).keys.remove_entry(key) else { return };
+        let name = lock_name(&key, lease);
+        let was_holder = self.queues.holder(name) == Some(context.client);
         self.queues.remove(&key, lease, context.client);
         // A lock that is a single key has no queue. Its next holder creates the same key again.
-        let name = lock_name(&key, lease);
-        if name != key
+        if was_holder
+            && name != key
             && let Some(holder) = self.queues.holder(name)
             && let Some(Contender { predecessors, .. }) = self.contenders.get_mut(holder)
         {
@@ -341,6 +343,15 @@ impl Locks {
             .keys
             .iter()
             .any(|(key, lease)| self.holder(lock_name(key, *lease)) == Some(client))
+    }
+
+    /// Whether both keys belong to the queue of a lock that the client has or waits for.
+    pub(super) fn are_in_own_queue(&self, client: &str, keys: [&[u8]; 2]) -> bool {
+        let Some(contender) = self.contenders.get(client) else { return false };
+        let mut names = contender.keys.iter().map(|(own, lease)| lock_name(own, *lease));
+        names.any(|name| {
+            keys.iter().all(|key| key.strip_prefix(name).is_some_and(|rest| rest.starts_with(b"/")))
+        })
     }
 
     /// Whether the client has, or waits for, a lock with a similar key.

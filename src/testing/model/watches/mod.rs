@@ -310,8 +310,8 @@ impl Watches {
         }
     }
 
-    /// A waiter for a lock watches the key before its own, and closes the watch when that key is deleted. Its next requests
-    /// can arrive before the close.
+    /// A waiter for a lock watches the key before its own, and closes the watch when that key is deleted. It then has
+    /// the lock, or watches an earlier key of the queue. Its next requests can arrive before the close.
     fn is_finished_wait(
         &self,
         context: Context<'_>,
@@ -324,17 +324,16 @@ impl Watches {
         }
         let key = &range.0;
         let Some(lifetime) = outage.last_watcher else { return false };
-        if locks.got_turn_after(context.client, key, lifetime) {
+        if locks.got_lock_from(context.client, key, lifetime) {
             return true;
         }
-        // It still waits, and has begun to watch another key of the queue.
-        let similar = self.open.iter().filter(|((other, _), _)| stem(other) == stem(key));
-        let mut watchers = similar.flat_map(|(_, watchers)| watchers.values());
-        locks.has_similar_key(context.client, key)
-            && watchers.any(|watcher| {
-                watcher.created > lifetime.first
-                    && !context.faults.is_before_faults(watcher.created)
-            })
+        let in_queue = self.open.iter().filter(|(other, _)| {
+            is_single_key(other) && locks.are_in_own_queue(context.client, [key, &other.0])
+        });
+        let mut watchers = in_queue.flat_map(|(_, watchers)| watchers.values());
+        watchers.any(|watcher| {
+            watcher.created > lifetime.first && !context.faults.is_before_faults(watcher.created)
+        })
     }
 
     pub(super) fn forget_faults(&mut self) {

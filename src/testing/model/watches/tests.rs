@@ -41,6 +41,8 @@ fn a_waiter_may_close_its_watch_only_when_the_key_before_its_own_is_gone() {
         // Another client gets the lock, so this one must go on watching.
         (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, {close}"), true),
         (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, watch 2 2 of lock/6, {close}"), false),
+        // This key only looks like one of the queue.
+        (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, watch 2 2 of lock9, {close}"), true),
         (format!("{close}, {}expire 2 7", wait(2)), true),
     ] {
         let found = assessed(&format!("{waiting}, {steps}"));
