@@ -2,7 +2,7 @@
 
 use super::scenario::ScenarioFault;
 use crate::testing::model::hints::{ALL_ENDPOINTS, Circumstances, LOG_IN};
-use crate::testing::model::{MissingEvidence, Problem, Symptom};
+use crate::testing::model::{Gap, MissingEvidence, Problem, Symptom};
 use crate::testing::rules::failover::Cause;
 use crate::testing::trace::seen::Library;
 
@@ -12,6 +12,10 @@ const LONGER_LEASE: &str = "An operator stops leading if it cannot renew its Lea
 /// The probe that shows a missed event.
 const PROBE_FOR_GAPS: &str =
     "writes a new key each time, and also checks the keys of its earlier runs";
+/// A service that watches one key would not see new ones.
+const PROBE_FOR_ONE_KEY: &str = "If the service watches only one key, let the probe write it only while the service has the stored value.";
+/// A restore removes the keys of earlier probes, so a correct service lacks them too.
+const PROBE_FOR_RESTORE: &str = "compares the data of the service with the keys in the store";
 
 /// Which flags the user has given. No hint asks for these.
 #[derive(Clone, Copy, Default)]
@@ -62,8 +66,11 @@ impl Advisor {
     pub(super) fn for_warning(&self, guess: &Problem) -> String {
         let fix = guess.hints(self.client).join(" ");
         match guess.symptom {
+            Symptom::WatchGap { gap: Gap::Restored, .. } => format!(
+                "The probe has passed, but it shows stale data only if it {PROBE_FOR_RESTORE}. {fix}"
+            ),
             Symptom::WatchGap { rewritten_key: Some(_), .. } => {
-                format!("Use a probe that {PROBE_FOR_GAPS}. {fix}")
+                format!("Use a probe that {PROBE_FOR_GAPS}. {PROBE_FOR_ONE_KEY} {fix}")
             }
             Symptom::WatchGap { .. } => format!(
                 "The probe has passed, but it shows a missed event only if it {PROBE_FOR_GAPS}. {fix}"
@@ -76,6 +83,7 @@ impl Advisor {
     pub(super) fn for_guess(&self, guess: &Problem) -> String {
         let fix = guess.hints(self.client).join(" ");
         let probe = match guess.symptom {
+            Symptom::WatchGap { gap: Gap::Restored, .. } => PROBE_FOR_RESTORE,
             Symptom::WatchGap { .. } => PROBE_FOR_GAPS,
             _ => "depends on these keys",
         };

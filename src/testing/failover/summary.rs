@@ -226,7 +226,7 @@ impl Summary {
         {
             let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
             let mut text = format!(
-                "The probe failed {times} during the fault, first {} after it began{}.",
+                "The probe failed {times} during the fault, first {} after the fault began{}.",
                 seconds(*first_after),
                 quote_last_line(last_output)
             );

@@ -62,7 +62,7 @@ pub(super) fn quote_last_line(output: &str) -> String {
     output.trim().lines().last().map(|line| format!(" (last output: {line:?})")).unwrap_or_default()
 }
 
-/// Like [`quote_last_line`], with several lines. An error has no other place for them.
+/// Like [`quote_last_line`], with several lines. It is for error messages, which have no field `printed`.
 pub(super) fn quote_last_lines(output: &str) -> String {
     let lines = last_lines(output, CHECK_LINES_MAX);
     if lines.is_empty() {
