@@ -40,7 +40,15 @@ pub(super) struct Plane {
     pub(super) kubectl: Kubectl,
     credentials: Credentials,
     log_directory: Option<PathBuf>,
-    servers: Vec<(&'static str, Process, Output)>,
+    servers: Vec<RunningServer>,
+}
+
+/// One of the programs of a control plane.
+struct RunningServer {
+    name: &'static str,
+    program: PathBuf,
+    process: Process,
+    output: Output,
 }
 
 impl Plane {
@@ -137,16 +145,13 @@ impl Plane {
         program: PathBuf,
         flags: impl IntoIterator<Item = OsString>,
     ) -> Result<(), String> {
-        let words: Vec<OsString> = [program.into()].into_iter().chain(flags).collect();
+        let words: Vec<OsString> = [program.clone().into()].into_iter().chain(flags).collect();
         let log = self.log_directory.as_deref().map(|directory| open_log(directory, name));
         let output = Output::new(false, true).copied_to(log.transpose()?);
         let variables = variables::of_servers(self.kubectl.variables.clone());
-        let process = Process::start(&words, &variables, &output, false);
-        self.servers.push((
-            name,
-            process.map_err(|error| format!("cannot start {name}: {error}"))?,
-            output,
-        ));
+        let process = Process::start(&words, &variables, &output, false)
+            .map_err(|error| format!("cannot start {name}: {error}"))?;
+        self.servers.push(RunningServer { name, program, process, output });
         Ok(())
     }
 
@@ -184,14 +189,10 @@ impl Plane {
     /// Waits a moment. The error says why a server has ended.
     async fn pause(&mut self, time: Duration) -> Result<(), String> {
         sleep(time).await;
-        for (name, process, output) in &mut self.servers {
+        for RunningServer { name, program, process, output } in &mut self.servers {
             if let Some(code) = process.code() {
                 let advice = if CRASH_CODES.contains(&code) {
-                    let directory = self.programs.api_server.with_file_name("");
-                    format!(
-                        "\nThe program may be damaged; delete it from {}, and get it again",
-                        directory.display()
-                    )
+                    format!("\n{} may be damaged; delete it, and get it again", program.display())
                 } else {
                     String::new()
                 };

@@ -122,7 +122,7 @@ impl Cache {
         Ok(file)
     }
 
-    /// The programs that are missing or damaged.
+    /// The programs that are missing or damaged. It also repairs the modes and checksum files of the others.
     fn unusable<'a>(
         &self,
         release: &Release,
@@ -160,7 +160,8 @@ impl Cache {
         let file = directory.join(program);
         let partial = file.with_extension("partial");
         let path = format!("{release}/bin/linux/{}/{program}", self.architecture);
-        if let Err(error) = download::save(mirror, &path, &partial) {
+        let saved = download::save(mirror, &path, &partial);
+        if let Err(error) = saved.and_then(|()| integrity::make_executable(&partial)) {
             // If this fails too, the next download replaces the file. The directory is removed only if it is empty.
             let _ = fs::remove_file(&partial);
             let _ = fs::remove_dir(&directory);
@@ -168,7 +169,6 @@ impl Cache {
         }
         // Other runs use the program as soon as it has its name, so that comes last.
         integrity::record_checksum(&partial).map_err(|error| self.unwritable(&error))?;
-        integrity::make_executable(&partial)?;
         fs::rename(&partial, &file).map_err(|error| self.unwritable(&error))
     }
 

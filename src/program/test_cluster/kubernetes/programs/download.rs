@@ -37,6 +37,7 @@ pub(super) fn save(mirror: &Mirror, path: &str, to: &Path) -> Result<(), String>
         if found == expected {
             return partial.file.sync_all().map_err(|error| unwritable(to, &error));
         }
+        say("the downloaded file has a wrong checksum");
     }
     Err(mirror.invalid(path, &format!("its checksum is {found}, and not {expected}")))
 }

@@ -55,7 +55,7 @@ fn recorded_checksum(program: &Path) -> Option<u32> {
     u32::from_str_radix(text.strip_suffix('\n')?, 16).ok()
 }
 
-/// A `.partial` file has the same one as its program.
+/// The extension replaces `.partial`, so the checksum of a download already has its final name.
 fn checksum_file(program: &Path) -> PathBuf {
     program.with_extension("crc32c")
 }

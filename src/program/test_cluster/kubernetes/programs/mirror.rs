@@ -103,6 +103,12 @@ impl Mirror {
                     "there is no {url}; check --kubernetes-version{mirror}"
                 )))
             }
+            StatusCode::UNAUTHORIZED if !self.is_official => {
+                Err(DownloadError::Permanent(format!(
+                    "{}; check the user and the password in ${VARIABLE}, as in https://user:password@host",
+                    self.failure(path, &answer)
+                )))
+            }
             _ if is_transient(status) => Err(self.transient(path, &answer, &url)),
             _ => Err(self.permanent(path, &answer, &url)),
         }
