@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The member keeps its id, its cluster id and its peer URLs. No file of etcd is deleted. To return
-//! to etcd, stop kvorum, remove `member`, and rename `member.etcd` to `member`.
+//! to etcd, stop kvorum, remove `member`, and rename `member.etcd` to `member`. At the end, etcd's files in a
+//! `--wal-dir` move to `wal.etcd` within it. After a kill they can stay where they are, which kvorum's log ignores.
 //!
 //! The import depends on etcd's log:
 //!
@@ -37,7 +38,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::claim::Claim;
-use super::stage::{NewMember, Source, StageError, StagingDirectory};
+use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
 use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::marker;
 use crate::etcd_files::wal::{self, Change, Unapplied, Wal, WalError};
@@ -264,7 +265,10 @@ pub(crate) fn import(
     // The first rename must be durable before the second one reuses the name `member`.
     files::sync_directory(data_dir).map_err(failed("sync", data_dir))?;
     staging.finish()?;
-    if let Some(wal_dir) = wal_dir {
+    // A log within `member` has already moved to `member.etcd`.
+    if let Some(wal_dir) = wal_dir
+        && stage::path_in_member(data_dir, wal_dir).is_none()
+    {
         move_logs(wal_dir, fsync)?;
     }
     tracing::info!(

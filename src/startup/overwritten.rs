@@ -24,9 +24,8 @@ pub(super) const LIST: &str = "restored";
 const CHECKED_BYTES: u64 = 64 * 1024;
 
 /// Writes and syncs the list of files of a member that was just restored.
-pub(super) fn write_list(member_dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
-    let log_dir = wal_dir.map_or_else(|| member_dir.join("wal"), Path::to_owned);
-    let lines = describe(member_dir, &log_dir)?.into_iter().map(|(_, line)| line).collect();
+pub(super) fn write_list(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
+    let lines = describe(member_dir, log_dir)?.into_iter().map(|(_, line)| line).collect();
     let mut file = files::create(&member_dir.join(LIST))?;
     file.write_all(encode(&lines).as_bytes())?;
     file.sync_all()

@@ -106,14 +106,12 @@ pub fn restore(
     let records = source.contents.records;
     // The member is built in a staging directory, which `finish` renames to `member`.
     let mut staging = StagingDirectory::begin(&claim)?;
-    let log_dir = restore.wal_dir.as_deref();
-    staging.fill(&source, &member, log_dir, true, &mut |done| progress(done, records))?;
+    let wal_dir = restore.wal_dir.as_deref();
+    staging.fill(&source, &member, wal_dir, true, &mut |done| progress(done, records))?;
     let path = stage::directory(&restore.data_dir);
     // If this member is later copied over an earlier one, the list lets its first start tell their files apart.
-    overwritten::write_list(&path, log_dir).map_err(|error| StageError::Disk {
-        action: "list the files in".to_owned(),
-        path,
-        error,
+    overwritten::write_list(&path, &staging.log_dir(wal_dir)).map_err(|error| {
+        StageError::Disk { action: "list the files in".to_owned(), path, error }
     })?;
     staging.finish()?;
     let revision = member.bumped.map_or(source.contents.revision(), |bumped| bumped.main);

@@ -161,8 +161,7 @@ impl NewMember {
 
 impl StagingDirectory {
     /// Writes the checkpoint, the log, and finally `CURRENT`, which marks the staging directory as complete.
-    /// `log_dir` is the log directory if it is outside the member directory. `progress` receives
-    /// the number of key versions that were written.
+    /// `progress` receives the number of key versions that were written.
     ///
     /// # Errors
     /// [`StageError`].
@@ -170,7 +169,7 @@ impl StagingDirectory {
         &mut self,
         source: &Source,
         member: &NewMember,
-        log_dir: Option<&Path>,
+        wal_dir: Option<&Path>,
         fsync: bool,
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), StageError> {
@@ -179,7 +178,7 @@ impl StagingDirectory {
             SledLimit::default().on_disk(Some(&self.dir)).layout_for(source.counted_bytes());
         let (mut generations, mut storage) = DiskGenerations::begin_first(&self.dir, layout)?;
         member.write_checkpoint(source, &mut storage, progress)?;
-        self.create_log(member, log_dir, fsync)?;
+        self.create_log(member, wal_dir, fsync)?;
         drop(storage);
         generations.switch()?;
         Ok(())
@@ -189,10 +188,10 @@ impl StagingDirectory {
     fn create_log(
         &mut self,
         member: &NewMember,
-        log_dir: Option<&Path>,
+        wal_dir: Option<&Path>,
         fsync: bool,
     ) -> Result<(), StageError> {
-        let dir = log_dir.map_or_else(|| self.dir.join("wal"), Path::to_owned);
+        let dir = self.log_dir(wal_dir);
         // Remember what `drop` must remove if this attempt fails.
         if !dir.exists() {
             self.created_dirs.push(dir.clone());
@@ -228,7 +227,7 @@ impl StagingDirectory {
         log.close()?;
         // etcd fails on the guard file in its default log directory, and on the marker file in place of its database.
         // `true` syncs the marker.
-        if log_dir.is_some() {
+        if wal_dir.is_some() {
             Log::guard(&self.dir.join("wal"));
         }
         marker::put(&self.dir, true);

@@ -140,6 +140,24 @@ pub fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(STAGING)
 }
 
+/// The path of `wal_dir` within `<data-dir>/member`, if it is there, as etcd's default `member/wal` is. Such a log is
+/// renamed together with that directory.
+pub(super) fn path_in_member(data_dir: &Path, wal_dir: &Path) -> Option<PathBuf> {
+    let data_dir = data_dir.canonicalize().ok()?;
+    let within_member = |wal_dir: PathBuf| {
+        // `member` need not exist yet, so its parent is compared.
+        let member = wal_dir.ancestors().find(|dir| {
+            let parent = dir.parent().and_then(|parent| parent.canonicalize().ok());
+            dir.ends_with(MEMBER) && parent.as_ref() == Some(&data_dir)
+        })?;
+        let rest = wal_dir.strip_prefix(member).ok()?;
+        if rest.starts_with("..") { None } else { Some(rest.to_owned()) }
+    };
+    // The path can also be a symbolic link that leads into `member`.
+    within_member(std::path::absolute(wal_dir).ok()?)
+        .or_else(|| within_member(wal_dir.canonicalize().ok()?))
+}
+
 /// Whether the staging directory is complete.
 ///
 /// # Errors
@@ -210,6 +228,15 @@ impl StagingDirectory {
             existing_log_dir: None,
             dir,
         })
+    }
+
+    /// The directory in which the log of the new member is created.
+    pub(super) fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
+        let Some(wal_dir) = wal_dir else { return self.dir.join("wal") };
+        match path_in_member(&self.data_dir, wal_dir) {
+            Some(path) => self.dir.join(path),
+            None => wal_dir.to_owned(),
+        }
     }
 
     /// Keeps the staging directory even if a later step fails. The next start then renames it.

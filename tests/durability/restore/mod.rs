@@ -491,6 +491,28 @@ async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
+async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
+    let mut stage = Stage::new("log within member");
+    let hash = stage.saved("saved").await;
+    let (etcdutl, kvorum) = (stage.judges.etcdutl.clone(), server::kvorum());
+    for (data, program, wal) in [
+        ("one", &etcdutl, "one/member/wal"),
+        ("two", &etcdutl, "./two/member/log"),
+        ("three", &kvorum, "three/member/wal"),
+        ("four", &kvorum, "./four/member/log/"),
+    ] {
+        let restore = ["snapshot", "restore", "saved", "--data-dir", data, "--wal-dir", wal];
+        stage.succeeds(program, &restore);
+        for _ in 0..2 {
+            let mut node = stage.kvorum(data, &["--wal-dir", wal]);
+            assert_eq!(node.hash_kv(0).await, hash, "{wal}");
+            assert!(node.started.terminate().success());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs etcd: just test-etcd"]
 async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone() {
     let stage = Stage::new("one of two members");
     let urls = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
