@@ -52,7 +52,7 @@ pub(crate) use self::periodic::START_TIME;
 use self::process::Process;
 pub(crate) use self::requests::SUCCESSES_MAX;
 pub(crate) use self::service::{FailedProbes, Invariant, PROBES_MIN, ServiceModel};
-pub(crate) use self::symptom::{Problem, Symptom};
+pub(crate) use self::symptom::{Gap, Problem, Symptom};
 use crate::testing::trace::seen::Library;
 use crate::testing::trace::{Event, Profile, Reader, UNNAMED};
 

@@ -169,7 +169,8 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
             .chain([client(Seen::Locked { key: "leader".into(), lease: id as i64 })])
             .collect(),
         "queue" => {
-            vec![client(Seen::Locked { key: format!("lock/{id:x}").into(), lease: id as i64 })]
+            let name = if range.1.is_empty() { str::from_utf8(&range.0).unwrap() } else { "lock" };
+            vec![client(Seen::Locked { key: format!("{name}/{id:x}").into(), lease: id as i64 })]
         }
         "closed" => vec![client(ended(Some(Interruption::Closed)))],
         "compacted" => vec![client(ended(Some(Interruption::Compacted)))],

@@ -41,11 +41,18 @@ fn a_waiter_may_close_its_watch_only_when_the_key_before_its_own_is_gone() {
         // Another client gets the lock, so this one must go on watching.
         (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, {close}"), true),
         (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, watch 2 2 of lock/6, {close}"), false),
-        // This key only looks like one of the queue.
-        (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, watch 2 2 of lock9, {close}"), true),
         (format!("{close}, {}expire 2 7", wait(2)), true),
     ] {
         let found = assessed(&format!("{waiting}, {steps}"));
         assert_eq!(found.contains("WatchDropped"), is_dropped, "{steps}: {found}");
     }
+}
+
+#[test]
+fn the_holder_of_a_lock_may_not_close_a_watch_outside_its_queue() {
+    let found = assessed(
+        "grant 2 8 60, queue 2 8 of app/v1/lock, watch 2 1 of app/v1/config, pause 1, \
+         watch 2 2 of app/v1/jobs, cancel 2 1 of app/v1/config",
+    );
+    assert!(found.contains("WatchDropped"), "{found}");
 }
