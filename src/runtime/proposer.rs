@@ -406,7 +406,8 @@ impl Proposer {
 
     /// Confirms that this member was the leader of `term` recently. A leader that was suspended may not know that a
     /// new one was elected, so its responses can be stale. An earlier confirmation is reused for half an election
-    /// timeout. That is safe for leases, because a new leader extends them by a whole election timeout.
+    /// timeout. That is safe, because a new leader extends by a whole election timeout each lease whose renewal
+    /// needs no commit.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
