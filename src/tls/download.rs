@@ -55,7 +55,10 @@ impl DownloadTls {
             advice = match files::certificates("$SSL_CERT_FILE", &file) {
                 Ok(blocks) => {
                     roots.extend(blocks.into_iter().map(|block| block.der.into()));
-                    format!("add the CA of the site to {}", file.display())
+                    format!(
+                        "the CA of the site must be in $SSL_CERT_FILE, which is {}",
+                        file.display()
+                    )
                 }
                 Err(error) => error.to_string(),
             };

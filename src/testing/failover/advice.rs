@@ -73,7 +73,8 @@ impl Advisor {
                 format!("Use a probe that {PROBE_FOR_GAPS}. {PROBE_FOR_ONE_KEY} {fix}")
             }
             Symptom::WatchGap { .. } => format!(
-                "The probe has passed, but it shows a missed event only if it {PROBE_FOR_GAPS}. {fix}"
+                "The probe has passed, but it shows a missed event only if it {PROBE_FOR_GAPS}. \
+                 It must also write during the gap, so give its requests a short timeout. {fix}"
             ),
             _ => format!("The probe has passed. Check that it would fail if this did harm. {fix}"),
         }

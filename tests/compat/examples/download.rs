@@ -378,7 +378,7 @@ fn ssl_cert_file_can_have_the_self_signed_certificate_of_the_mirror() {
     let results = [
         // The server has answered, with a page about itself.
         ("site.crt", "it names no release"),
-        ("other.crt", "add the CA of the site to other.crt"),
+        ("other.crt", "must be in $SSL_CERT_FILE, which is other.crt"),
         ("absent.crt", "No such file"),
         ("", "set $SSL_CERT_FILE"),
     ]
