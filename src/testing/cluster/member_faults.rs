@@ -196,7 +196,8 @@ impl Cluster {
     }
 
     /// Lets the next sync of a member's raft log fail. The member then stops, as with a broken disk.
-    /// This happens with the next write to the cluster. [`Cluster::restart`] ends the fault.
+    /// This happens with the next write that reaches the member, or sooner if the member has not yet synced an
+    /// earlier one. [`Cluster::restart`] ends the fault.
     ///
     /// # Errors
     /// [`Error::NoMember`]; [`Error::State`] if the member is down; [`Error::NotSimulated`].

@@ -360,22 +360,28 @@ async fn a_failed_disk_stops_the_member_until_it_restarts() {
     arrives(&cluster, old, "key").await;
 }
 
-/// No write came before the restart, so the disk has not failed yet.
 #[tokio::test]
 async fn a_restart_ends_the_fault_of_a_disk_that_has_not_failed_yet() {
     let cluster = Cluster::start(3).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let [member, _] = followers(&cluster, leader);
     for is_killed in [false, true] {
+        // The member must have nothing to sync. A follower applies entries before it syncs them, and the cluster
+        // writes entries of its own. The restart finishes the pending syncs, and the partition prevents new ones.
+        cluster.isolate(member).await.unwrap();
+        cluster.restart(member).await.unwrap();
         cluster.fail_disk(member).await.unwrap();
         if is_killed {
             cluster.kill(member).await.unwrap();
         }
         cluster.restart(member).await.unwrap();
+        // `heal` would also end the fault of the disk.
+        cluster.partition(&[]).await.unwrap();
         let key = format!("killed: {is_killed}");
         cluster.client(cluster.leader().await.unwrap()).put(key.clone(), "value").await.unwrap();
         arrives(&cluster, member, &key).await;
-        assert_eq!(cluster.members()[member].state, State::Running);
+        // A stop waits for the sync of that key, and returns its error.
+        cluster.stop(member).await.unwrap();
     }
 }
 
