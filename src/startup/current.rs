@@ -68,7 +68,7 @@ enum Candidate {
 }
 
 /// Makes a damaged or missing `CURRENT` name the right checkpoint. Returns whether `CURRENT` is
-/// repaired; if not, nothing was changed. Blocks on disk operations.
+/// repaired; if not, it is unchanged. Blocks on disk operations.
 ///
 /// # Errors
 /// [`OpenError::Choose`] if there are several checkpoints and the log continues from at least one; an I/O error.
@@ -91,8 +91,8 @@ pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
         }
     }
     if descriptions.len() > 1 {
-        // The operator must choose. Any of the checkpoints could know how far the log reached, so a torn last record is
-        // not truncated.
+        // The operator must choose, and the error suggests the newest checkpoint that the log continues from. Another
+        // checkpoint could show that a torn last record was acknowledged, so `REACHES_UNKNOWN` prevents its truncation.
         intact.retain(|(_, dir, head)| {
             log_continues_from(dirs, dir, head, REACHES_UNKNOWN).is_ok_and(|continues| continues)
         });
@@ -147,9 +147,11 @@ fn read(dir: &Path) -> Result<Candidate, RecoverError> {
     Ok(Candidate::Intact(records::recover(&storage)?.head))
 }
 
-/// Whether the log continues from a checkpoint. The log must reach the index `reaches`. If the log
-/// belongs to another member or history, this is an error and not `false`: the log was opened with
-/// this checkpoint's information about its end.
+/// Whether the log continues from the checkpoint in `dir`: its last applied entry is in the log, or is the log's start.
+/// Returns `false` if the log is missing or damaged. A log that ends before the index `reaches` counts as damaged.
+///
+/// A log of another member or history is an error and not `false`, because opening it has relied on this checkpoint to
+/// decide whether a torn last record may be truncated.
 fn log_continues_from(
     dirs: &MemberDirs<'_>,
     dir: &Path,

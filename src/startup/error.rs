@@ -249,7 +249,7 @@ impl OpenError {
         is_damaged || self.lacks(Lost::Current)
     }
 
-    /// Whether these files are missing.
+    /// Whether this error reports that exactly these files are missing, and must be put back.
     pub(super) fn lacks(&self, files: Lost) -> bool {
         matches!(self, OpenError::PutBack { lost, .. } if *lost == files)
     }

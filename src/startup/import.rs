@@ -188,7 +188,7 @@ pub(crate) fn has_etcd_data(data_dir: &Path, wal_dir: Option<&Path>) -> io::Resu
 /// Returns the path of etcd's database if that etcd never stored any data. There are two cases:
 /// - etcd's first start failed (a wrong `--initial-cluster`, no space for the log) and left no log.
 /// - etcd was started by mistake on a kvorum directory and stopped at the guard file in kvorum's
-///   log directory. Since kvorum writes the marker file, etcd no longer creates a database then.
+///   log directory. etcd creates a database then only if the directory lacks kvorum's marker.
 ///
 /// A database with any content belongs to an etcd that ran with its log elsewhere.
 pub(crate) fn empty_etcd_database(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
@@ -298,8 +298,8 @@ fn plan_member(
             applied,
         });
     }
-    // The entries that add the initial members are not data. A database that lacks only these
-    // belongs to a new member.
+    // The log may lack the entries up to `snapshot_index`, so the database must have applied them. The entries that add
+    // the founders are exempt, because they are not data: a database that lacks only these belongs to a new member.
     if wal.snapshot_index > applied.max(wal.founders.len() as u64) {
         return Err(ImportError::DatabaseBehind {
             database: database(&data_dir),
@@ -318,15 +318,17 @@ fn plan_member(
     if members.len() > 1 && !has_only_founders && !is_forced {
         return Err(ImportError::SeveralMembers { data_dir, count: members.len() });
     }
+    // The log's member must be a voter. A learner is accepted only with `--force-new-cluster`, which promotes it.
     let own = members.iter().find(|member| member.id == member_id);
     if own.is_none_or(|member| member.is_learner && !is_forced) {
         return Err(ImportError::OtherMember { data_dir, member_id });
     }
     let identity = Identity { cluster_id, member_id };
+    // Without later entries, all members have the same data, so each one starts like a restored member.
     if has_only_founders {
         return Ok(NewMember::restored(identity, members));
     }
-    // The log starts after `BOOTSTRAP`, because a log that starts there implies an empty initial store.
+    // kvorum's log starts at etcd's applied index, but after `BOOTSTRAP`, because that start implies an empty store.
     let log_start = LogId {
         index: applied.max(BOOTSTRAP.index + 1),
         // Databases from before etcd 3.5 do not store the term.

@@ -116,11 +116,11 @@ pub fn check_version(cluster: &MembersResponse, own: &str) -> Result<(), JoinErr
     Ok(())
 }
 
-/// Returns the member of `cluster` that has the name `name` in `named`, the members of
-/// `--initial-cluster`.
+/// Returns this node's member in `cluster`: the one whose peer URLs `--initial-cluster` lists under `name`. `named` has
+/// the names and URLs of that flag.
 ///
 /// # Errors
-/// `--initial-cluster` and the cluster have different members.
+/// The flag and the cluster have different members, the flag lacks `name`, or there are over `max_learners` learners.
 pub fn find<'a>(
     cluster: &'a MembersResponse,
     named: &[(String, Vec<String>)],
@@ -199,6 +199,7 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
     if a.len() != b.len() {
         return Err(format!("len({a:?}) != len({b:?})"));
     }
+    // This closure converts each URL of a list, and sorts the results, because the order of URLs does not matter.
     let sorted = |urls: &[String], convert: &dyn Fn(&str) -> Result<String, String>| {
         let mut urls = urls.iter().map(|url| convert(url)).collect::<Result<Vec<_>, _>>()?;
         urls.sort_unstable();
@@ -208,9 +209,9 @@ pub fn same_urls(a: &[String], b: &[String], resolve: Resolve<'_>) -> Result<(),
     if sorted(a, &normalize)? == sorted(b, &normalize)? {
         return Ok(());
     }
-    let resolved = |url: &str| resolved(url, resolve);
-    let a = sorted(a, &resolved)?;
-    let b = sorted(b, &resolved)?;
+    let resolve_host = |url: &str| resolved(url, resolve);
+    let a = sorted(a, &resolve_host)?;
+    let b = sorted(b, &resolve_host)?;
     match a.iter().zip(&b).find(|(a, b)| a != b) {
         Some((a, b)) => Err(format!("resolved urls: {a:?} != {b:?}")),
         None => Ok(()),

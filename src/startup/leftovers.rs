@@ -70,7 +70,8 @@ impl MemberDirs<'_> {
 
     /// Finds a member's file at the wrong level of the data directory.
     fn find_misplaced_file(&self) -> Result<Option<PathBuf>, OpenError> {
-        // The content of `member` can end up in these directories.
+        // The content of `member` can be in the data directory itself, in an import's backup of etcd's files, or one
+        // level too deep, in `<data-dir>/*/member`.
         let mut dirs = vec![self.data_dir.to_owned(), self.data_dir.join(import::ETCD_BACKUP_DIR)];
         dirs.extend(self.entries(self.data_dir)?.into_iter().map(|path| path.join("member")));
         if let Some(found) = dirs.iter().find_map(|dir| find_member_file(dir)) {
@@ -99,6 +100,7 @@ fn find_member_file(dir: &Path) -> Option<PathBuf> {
     if database.is_file() {
         return Some(database);
     }
+    // A directory counts as a checkpoint only if it has sled's data file, `db`.
     let checkpoint =
         DiskGenerations::any(dir).ok().flatten().filter(|path| path.join("db").is_file());
     checkpoint.or_else(|| first_log_file(&dir.join("wal")))

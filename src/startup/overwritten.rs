@@ -77,26 +77,27 @@ pub(super) fn remove(member_dir: &Path, log_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The files of the earlier member. Empty unless all files in `list` are present and unchanged.
+/// The files of the earlier member. `list` is the content of the list file. The result is empty unless all listed files
+/// are present and unchanged.
 fn stale_files(member_dir: &Path, log_dir: &Path, list: &str) -> io::Result<Vec<PathBuf>> {
-    let mut found = BTreeSet::new();
-    let mut left = Vec::new();
+    let mut matching_lines = BTreeSet::new();
+    let mut stale = Vec::new();
     for (path, line) in describe(member_dir, log_dir)? {
         if list.lines().any(|listed| listed == line) {
-            found.insert(line);
+            matching_lines.insert(line);
         } else {
-            left.push(path);
+            stale.push(path);
         }
     }
-    // The lines that were found reproduce the list only if no listed file is missing or changed.
-    if found.is_empty() || encode(&found) != list {
+    // The matching lines reproduce the list only if no listed file is missing or changed.
+    if matching_lines.is_empty() || encode(&matching_lines) != list {
         return Ok(Vec::new());
     }
     // A restore writes none of the following files, so they belong to the earlier member.
-    left.extend([directories::FILE_NAME, proofs::FILE_NAME].map(|name| member_dir.join(name)));
-    left.extend(StopFile::ALL.map(|stop| stop.path(member_dir)));
-    left.retain(|path| path.exists());
-    Ok(left)
+    stale.extend([directories::FILE_NAME, proofs::FILE_NAME].map(|name| member_dir.join(name)));
+    stale.extend(StopFile::ALL.map(|stop| stop.path(member_dir)));
+    stale.retain(|path| path.exists());
+    Ok(stale)
 }
 
 /// Removes the list after the member was opened.

@@ -74,6 +74,7 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
             established.push(answer);
         }
     }
+    // This case includes an established cluster in which this node is an initial member that is still unused.
     if objections.is_empty() {
         return Decision::Create;
     }
@@ -102,12 +103,13 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     if answer.is_empty() {
         return if has_same_start { None } else { Some(Objection::OtherFlags) };
     }
-    // An interrupted join of this node has proposed the removal of this member ID. A member created now could help to
-    // commit its own removal.
+    // From here on, the other node is a member of the cluster that this node would create. Its log may have the removal
+    // of this member ID, proposed by an interrupted join of this node. A member created now could help to commit that.
     let last_removed = answer.cluster.responder.as_ref().map(|responder| responder.last_removed);
     if last_removed == Some(founder.identity.member_id) {
         return Some(Objection::HasData);
     }
+    // If the other node still has its first state, and no member is used, the cluster has no data to lose.
     let is_just_created = has_same_start && !members.iter().any(|member| answer.is_used(member));
     if is_just_created {
         return None;

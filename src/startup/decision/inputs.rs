@@ -103,6 +103,7 @@ impl Flags {
                 responder.may_force = self.force == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
+                // An empty node does not create itself as a member whose removal is in the log.
                 responder.last_removed = own.last_removed.unwrap_or(0);
             }
             (Directory::Empty, Some(founder)) if self.mode == Mode::Auto => {
@@ -150,8 +151,8 @@ pub(crate) struct OwnMember {
 }
 
 impl OwnMember {
-    /// Whether the member was restored, and has neither been forced nor worked with another member since. The cluster
-    /// that the snapshot came from may then still exist.
+    /// Whether the member was restored, and its directory is still unused: the member has neither been forced nor
+    /// worked with another member since. The cluster that the snapshot came from may then still exist.
     pub(super) fn is_restored(&self) -> bool {
         self.begins_with_restore && self.directories.is_unused()
     }

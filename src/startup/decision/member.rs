@@ -40,7 +40,8 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     {
         return decision;
     }
-    // Refuse to run a second cluster beside the one that the flags lead to.
+    // The start is refused if a listed node is in another cluster, and this node is meant to be in that one. Peers are
+    // not checked here, because they are checked when they connect.
     for (node, answer) in &with_data {
         let is_other_cluster =
             is_unrelated(own, answer) || was_forced_apart(own, answer, &with_data);
@@ -185,6 +186,7 @@ fn conflicts(own: &OwnMember, answer: &Answer) -> Vec<u64> {
     own.directories.stored().ids.conflicts(&answer.directories)
 }
 
+/// Whether `answer` is from this member's cluster: it has the same cluster ID, and no directory ID differs.
 fn is_own_cluster(own: &OwnMember, answer: &Answer) -> bool {
     answer.cluster.cluster_id == own.identity.cluster_id && conflicts(own, answer).is_empty()
 }
@@ -196,23 +198,25 @@ fn is_unrelated(own: &OwnMember, answer: &Answer) -> bool {
         || own.directories.is_unrelated(&answer.directories)
 }
 
-/// Whether another member was forced, which gave it a new directory ID, and now has a cluster with a quorum.
-/// If only this member was forced, the others stop when they call it.
+/// Whether `answer` is from a cluster that has split from this member's by forcing another member, and has a quorum.
+/// A new directory ID reveals the forced member. A difference in this member's own ID does not count: if only this
+/// member was forced, the others stop when they call it.
 fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
     let is_other_forced = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
     is_other_forced && has_quorum(own, answer, with_data)
 }
 
-/// Whether the member `own_id` of the cluster `ours` is meant to be in `theirs`, another cluster on a node in its
-/// flags. If so, the member refuses to start.
+/// Whether this node is meant to be in another cluster, which runs on a node that its flags list. If so, it refuses to
+/// start. `theirs` is the member list of that cluster, and `ours` is that of this node's member, `own_id`.
 ///
-/// That is always true of a member without peers. A member with peers can have the only copy of the data, and `theirs`
-/// can be an empty cluster that some of our nodes have created by mistake. So `theirs` must list this member's own URL,
-/// and also have a node that `ours` lacks.
+/// A member without peers always gives way. A member with peers can have the only copy of the data, and `theirs` can be
+/// an empty cluster that some of those peers have created by mistake. So such a member gives way only if `theirs` lists
+/// its URL, and also has a node that `ours` lacks.
 pub(super) fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
     if ours.len() == 1 {
         return true;
     }
+    // A node can have different member IDs in the two clusters, so members are matched by their peer URLs.
     let is_in = |members: &[MemberRecord], member: &MemberRecord| {
         members.iter().any(|other| other.peer_urls.iter().any(|url| member.peer_urls.contains(url)))
     };

@@ -79,8 +79,8 @@ pub(crate) fn refuse_if_removed(member_dir: &Path, member_id: u64) -> Result<(),
     }
 }
 
-/// Removes all members but this one, durably. `state` and `recovered` are the recovered state and
-/// log, whose unread entries must be committed. The new log entries are also added to `recovered`.
+/// Durably appends committed entries that remove all members but this one, and adds them to `recovered`. `state` and
+/// `recovered` are the recovered state and log. All entries that may be uncommitted must be in `recovered.entries`.
 ///
 /// # Errors
 /// [`ForceError`]. Nothing has changed, unless writing to the log failed.
@@ -153,6 +153,7 @@ fn append_committed(
     recovered: &mut Recovered,
     changes: Vec<(Change, raft::Change)>,
 ) -> Result<(), ForceError> {
+    // The new entries follow the last one, and have the member's current term.
     let mut log_id = recovered.last();
     log_id.term = log_id.term.max(recovered.hard_state.term);
     let mut entries = Vec::with_capacity(changes.len());
@@ -172,8 +173,10 @@ fn append_committed(
     Ok(())
 }
 
-/// The index and the change of a membership change entry. The result does not keep the entry's buffer alive.
+/// The index and the change of a membership change entry; `None` for any other entry. The result does not keep the
+/// entry's buffer alive.
 fn member_change(entry: &Entry) -> Option<(u64, Change)> {
+    // Such an entry has raft's configuration change in `data`, and the state machine's command in `context`.
     let change = decode_change(&entry.context)?;
     if is_change(entry) { Some((entry.index, change)) } else { None }
 }

@@ -109,8 +109,10 @@ impl MemberDirs<'_> {
         // A sync takes tens of milliseconds on macOS, and tests create many members.
         storage.skips_next_sync = !self.fsync;
         generations.skips_next_sync = !self.fsync;
+        // The delta of the first state is all of it: the applied index, the IDs and the member list.
         records::fill(&mut storage, &state.take_delta())?;
         generations.switch()?;
+        // The interrupted start of an earlier kvorum may have left a segment with the old extension, `.log`.
         log.rename_old_segments()?;
         Ok(Recovery {
             start: start(&state, recovered),
@@ -153,12 +155,13 @@ impl MemberDirs<'_> {
         // If there is a checkpoint, a record that looks torn may have been acknowledged.
         // `REACHES_UNKNOWN` reports such a record as damage, whereas 0 lets the log truncate it.
         let reaches = if checkpoint.is_some() { REACHES_UNKNOWN } else { 0 };
-        // An existing log keeps its own identity.
+        // The default identity is not used, because an existing log keeps its own.
         let opened = Log::open_unread(self.log_options(Identity::default(), reaches));
         let has_snapshot = bootstrap.initial_snapshot.is_some();
         match (checkpoint, opened) {
             // A start from `--initial-snapshot` was interrupted just before it wrote `CURRENT`.
             (_, Ok(opened)) if has_snapshot && opened.1.is_empty_at(RESTORED) => Ok(opened),
+            // In the next three cases the member has run, or may have, so `CURRENT` counts as lost.
             (Some(checkpoint), Err(LogError::Damaged { .. })) => {
                 Err(self.current_missing(Lost::Current, &checkpoint))
             }

@@ -197,7 +197,8 @@ pub struct Recovery {
     pub is_new: bool,
 }
 
-/// Whether [`open`] creates a member, or refuses because files of an earlier member are missing. Changes nothing.
+/// Whether there is no member to open: no `CURRENT`, no finished restore and no data of etcd. [`open`] then creates a
+/// member, unless it finds files of an earlier one. Changes nothing.
 ///
 /// # Errors
 /// An I/O error.
@@ -285,14 +286,15 @@ fn finish_restore_or_import(
     let data_dir = claim.data_dir();
     let failed = |error| data_dir_error(data_dir, error);
     // This call renames a complete staging directory to `member`, and returns whether a staging directory is left.
-    let has_incomplete_staging = stage::complete(data_dir).map_err(failed)?;
+    // An import removes such a directory and begins again. Without etcd's data, it is that of an interrupted restore.
+    let has_staging = stage::complete(data_dir).map_err(failed)?;
     if import::has_etcd_data(data_dir, wal_dir).map_err(failed)? {
         // `CURRENT` shows that kvorum has data here too.
         if !DiskGenerations::is_new(&data_dir.join("member"))? {
             return Err(OpenError::MixedWithEtcd(data_dir.to_owned()));
         }
         import::import(claim, wal_dir, fsync, is_forced)?;
-    } else if has_incomplete_staging {
+    } else if has_staging {
         return Err(OpenError::RestoreCutShort(stage::directory(data_dir)));
     }
     // The caller overwrites this database with kvorum's marker file once the member is open.
@@ -338,7 +340,8 @@ pub(crate) fn open_existing(
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(None) };
     // Locking a missing directory would create and sync it, only to remove it again.
     if matches!(data_dir.try_exists(), Ok(false)) {
-        // A log without its data directory is refused below.
+        // A log in `--wal-dir` may be that of a member whose data directory is lost, so `open_on_disk` must check it.
+        // A log directory that cannot be read counts as having a log.
         let has_log = wal_dir.as_deref().is_some_and(|dir| !matches!(Log::exists(dir), Ok(false)));
         if !has_log {
             return Ok(None);
@@ -435,11 +438,13 @@ pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recov
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
     force::refuse_if_removed(&dirs.member_dir, state.member_id())?;
     force::remove_other_members(&state, log.as_mut(), &mut recovered)?;
+    // By forcing this member, the operator has chosen to keep its data, so later starts must not be refused.
     remove_stop_files(&dirs)?;
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
 
-/// Checks that a member which was opened with [`Bootstrap::force_new_cluster`] may continue without [`force`].
+/// Checks the stop files again, for a member that was opened with [`Bootstrap::force_new_cluster`] but continues
+/// without [`force`]. Opening it has ignored the stop file that the flag overrides.
 ///
 /// # Errors
 /// [`OpenError::Stopped`], or an I/O error.
@@ -549,8 +554,8 @@ impl MemberDirs<'_> {
     }
 }
 
-/// Reads the entries that every member keeps in memory: those that may not be committed, and the last
-/// few. The others stay on disk until they are needed.
+/// Reads the entries that every member keeps in memory: all that may not be committed, and more of the newest ones
+/// while the total is within `REPLICATED_BYTES_MAX`. The others stay on disk until they are needed.
 fn read_log_tail(log: &Log, recovered: &mut Recovered, applied: u64) -> Result<(), LogError> {
     let committed = recovered.hard_state.commit.max(applied);
     let mut bytes = 0;
@@ -572,10 +577,9 @@ fn check_cluster_version(state: &StateMachine, own: &str) -> Result<(), OpenErro
     Err(OpenError::Later { cluster: state.cluster_version().to_owned(), own: own.to_owned() })
 }
 
-/// Makes the log start at `applied`, the last entry of a snapshot from another member, unless the
-/// log already has that entry. This completes an installation after a crash between the switch to
-/// the new checkpoint and the reset of the log. The entries in the log end before `applied` or
-/// belong to another history.
+/// Completes the installation of a snapshot after a crash between the switch to the new checkpoint and the reset of
+/// the log. `applied` is the snapshot's last entry. A log that has this entry is kept. Any other log ends before it or
+/// conflicts with it, and is reset to start there (raft paper, §7). Updates `recovered` to match.
 pub(crate) fn complete_install(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,

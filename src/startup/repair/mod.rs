@@ -142,8 +142,9 @@ pub(crate) enum ReplaceError {
 }
 
 impl Damage {
-    /// Examines a member that could not be opened because of `error`. Changes nothing. Blocks on
-    /// disk operations.
+    /// Prepares the repair of a member that could not be opened because of `error` (step 1). Checks that the log is
+    /// intact, as far as the damaged checkpoint can tell, and finds the peers' URLs. Replaces no file, but opening the
+    /// log may truncate a torn last write. Blocks on disk operations.
     ///
     /// # Errors
     /// `error` itself if the checkpoint is not damaged; another error if the log cannot be used.
@@ -162,7 +163,7 @@ impl Damage {
         let generations = DiskGenerations::of_damaged(&dirs.member_dir)?;
         // `counting` returns the checkpoint that `CURRENT` names, if both exist.
         let current_dir = generations.counting();
-        // Without a name in `CURRENT`, any checkpoint may know the log's end and the peers.
+        // Without a name in `CURRENT`, any checkpoint may know the log's end and the peers. The newest comes first.
         let checkpoints: Vec<Legible> = match &current_dir {
             Some(dir) => vec![records::legible(dir)],
             None => generations.all()?.iter().rev().map(|(_, dir)| records::legible(dir)).collect(),
@@ -217,6 +218,7 @@ impl Damage {
         let own_checkpoints =
             checkpoints.iter().filter(|legible| legible.head.as_ref().is_none_or(is_own));
         let own_checkpoints: Vec<&Legible> = own_checkpoints.collect();
+        // Without a current head, the log has not been checked against any applied index yet.
         if current_head.is_none() {
             let reaches = highest_logged_index(&own_checkpoints);
             if log.last_index() < reaches {
@@ -302,6 +304,7 @@ impl Damage {
         if !state.members().records().iter().any(|member| member.id == member_id) {
             return Err(ReplaceError::NotAMember(member_id));
         }
+        // A committed entry is the same on all members, so another term at its index means another history.
         let is_committed_locally = found.index <= self.log.hard_state.commit;
         if is_committed_locally && self.log.term(found.index) != Some(term) {
             return Err(ReplaceError::OtherHistory(found));

@@ -90,17 +90,18 @@ impl Checkpoint {
         Ok(last)
     }
 
-    /// The state with all intact versions, whatever the head says. No entry can be applied to it,
-    /// because its index is unknown.
+    /// Builds a state with all intact versions, including those that are newer than `head`, for a checkpoint whose
+    /// head is lost or stale. No log entry can be applied to that state, because its applied index is unknown.
     pub(super) fn load_all(
         &self,
         head: Option<CheckpointHead>,
         lost_value: &Bytes,
     ) -> Result<Candidate, RescueError> {
         let revision = self.last_revision()?;
-        // Without a head, the compact revision is unknown, and a rewrite may have removed the versions before it.
+        // Without a head, the compact revision is unknown, and a rewrite may have removed the versions before it. So
+        // the state counts as compacted at its last revision.
         let lacks_history = head.is_none() && revision > 1;
-        // A crash can leave a part of the last revision, unless the head counts it.
+        // If the last revision is newer than the head, a crash may have left only some of its changes.
         let may_be_partial = revision > head.as_ref().map_or(1, |head| head.revision);
         let compact_revision = if lacks_history { revision } else { -1 };
         let head = head.unwrap_or(CheckpointHead { compact_revision, ..CheckpointHead::default() });
@@ -133,6 +134,7 @@ impl Checkpoint {
         let Ok(mut store) = Restore::new(head.revision, head.compact_revision) else {
             return Ok(candidate);
         };
+        // `last` is the last version that was added to `store`, and `lost` has the revision ranges that may lack some.
         let mut last = Revision::default();
         // Whether versions may be lost between `last` and the next version that is added.
         let mut has_gap = false;
@@ -146,6 +148,7 @@ impl Checkpoint {
             let Found { key, value, place, lacks_value, follows_gap } = found;
             has_gap |= follows_gap;
             let Ok((revision, tombstone, mut kv)) = records::version(&key, value) else { return };
+            // Versions are written before the head that counts them, so newer ones are not part of this state.
             if revision.main > head.revision {
                 return;
             }

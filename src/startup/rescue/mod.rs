@@ -105,7 +105,8 @@ pub fn member_dir(path: &Path) -> Option<PathBuf> {
         marker::is_marker(&marker::path(dir)).unwrap_or(false) || !checkpoint::all(dir).is_empty()
     };
     let mut dirs = vec![path.join("member"), path.clone()];
-    // A `member/snap/db` beside kvorum's files can be the database of an etcd.
+    // If `path` is `member/snap/db`, its grandparent is the member directory. The file must be kvorum's marker, because
+    // it can also be the database of an etcd beside kvorum's files.
     if let Some(grandparent) = path.ancestors().nth(2)
         && marker::path(grandparent) == path
         && marker::is_marker(&path).unwrap_or(false)
@@ -177,7 +178,7 @@ fn best_candidate(
         }
         candidates.push(candidate);
     }
-    // 2. The log alone, if it was never truncated. This candidate wins a tie.
+    // 2. The log alone, if it was never truncated. It is read again with all entries. This candidate wins a tie.
     if log.is_some_and(|log| log.first_index == Some(BOOTSTRAP.index + 1)) {
         let mut candidate = Candidate::empty(lost_value);
         candidate.replay(salvage::read(log_dir, 0)?.as_ref(), log_dir);

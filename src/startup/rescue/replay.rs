@@ -135,6 +135,7 @@ impl Candidate {
                 return Err(error);
             }
         }
+        // The log once had every applied entry, unless the state may be ahead of it.
         let ends_too_early = log.last_index < applied.index && !self.may_be_ahead;
         if log.lacks_end || ends_too_early {
             return end_lost();
@@ -175,7 +176,7 @@ pub(super) fn lost_value() -> io::Result<Bytes> {
     Ok(Bytes::copy_from_slice(&value))
 }
 
-/// The key of an encoded `KeyValue` whose value is lost.
+/// Returns the key of the encoded `KeyValue` if its value is the placeholder `lost_value`, and otherwise `None`.
 pub(super) fn lost_key(kv: &Bytes, lost_value: &Bytes) -> Option<Bytes> {
     KeyValue::decode(kv.clone()).ok().filter(|kv| kv.value == lost_value).map(|kv| kv.key)
 }

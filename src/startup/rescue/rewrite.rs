@@ -26,6 +26,7 @@ pub(in crate::startup) fn rewrite(
     error: &OpenError,
     limit: SledLimit,
 ) -> Result<bool, StorageError> {
+    // A rewrite can help only if sled's files are damaged or unrecognizable, and `CURRENT` names their checkpoint.
     let (OpenError::Storage(cause) | OpenError::Checkpoint(RecoverError::Storage(cause))) = error
     else {
         return Ok(false);
@@ -54,6 +55,7 @@ pub(in crate::startup) fn rewrite(
     let state = Arc::new(StateLock::new(candidate.state));
 
     // One pass over the versions that compaction has kept looks for a lost value, and sums their size for the layout.
+    // The iterator ends early if it cannot read a version, and then sets its `error`.
     let mut kept = records::snapshot(&state, &Arc::default()).1;
     let mut kept_bytes = 0;
     let lacks_value = kept.any(|(.., kv)| {

@@ -24,7 +24,7 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
         candidate;
     let state = Arc::new(StateLock::new(state));
     let mut lost = BTreeMap::new();
-    // An interrupted rescue leaves this file.
+    // `write_file` first writes to `<path>.part`, and fails if an interrupted rescue has left that file.
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     files::if_there(fs::remove_file(&part)).map_err(failed("remove", part.as_ref()))?;

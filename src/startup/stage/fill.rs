@@ -207,7 +207,8 @@ impl StagingDirectory {
             reaches: 0,
         };
         let (mut log, recovered) = Log::open(options)?;
-        // An earlier attempt may have created the log, but no member may have run with it.
+        // An earlier attempt may have created the log, and written some of these entries. Other entries or IDs mean
+        // that the log is in use by a member, and must not be overwritten.
         if !member.entries.starts_with(&recovered.entries) || recovered.identity != member.identity
         {
             return Err(StageError::LogInUse(dir));
@@ -217,6 +218,7 @@ impl StagingDirectory {
         log.install(member.log_start, HardState { term, vote, commit: member.log_start.index })?;
         for entry in &member.entries {
             let appended = log.append(std::slice::from_ref(entry), None)?;
+            // A sync after each batch limits the amount of data that waits to be written.
             if appended.waiting_bytes >= BATCH_BYTES_MAX as u64 {
                 log.sync()?;
             }

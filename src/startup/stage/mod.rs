@@ -140,12 +140,12 @@ pub fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(STAGING)
 }
 
-/// The path of `wal_dir` within `<data-dir>/member`, if it is there, as etcd's default `member/wal` is. Such a log is
-/// renamed together with that directory.
+/// Returns the path of `wal_dir` relative to `<data-dir>/member`, such as `wal` for etcd's default, or `None` if it is
+/// outside. A log inside is renamed together with that directory.
 pub(super) fn path_in_member(data_dir: &Path, wal_dir: &Path) -> Option<PathBuf> {
     let data_dir = data_dir.canonicalize().ok()?;
     let within_member = |wal_dir: PathBuf| {
-        // `member` need not exist yet, so its parent is compared.
+        // This finds the ancestor that is `<data-dir>/member`. It need not exist yet, so its parent is canonicalized.
         let member = wal_dir.ancestors().find(|dir| {
             let parent = dir.parent().and_then(|parent| parent.canonicalize().ok());
             dir.ends_with(MEMBER) && parent.as_ref() == Some(&data_dir)
@@ -166,8 +166,8 @@ pub fn is_complete(data_dir: &Path) -> io::Result<bool> {
     DiskGenerations::current(&data_dir.join(STAGING)).try_exists()
 }
 
-/// Renames a complete staging directory that remained after the process ended. Returns whether an
-/// incomplete one remains.
+/// Renames a complete staging directory that an earlier process has left to `member`. Returns whether a staging
+/// directory remains, because it is incomplete or because `member` exists.
 ///
 /// # Errors
 /// The error of the operating system.
@@ -185,7 +185,8 @@ pub fn complete(data_dir: &Path) -> io::Result<bool> {
 
 /// Durably renames the staging directory to `member`.
 fn rename_to_member(data_dir: &Path) -> io::Result<()> {
-    // A restore adds its list of files last, and a killed one may not have synced `CURRENT`.
+    // The names in the directory must be durable before the rename. A restore adds its list of files without syncing
+    // the directory, and a killed process may not have synced the name of `CURRENT`.
     files::sync_directory(&data_dir.join(STAGING))?;
     fs::rename(data_dir.join(STAGING), data_dir.join(MEMBER))?;
     files::sync_directory(data_dir)
@@ -230,7 +231,8 @@ impl StagingDirectory {
         })
     }
 
-    /// The directory in which the log of the new member is created.
+    /// The directory in which the log of the new member is created. A log that belongs inside `member` is created at
+    /// the same place in the staging directory, so that the final rename moves it there.
     pub(super) fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
         let Some(wal_dir) = wal_dir else { return self.dir.join("wal") };
         match path_in_member(&self.data_dir, wal_dir) {
