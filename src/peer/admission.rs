@@ -73,9 +73,9 @@ impl Peers {
         Ok(())
     }
 
-    /// Confirms a proof in the background before it is needed. The proof is needed once the leader is lost, and the
-    /// member may no longer be reachable at its URLs by then. Does nothing if `CONFIRMATIONS_MAX` confirmations are
-    /// running.
+    /// Confirms a proof in the background before it is needed. Even without authentication, a member demands proofs
+    /// while it has no leader, because it may have missed `auth enable`. By then, the caller may no longer be reachable
+    /// at its URLs. Does nothing if `CONFIRMATIONS_MAX` confirmations are running.
     pub(super) fn confirm_early(&self, claims: CallerClaims) {
         if claims.proof.is_some()
             && let Ok(permit) = Arc::clone(&self.shared.confirmations).try_acquire_owned()
@@ -100,7 +100,8 @@ impl Peers {
         })
     }
 
-    /// Whether the caller's protocol version is known to be lower than the version that the cluster uses.
+    /// Whether the caller's protocol version is known to be lower than the version that the cluster uses. An earlier
+    /// kvorum sends no version with its calls, so the version that its link has recorded counts then.
     fn is_too_old(&self, claims: &CallerClaims) -> bool {
         let protocol = claims.protocol.or_else(|| self.links.read().get(&claims.from)?.protocol());
         protocol.is_some_and(|protocol| protocol < *self.shared.protocol.borrow())
@@ -126,6 +127,7 @@ impl Peers {
         }
         // The closure selects the proofs that a full cache keeps: those of current members.
         self.shared.proofs.add(claims, |id| self.links.read().contains_key(&id));
+        // The file is read only after a restart, so the call does not wait for the write.
         let shared = Arc::clone(&self.shared);
         let _detached = task::spawn_blocking(move || {
             if let Err(error) = shared.proofs.store() {

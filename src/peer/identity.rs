@@ -113,7 +113,8 @@ impl Secret {
         Secret(key.map(|key| Arc::new(Key::new(&key))))
     }
 
-    /// Handles `Confirm`: checks whether this member created the proof for the member that asks.
+    /// Handles `Confirm`: another member has received a call in this member's name, and asks whether the proof in it is
+    /// genuine. The answer is yes only if this member created that proof for calls to the asking member.
     pub fn confirm(&self, request: &Request<ConfirmRequest>) -> ConfirmResponse {
         let is_own = || {
             let key = self.0.as_ref()?;

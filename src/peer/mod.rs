@@ -284,10 +284,11 @@ impl Peers {
         }
     }
 
-    /// Must be called before queueing a message that a peer will rely on, such as a vote or an acknowledgement. Each
-    /// peer then learns the ID of this member's directory before it gets another message. Never blocks.
+    /// Records that this member is about to queue a *promise*: a message that a peer will rely on, such as a vote or an
+    /// acknowledgement. A member withholds the ID of a new directory until its first promise. After this call, each
+    /// peer learns that ID before it gets another message. Must be called before the message is queued. Never blocks.
     pub(crate) fn promise(&self) {
-        // Each append and acknowledgement comes here, so the usual case only reads.
+        // This runs for each append and acknowledgement, so a cheap load comes before the swap.
         let has_promised = self.shared.directories.has_promised();
         if !has_promised.load(Ordering::SeqCst) && !has_promised.swap(true, Ordering::SeqCst) {
             // A stream that was opened without the directory ID checks the flag before each batch, and ends when it is
@@ -337,6 +338,7 @@ impl Peers {
     /// to an earlier URL stays until a new URL works. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
     pub fn update(&self, peers: &[MemberRecord]) {
+        // The rules for directory IDs depend on the member list too.
         self.shared.directories.known().set_members(peers);
         let mut links = self.links.write();
         links.retain(|id, _| {
@@ -383,7 +385,7 @@ impl Peers {
     }
 
     /// Closes all connections after the queued messages are sent, or after [`LINGER`]. Does not
-    /// wait for this.
+    /// wait for this. Also ends all writes to the file of proofs, and waits for one that is in progress.
     pub fn close(&self) {
         self.links.write().clear();
         self.shared.proofs.close();

@@ -38,9 +38,11 @@ impl Peers {
         // The hashes are not used. Any call that names its receiver would do, because other members reject it.
         let call = client.rolling_hashes(RollingHashesRequest::default());
         match timeout(self.shared.timeouts.exchange(ACCEPT_TIMEOUT), call).await {
-            // A paused process accepts the connection, but never responds.
+            // The member has responded, or the call has timed out. A paused process causes this timeout, because it
+            // accepts the connection but never responds. A lost machine hits the shorter connect timeout instead.
             Err(_) | Ok(Ok(_)) => true,
-            // A status without a source is a server's response. Another member at this URL returns this code.
+            // A status without a source is a server's response, and not a transport error. `FailedPrecondition` is how
+            // another member at this URL rejects the call. Any other code may come from `member`.
             Ok(Err(status)) if status.source().is_none() => {
                 status.code() != Code::FailedPrecondition
             }
@@ -49,8 +51,9 @@ impl Peers {
         }
     }
 
-    /// Whether a plaintext call to a TLS URL gets no response. With TLS, a paused process and a lost machine both time
-    /// out while connecting. Without TLS, only the paused process accepts the connection and then hangs.
+    /// Whether a plaintext call to a TLS URL gets no response, which indicates a paused process. False for a URL
+    /// without TLS. With TLS, a paused process and a lost machine both time out while connecting, because that includes
+    /// the handshake. Without TLS, only the paused process accepts the connection and then hangs.
     async fn times_out_without_tls(&self, url: &str) -> bool {
         let plain = url.replacen("https:", "http:", 1).replacen("unixs:", "unix:", 1);
         let Ok(channel) = (self.shared.connector)(&plain) else { return false };

@@ -67,7 +67,8 @@ impl Proofs {
         Secret::of(self.key)
     }
 
-    /// Whether the caller's proof is the last one that the claimed member has confirmed.
+    /// Whether the caller's proof is the last one that the claimed member has confirmed. A call without a proof matches
+    /// only if that member was found to run an earlier kvorum, which has no proofs.
     pub(super) fn is_confirmed(&self, claims: &CallerClaims) -> bool {
         let hashed = hashed(claims);
         self.confirmed.lock().get(&claims.from) == Some(&hashed)
@@ -104,7 +105,8 @@ fn hashed(claims: &CallerClaims) -> Option<Hash> {
     claims.proof.map(|proof| sha256(&proof))
 }
 
-/// Encodes the file. Omits the members without a proof: they may have been upgraded by the next start.
+/// Encodes the file. Omits the members that run a kvorum without proofs. They may have been upgraded when this member
+/// next starts, and calls without a proof must then no longer be accepted in their name.
 fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
     let mut bytes = key.to_vec();
     for (member, hash) in confirmed {

@@ -13,7 +13,8 @@ use crate::error::Error;
 use crate::version::ProtocolVersion;
 
 impl Peers {
-    /// Sets the protocol version that is in use.
+    /// Sets the protocol version that is in use. Only a change wakes the links, which then disconnect from peers with a
+    /// lower version.
     pub fn set_protocol(&self, protocol: ProtocolVersion) {
         self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }

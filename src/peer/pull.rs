@@ -73,7 +73,8 @@ pub enum PullError {
 }
 
 /// Responds to `PullImage`: sends a snapshot in a separate task, with at most `bytes_per_sec` (0: no limit). `hold` is
-/// a guard, such as a semaphore permit. It is dropped at the end, or when the requesting member has disconnected.
+/// a guard, such as a semaphore permit. It is dropped when the task ends: after the last chunk or an error, or when the
+/// requesting member has disconnected or has read nothing for `STALL_TIMEOUT`.
 pub fn offer<I: SnapshotSource>(
     mut snapshot: I,
     bytes_per_sec: u64,
@@ -138,8 +139,10 @@ where
     let mut chunks = call.map_err(|_| PullError::Stalled)??.into_inner();
     let mut begin: Option<SnapshotBegin> = None;
     let received_snapshots = received_snapshots.clone();
-    let begun = blocking(move || received_snapshots.begin()).await??;
-    let mut received_snapshot = begun.ok_or(PullError::TooMany)?;
+    // Create the empty snapshot that stores the data. Each step of disk I/O below moves it to a blocking thread and
+    // back.
+    let created = blocking(move || received_snapshots.begin()).await??;
+    let mut received_snapshot = created.ok_or(PullError::TooMany)?;
     loop {
         let chunk =
             timeout(STALL_TIMEOUT, chunks.message()).await.map_err(|_| PullError::Stalled)??;
@@ -170,6 +173,7 @@ where
                 if received_snapshot.len() != len {
                     return Err(malformed("some data is missing"));
                 }
+                // An I/O error comes from this member's disk. Any other error means that the data is damaged.
                 let checked =
                     blocking(move || received_snapshot.verify().map(|()| received_snapshot))
                         .await?;

@@ -104,8 +104,8 @@ impl Queue {
     /// limits the number of commands in flight in one term.
     pub(super) fn propose(&self, proposal: Proposal) -> Vec<Proposal> {
         self.update_and_wake(|waiting| {
-            let current = waiting.proposals.partition_point(|old| old.term < proposal.term);
-            let stale = waiting.proposals.drain(..current).collect();
+            let stale_count = waiting.proposals.partition_point(|old| old.term < proposal.term);
+            let stale = waiting.proposals.drain(..stale_count).collect();
             waiting.proposals.push_back(proposal);
             stale
         })

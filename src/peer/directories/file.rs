@@ -32,6 +32,7 @@ impl IdFile {
     /// Reads the file; `None` if it is missing. A file that cannot be used is logged, and counts as missing: the other
     /// members know its content. A damaged one is removed, so that it is logged only once.
     pub(super) fn read(&self) -> Option<Stored> {
+        // A missing file returns `None` here, without a warning.
         let read = files::if_there(fs::read(&self.path)).transpose()?;
         let stored = read.and_then(|bytes| {
             decode(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
@@ -74,7 +75,8 @@ fn encode(Stored { ids, usage }: &Stored) -> String {
     format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-/// Parses the file. Encoding the IDs again with each usage both finds the usage and verifies the checksum.
+/// Parses the file; `None` if it is damaged. Only the line of IDs is parsed. The IDs are then encoded again with each
+/// possible usage, and a result that equals `text` both gives the usage and verifies the checksum.
 fn decode(text: &str) -> Option<Stored> {
     let ids = DirectoryIds::parse(text.lines().next()?)?;
     let usages = [Usage::Unused, Usage::Alone, Usage::Used].into_iter();

@@ -33,7 +33,8 @@ pub(crate) enum Usage {
 
 impl Usage {
     /// The initial usage of a new directory. `may_be_mistake` is true if the directory may have been created only
-    /// because an earlier one was lost, which is not the case after a restore.
+    /// because an earlier one was lost, which is not the case after a restore. A cluster of one then starts as `Alone`,
+    /// so that a member of the original cluster can still stop it (see `is_second_cluster`).
     pub(crate) fn first(members: &[MemberRecord], may_be_mistake: bool) -> Usage {
         if members.len() == 1 && may_be_mistake { Usage::Alone } else { Usage::Unused }
     }
@@ -108,7 +109,7 @@ impl KnownDirectories {
 
     /// Adopts a state that the caller has written.
     pub(crate) fn set_stored(&mut self, new: Stored) {
-        // A change of the members may have marked the directory as used during the write. Do not undo that.
+        // `set_members` may have marked the directory as used during the write, so never go back to `Unused`.
         let usage = if new.usage == Usage::Unused { self.stored.usage } else { new.usage };
         self.stored = Stored { usage, ..new };
     }
@@ -137,9 +138,12 @@ impl KnownDirectories {
         members.iter().any(|member| member.id == self.own && !member.client_urls.is_empty())
     }
 
-    /// Whether a vote for `candidate` may be lost with the directory. With two voters, every leader needs
-    /// the candidate's own vote too, and the voters cannot change until this member acknowledges entries.
-    /// The second member of a cluster must vote before it gets data, and cannot be removed if that fails.
+    /// Whether this member may vote for `candidate` without marking its directory as used, so that the vote can be lost
+    /// with the directory. True if these two are the only voters.
+    ///
+    /// This is safe, because every leader needs the candidate's own vote too, and the voters cannot change until this
+    /// member acknowledges entries. It is needed, because the second member of a cluster must vote before it gets data.
+    /// If its join then fails, it cannot be removed, so it must be able to retry with an empty directory.
     pub(crate) fn may_forget_vote(&self, candidate: u64) -> bool {
         let voters = self.members.iter().filter(|member| !member.is_learner);
         voters.map(|voter| voter.id).collect::<BTreeSet<_>>() == [self.own, candidate].into()
@@ -169,7 +173,8 @@ impl KnownDirectories {
         Stored { ids, usage: Usage::Used }
     }
 
-    /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced. If
+    /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced. An
+    /// overlap shows the common origin, and a conflict shows which member was forced. If the result is true and
     /// `caller` is not in the member list, `--force-new-cluster` has removed it.
     pub(crate) fn is_split_by_force(&self, caller: u64, theirs: &DirectoryIds) -> bool {
         let conflicts = self.stored.ids.conflicts(theirs);
@@ -187,7 +192,8 @@ impl KnownDirectories {
         self.stored.ids.conflicts(theirs).contains(&member) && self.stored.ids.overlaps(theirs)
     }
 
-    /// Whether `new` changes what other members rely on, so that it must be on disk before it is used.
+    /// Whether `new` must be on disk before it takes effect. That is the case if it changes the directory's `Usage` or
+    /// replaces a known ID. IDs that are only added can be learned from the peers again.
     pub(super) fn must_be_durable(&self, new: &Stored) -> bool {
         self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()
     }
@@ -224,7 +230,8 @@ impl KnownDirectories {
         }
         // An earlier kvorum sends no IDs. Merging the known IDs with themselves then adds nothing.
         let mut new = self.receive(theirs.unwrap_or(ids))?;
-        // A joining member must not take the IDs of an earlier cluster that still runs at this address.
+        // A peer that does not list this joining member may belong to an earlier cluster that still runs at the same
+        // address. So undo the merge.
         if self.is_unused() && !contains_member(members, own) {
             new.ids = ids.clone();
         }
@@ -232,8 +239,8 @@ impl KnownDirectories {
         if has_promised || !self.is_unused() {
             new.usage = Usage::Used;
         }
-        // This directory has no ID. Choose a new one only after all members have responded, because any of them may be
-        // the last that knows the old ID.
+        // This directory has no ID if its file was lost, or if an earlier kvorum wrote it. Choose a new ID only after
+        // all members have responded, because any of them may be the last that knows the old one.
         if theirs.is_some() && new.ids.get(own).is_none() {
             self.responded.extend([own, peer]);
             if self.members.iter().chain(members).all(|member| self.responded.contains(&member.id))

@@ -103,7 +103,8 @@ impl Directories {
         let file = member_dir.map(|dir| IdFile::of(dir, fsync));
         let (stored, is_new) = read_or_create(file.as_ref(), member_id, age, random);
         if is_new && let Some(file) = &file {
-            // The first promise to a peer writes the file again, and reports an error.
+            // A failure can be ignored here. The file is written again before the first promise to a peer is sent, and
+            // a failure is reported then.
             let _ = file.write(&stored);
         }
         let known = Mutex::new(KnownDirectories::new(member_id, random, stored));
@@ -140,7 +141,7 @@ impl Directories {
         advertised_ids.write(metadata);
     }
 
-    /// Checks that another member knows the same directories.
+    /// Checks that another member's IDs do not conflict with the known ones. Merges and stores nothing.
     ///
     /// # Errors
     /// [`Refused::Mismatch`].
@@ -204,7 +205,8 @@ impl Directories {
             && let Err(error) = file.write(&new)
         {
             let refused = Refused::WriteFailed(format!("{}: {error}", file.path.display()));
-            // After a restart, the old file would make this member stop, or its peers refuse it.
+            // Such a change must not be lost: with the old file, this member would stop after a restart, or its peers
+            // would refuse it.
             if self.known().must_be_durable(&new) {
                 return Err(refused);
             }
@@ -219,6 +221,7 @@ impl Directories {
 /// Reads the stored state, or creates it in memory. The flag is true if the directory was just given the ID `random`.
 fn read_or_create(file: Option<&IdFile>, member_id: u64, age: Age, random: u64) -> (Stored, bool) {
     let found = match age {
+        // A file in a new directory is left from an earlier member, so its IDs must not be used.
         Age::New(_) => None,
         Age::Unwritten(_) | Age::Written => file.and_then(IdFile::read),
     };

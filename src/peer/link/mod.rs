@@ -244,9 +244,10 @@ impl LinkState {
             if urls.borrow_and_update().has_changed() || untried.is_empty() {
                 untried = self.routes(last_working.as_ref());
             }
+            // The link has no connection now. Calls may still try a listed URL, but the last contact is stale.
             self.route_calls_to_listed_url();
             self.status.lock().contact = None;
-            // Try the next route. Without any route, wait until the URLs change.
+            // Try the next route. A change of the URLs cancels the attempt, and ends the wait if there is no route.
             let attempt = async {
                 let Some(route) = untried.pop_front() else { return std::future::pending().await };
                 (self.open_on(&route).await, route)
@@ -260,8 +261,9 @@ impl LinkState {
             };
             // Use the connection until it fails.
             let (failure, route) = match opened {
-                Ok((mut connection, opened)) => {
-                    let ended = self.run_streams(&mut connection, opened).await;
+                Ok((mut connection, stream)) => {
+                    // This may switch `connection` to another route.
+                    let ended = self.run_streams(&mut connection, stream).await;
                     (ended.err().unwrap_or(LinkError::Ended), connection.route)
                 }
                 Err(failure) => (failure, route),
@@ -286,6 +288,7 @@ impl LinkState {
                 backoff = RECONNECT_BACKOFF;
                 last_working = Some(route);
                 untried.clear();
+                // Calls must not stay on an unlisted route during the backoff.
                 self.route_calls_to_listed_url();
             }
             sleep(if refused { REFUSED_BACKOFF } else { backoff }).await;
@@ -303,7 +306,8 @@ impl LinkState {
         dropped
     }
 
-    /// Reports commands that were never sent as refused.
+    /// Reports commands that were never sent as refused. The reason `NotLeader` tells the proposer that a command is in
+    /// no log, so that a retry is safe.
     fn refuse(&self, proposals: impl IntoIterator<Item = Proposal>) {
         for Proposal { sequence, .. } in proposals {
             (self.shared.events)(PeerEvent::Refused { sequence, reason: Reason::NotLeader });
@@ -349,8 +353,8 @@ impl LinkState {
                     }
                 }
             }
-            // The call does not carry the ID of an unused directory. So the stream must end before the first promise,
-            // and be reopened with the ID.
+            // The metadata of the stream lacks the ID of an unused directory, but the peer must learn that ID before
+            // it gets a promise. So `end_flag` ends the stream at the first promise, and `run_streams` reopens it.
             let is_unused = directories.known().is_unused();
             let end_flag =
                 if is_unused { Some(Arc::clone(directories.has_promised())) } else { None };
@@ -366,8 +370,8 @@ impl LinkState {
         timeout(limit, opened).await.map_err(|_| LinkError::Timeout(limit))?
     }
 
-    /// Runs message streams until the peer is no longer reachable. If this member ends a stream itself, it opens the
-    /// next one, and no message is lost in between.
+    /// Marks the peer as active, and runs message streams until one fails, or ends without a reason to reopen it. If
+    /// this member ends a stream to replace it, it opens the next one, and no message is lost in between.
     async fn run_streams(
         &self,
         connection: &mut Connection,
@@ -393,6 +397,7 @@ impl LinkState {
                 // The first promise has ended the stream. The new stream carries the ID of the directory.
                 opened = self.open(connection).await?;
             } else {
+                // The peer has ended the stream, or the link was dropped.
                 return Ok(());
             }
         }
@@ -407,8 +412,9 @@ impl LinkState {
         connection: &Connection,
     ) -> Result<Option<Connection>, LinkError> {
         let mut cluster_protocol = self.shared.protocol.subscribe();
-        // The protocol version may have changed while the stream was opened.
+        // The protocol version may have changed while the stream was opened, so force a first check below.
         cluster_protocol.mark_changed();
+        // This future stays pending while the route of `connection` is listed.
         let mut search = Box::pin(self.find_listed_url(connection));
         let mut listed = None;
         let mut probes = interval(PROBE_INTERVAL);

@@ -42,7 +42,8 @@ impl LinkState {
     ) -> bool {
         let mut refused =
             matches!(failure, LinkError::OtherCluster(..) | LinkError::Directories(_));
-        // The peer knows that this member has run with another data directory, so this member must stop.
+        // The peer knows that this member has run with another data directory, so this member must stop. The handler
+        // of the event reports that as a fatal error, so nothing is logged here.
         if let LinkError::Directories(Refused::Replaced(_)) = failure {
             (self.shared.events)(PeerEvent::Replaced);
             return true;

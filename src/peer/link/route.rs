@@ -63,13 +63,13 @@ impl Connection {
 
 impl LinkState {
     /// The routes for one round of attempts: the listed URLs, beginning with the one that worked last, and then an open
-    /// reverse connection. A reverse connection that arrives later waits for the next round, because its member may
-    /// just have begun to listen.
+    /// reverse connection. A reverse connection that arrives later waits for the next round. The peer may just have
+    /// begun to listen, so its URLs get another attempt first.
     pub(super) fn routes(&self, last_working: Option<&Route>) -> VecDeque<Route> {
         let mut routes: VecDeque<Route> =
             self.urls.borrow().iter().cloned().map(Route::Url).collect();
-        routes
-            .rotate_left(routes.iter().position(|route| Some(route) == last_working).unwrap_or(0));
+        let first = routes.iter().position(|route| Some(route) == last_working).unwrap_or(0);
+        routes.rotate_left(first);
         if self.status.lock().reverse.as_ref().is_some_and(Reverse::is_open) {
             routes.push_back(Route::Reverse);
         }
@@ -100,14 +100,15 @@ impl LinkState {
         let mut changes = self.urls.subscribe();
         let mut logged = Vec::new();
         loop {
+            // Wait until the route of `current` is not listed. The second branch only runs meanwhile, and never ends.
             tokio::select! {
                 biased;
                 // The sender lives as long as `self`.
                 _ = changes.wait_for(|urls| !current.route.is_among(urls)) => {}
                 never = self.monitor_call_channel(current) => match never {},
             }
-            // Send calls over `current` too. Their own channel could reconnect, and reach the next owner of the
-            // address.
+            // The peer may have left this address, so send calls over `current` too. Their own channel could
+            // reconnect, and reach another server that has taken over the address.
             self.status.lock().calls = Some(current.clone());
             let urls = changes.borrow().clone();
             for url in &urls {
@@ -176,7 +177,8 @@ impl LinkState {
         self.status.lock().calls = calls;
     }
 
-    /// While no messages reach the peer, directs calls to a URL in the member list.
+    /// Directs calls to a URL in the member list, without checking that the peer responds there. The link uses this
+    /// while it has no connection for messages.
     pub(super) fn route_calls_to_listed_url(&self) {
         let urls = self.urls.borrow().clone();
         // Keep the current channel if its URL is listed. Otherwise, use the first valid URL.

@@ -145,7 +145,7 @@ impl Incoming {
         let slot = blocking(move || incoming.slot(id)).await??;
         let received_snapshot =
             self.receive_into(&slot, begin.stored_bytes, &mut chunks, progress).await?;
-        // From here on, another transfer of the same snapshot starts from the beginning.
+        // The data has left the slot, so remove it. Another transfer of the same snapshot starts from the beginning.
         self.remove(&slot);
         let received = received_snapshot.len();
         let (done, installed) = oneshot::channel();
@@ -173,12 +173,13 @@ impl Incoming {
             *attempts += 1;
             attempt = *attempts;
         });
-        let mut attempts = slot.attempt.subscribe();
+        let mut attempt_watch = slot.attempt.subscribe();
         let superseded = || Status::aborted("another attempt at the same snapshot took over");
-        // The previous attempt ends now and releases the lock.
+        // Wait until the previous attempt sees the new number and releases the lock, unless a later one supersedes this
+        // attempt first.
         let mut partial = tokio::select! {
             partial = Arc::clone(&slot.received_snapshot).lock_owned() => partial,
-            _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(superseded()),
+            _ = attempt_watch.wait_for(|latest| *latest != attempt) => return Err(superseded()),
         };
         let incoming = self.clone();
         let own_slot = Arc::clone(slot);
@@ -188,6 +189,7 @@ impl Incoming {
             incoming.begin_or_resume(&own_slot, &mut partial, stored_bytes).map(|()| partial)
         })
         .await??;
+        // `begin_or_resume` has succeeded, so `partial` is `Some`, here and in the loop below.
         let received = partial.as_ref().ok_or_else(too_many)?.len();
         tracing::info!(received, "receiving a snapshot");
         // The first response tells the sender at which offset to resume.
@@ -195,7 +197,7 @@ impl Incoming {
         loop {
             let part = tokio::select! {
                 part = next_part(chunks) => part?,
-                _ = attempts.wait_for(|attempts| *attempts != attempt) => return Err(superseded()),
+                _ = attempt_watch.wait_for(|latest| *latest != attempt) => return Err(superseded()),
             };
             *slot.last_activity.lock() = Instant::now();
             match part {
@@ -280,7 +282,8 @@ impl Incoming {
             .inspect_err(|_| self.discard(slot, partial))
     }
 
-    /// Returns the slot of a snapshot, or creates one. Blocks on disk I/O.
+    /// Returns the slot of a snapshot, or creates one. If there are `RECEIVED_SNAPSHOTS_MAX` slots already, evicts the
+    /// oldest idle one, or fails if none is idle. Blocks on disk I/O.
     fn slot(&self, id: u64) -> Result<Arc<Slot>, Status> {
         let mut removed = None;
         let mut slots = self.inner.slots.lock();

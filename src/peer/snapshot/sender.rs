@@ -40,7 +40,8 @@ pub enum SendError {
 }
 
 impl SendError {
-    /// Whether the receiver has no room for the snapshot. The receiver then discards the partial data.
+    /// Whether the receiver has no room for the snapshot: it lacks disk space, or receives too many snapshots already.
+    /// The receiver then has no partial data of it.
     pub fn is_lack_of_room(&self) -> bool {
         matches!(self, SendError::Refused(status) if status.code() == Code::ResourceExhausted)
     }
@@ -121,7 +122,7 @@ async fn seek<I: SnapshotSource>(
     }
     while snapshot.offset() < offset {
         let Some(chunk) = snapshot.chunk().await? else { return Err(SendError::Mismatch) };
-        // If this chunk crosses `offset`, return the part after it.
+        // `snapshot.offset()` is now the end of this chunk. If that is past `offset`, return the last `beyond` bytes.
         if let Some(beyond @ 1..) = snapshot.offset().checked_sub(offset) {
             let beyond = usize::try_from(beyond).unwrap_or(usize::MAX);
             return Ok(Some(chunk.slice(chunk.len().saturating_sub(beyond)..)));
@@ -140,8 +141,8 @@ struct SnapshotCall {
 }
 
 impl SnapshotCall {
-    /// Queues a chunk as soon as there is room. If the receiver has ended the call, returns its
-    /// error.
+    /// Queues a chunk as soon as there is room, or fails after `STALL_TIMEOUT`. Reads the receiver's responses while it
+    /// waits, so that it returns the receiver's error at once if the call ends.
     async fn push(&mut self, part: Part) -> Result<(), SendError> {
         let SnapshotCall { chunks, progress } = self;
         let permit = timeout(STALL_TIMEOUT, async {
@@ -149,7 +150,7 @@ impl SnapshotCall {
                 tokio::select! {
                     biased;
                     permit = chunks.reserve() => return Ok(permit.ok()),
-                    // A keep-alive message, or the end of the call.
+                    // A keep-alive message is ignored. The end of the call is an error.
                     message = next_progress(progress), if progress.is_some() => message?,
                 };
             }
@@ -161,7 +162,7 @@ impl SnapshotCall {
                 permit.send(SnapshotChunk { part: Some(part) });
                 Ok(())
             }
-            // The receiver takes no more chunks. Wait for its error.
+            // The channel is closed, so the call has ended. Skip the remaining responses to get the receiver's error.
             Ok(Ok(None)) => loop {
                 next_progress(progress).await?;
             },
