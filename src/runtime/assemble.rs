@@ -133,12 +133,14 @@ pub(crate) fn assemble(
     read_for_followers(&mut start, log.as_ref(), settings.catch_up_entries)
         .map_err(|error| Fatal::new(error.to_string()))?;
     // Applied entries that are still in the log count towards the next snapshot, as they did before the restart.
+    // Each item is a log ID with a size in bytes. An unread span counts as one item, with the ID of its last entry.
     let unread = start.unread.iter().map(|span| (span.last, span.bytes));
     let read = start.entries.iter();
     let read = read.map(|entry| (LogId { index: entry.index, term: entry.term }, entry.data.len()));
     let applied_entries = unread.chain(read).filter(|(log_id, _)| log_id.index <= applied.index);
     let applied_bytes = applied_entries.clone().map(|(_, bytes)| bytes).sum();
-    // The log is truncated at earlier snapshots, which a restart forgets, so other entries take their place.
+    // The checkpoint thread truncates the log only at the entries in `snapshots`, normally those of earlier snapshots.
+    // That list is not stored, so a start fills it with other suitable entries.
     let large_log = large_log_id(applied_entries);
     let snapshots = truncation_points(&start, applied, settings.catch_up_entries, large_log);
     // The index of the last snapshot is not stored. Truncation keeps `catch_up_entries` before it, so the start of the
@@ -268,7 +270,8 @@ fn read_for_followers(
     catch_up_entries: u64,
 ) -> Result<(), LogError> {
     let Start { unread, entries, configuration, hard_state, applied, .. } = start;
-    let after = hard_state.commit.max(*applied).saturating_sub(catch_up_entries);
+    let committed = hard_state.commit.max(*applied);
+    let wanted_after = committed.saturating_sub(catch_up_entries);
     let bytes_max = raft::applied_bytes_max_with_disk(
         configuration.voters.len() + configuration.learners.len(),
     );
@@ -277,7 +280,7 @@ fn read_for_followers(
     // and fit into the memory limit.
     log::read_tail(log, unread, entries, |span: &Span| {
         bytes += span.weight();
-        span.last.index > after && bytes <= bytes_max
+        span.last.index > wanted_after && bytes <= bytes_max
     })
 }
 
@@ -293,12 +296,13 @@ fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
     })
 }
 
-/// The entries at which the next snapshots may truncate the log of a starting member: the entry
-/// `catch_up_entries` before the checkpoint, `large_log`, and the checkpoint itself. The log is
-/// truncated there only after the next snapshot is durable.
+/// Returns the entries at which later snapshots may truncate the log of a starting member, oldest first:
 ///
-/// `applied` is the checkpoint's last entry. `large_log` is the truncation point that limits the log's size in bytes,
-/// and is `None` for a small log.
+/// - the entry that is `catch_up_entries` before `applied`, if the log has it;
+/// - `large_log`, which limits the log's size in bytes, and is `None` for a small log;
+/// - `applied`, the checkpoint's last entry, unless the log already begins after it.
+///
+/// The log is truncated there only after the next snapshot is durable.
 fn truncation_points(
     start: &Start,
     applied: LogId,

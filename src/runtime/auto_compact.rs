@@ -68,19 +68,20 @@ impl Schedule {
         let target = match self.retention {
             Retention::Revisions(kept) => revision.saturating_sub(kept),
             Retention::Period(period) => {
-                // Keep the samples of one retention period. The oldest sample is the compaction target.
+                // A retention period has `steps` steps, so `steps + 1` samples span it. The oldest of them is the
+                // revision of one period ago, which is the compaction target.
                 let interval = self.interval();
-                let kept = (period.as_nanos() / interval.as_nanos().max(1)).max(1);
-                let kept = usize::try_from(kept).unwrap_or(usize::MAX);
+                let steps = (period.as_nanos() / interval.as_nanos().max(1)).max(1);
+                let steps = usize::try_from(steps).unwrap_or(usize::MAX);
                 self.samples.push_back(revision);
-                while self.samples.len() > kept.saturating_add(1) {
+                while self.samples.len() > steps.saturating_add(1) {
                     self.samples.pop_front();
                 }
                 // `compacted` is 0 until the first compaction, which waits for a whole retention period.
                 let pause =
                     if self.compacted == 0 { period } else { period.min(PERIODIC_INTERVAL_MAX) };
-                if now.saturating_sub(self.last_compacted_at) < pause || self.samples.len() <= kept
-                {
+                let is_too_early = now.saturating_sub(self.last_compacted_at) < pause;
+                if is_too_early || self.samples.len() <= steps {
                     return None;
                 }
                 *self.samples.front()?

@@ -92,7 +92,8 @@ impl FatalCell {
         }
     }
 
-    /// Like [`FatalCell::raise`], for a possible root cause of an earlier error. The cause replaces that error.
+    /// Like [`FatalCell::raise`], but `get` returns this error even if another one was reported earlier. This is for a
+    /// root cause that is found after its effects, such as the loss of the data directory.
     pub(crate) fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
         self.cause.get_or_init(|| Fatal::new(format!("{who}: {error}")));
         self.raise(who, error);

@@ -53,6 +53,7 @@ impl Gauges {
         metrics.debugging_mvcc_compact_revision.set(state.compact_revision);
         let in_use = state.size_in_use_bytes;
         metrics.mvcc_db_total_size_in_use_in_bytes.set(in_use as i64);
+        // The checkpoint lags behind the state, so the total is raised to at least the size in use.
         let total = in_use.max(*self.shared.published.checkpoint_bytes.borrow());
         metrics.mvcc_db_total_size_in_bytes.set(total as i64);
 

@@ -37,8 +37,10 @@ impl Follower {
         {
             self.missing.push_back((last, now));
         }
-        self.missing.drain(..self.missing.partition_point(|(index, _)| *index <= matched));
+        let reached = self.missing.partition_point(|(index, _)| *index <= matched);
+        self.missing.drain(..reached);
         let lag = self.missing.front().map_or(Duration::ZERO, |(_, since)| now - *since);
+        // The current lag becomes the peak if it is at least as long, or if the peak has expired.
         if self.peak.is_none_or(|(peak, at)| lag >= peak || now - at > PEAK_KEPT_FOR) {
             self.peak = Some((lag, now));
         }
@@ -75,8 +77,8 @@ pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
             let follower = followers.entry(member.id).or_default();
             let lag = follower.update_lag(member.matched, last, now);
             // A new leader has the match index 0 for a follower until its first acknowledgement, so the whole log would
-            // count as lag. `presumed` is the index before raft's next index until then, and the match index
-            // afterwards.
+            // count as lag. `presumed` equals the match index, except that such a follower is assumed to have the
+            // entries from before the election until it rejects them.
             let entries = last.saturating_sub(member.presumed);
             // The recent peak is reported instead of the current lag, so that a scrape does not miss a short pause.
             let seconds = follower.peak.map_or(0.0, |(peak, _)| peak.as_secs_f64());

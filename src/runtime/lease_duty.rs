@@ -73,6 +73,7 @@ impl LeaseDuty {
             }
             self.expire(role.term).await;
             let leases = &self.shared.leases;
+            // The last condition commits a batch of lease checkpoints. The interval restarts only if any were due.
             if leases.now() >= next_checkpoint
                 && self.proposer.policies.checkpoint_lease_ttls
                 && leases.commit_due_checkpoints(role.term, &self.proposer).await
@@ -90,8 +91,7 @@ impl LeaseDuty {
                 return;
             }
             let count = ids.len();
-            // After an error nothing has happened to these leases, and the next check reports them
-            // again.
+            // After an error, the next check reports the leases again, unless the command was applied after all.
             if let Err(error) = self.revoke(term, ids).await {
                 tracing::warn!(
                     %error,
@@ -101,6 +101,7 @@ impl LeaseDuty {
                 );
                 return;
             }
+            // Only a full batch can have left expired leases behind.
             if count < EXPIRED_PER_ENTRY {
                 return;
             }

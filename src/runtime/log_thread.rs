@@ -76,6 +76,8 @@ impl LogThread {
         let mut installed = None;
         let mut reads = Vec::new();
         let mut traced = Vec::new();
+        // Appends are written in this loop. Reads and the truncation are only noted, and run after the appends are
+        // synced and reported, so that they do not delay a commit.
         let waiting = std::iter::once(first).chain(self.tasks.try_iter());
         for task in waiting.take(APPENDS_PER_SYNC) {
             match task {
@@ -114,16 +116,17 @@ impl LogThread {
         if persisted.is_some() {
             writer.sync()?;
         }
+        // `handle` below may run a turn of raft on this thread, and that turn may need the writer.
         drop(writer);
-        // The disk spans of sampled commands end here.
+        // Dropping the trace spans of sampled commands ends them, so they cover the write and the sync.
         drop(traced);
         if let Some(number) = persisted {
             // This fails only if the raft thread has stopped. Then nobody waits for it.
             let _ = self.raft.handle(vec![RaftInput::Persisted(number)]);
         }
         if let Some((start, done)) = installed {
-            // The state was replaced earlier, but raft accepts an entry as applied only after it is
-            // persisted.
+            // The snapshot has already replaced the state. This thread reports it as applied, because raft accepts
+            // that report only after the `Persisted` above.
             let _ = self.raft.send(RaftInput::Applied(start.index));
             self.set_first_index_metric(start);
             tracing::info!(
@@ -167,6 +170,7 @@ impl LogThread {
         let mut writer = self.writer.lock();
         // Followers may need the entries after `kept_after`. `kept` is `Some` only if that limits this truncation.
         let kept = writer.kept_after.filter(|kept| kept.index < wanted.index);
+        // A later `KeepAfter` task completes a postponed truncation.
         writer.postponed = if kept.is_some() { Some(wanted) } else { None };
         // The gauge also serves as this thread's record of where the log begins.
         let first_index = self.metrics.kvorum_raft_log_first_index.get();

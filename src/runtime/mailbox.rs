@@ -133,6 +133,7 @@ impl<T> Mailbox<T> {
         // `without_hook` keeps a violated invariant from also running the panic hook on this thread.
         let turn = || crate::invariant::without_hook(|| worker.quick_turn(inputs));
         *flow = match panic::catch_unwind(AssertUnwindSafe(turn)) {
+            // The worker has declined the inputs, because they could take long.
             Ok(Err(inputs)) => return Some(inputs),
             Ok(Ok(flow)) => Ok(flow),
             Err(panic) => Err(panic),
@@ -158,7 +159,7 @@ impl<T> Mailbox<T> {
     /// Takes the worker back, unless a quick turn has stopped it. Resumes the panic of a quick turn.
     pub(crate) fn wake_up(&self) -> Option<Box<dyn Worker<T>>> {
         let ParkedWorker { worker, flow, .. } = self.0.asleep.lock().take()?;
-        // The next turn does what is due.
+        // The thread is about to run a turn, which satisfies any pending request to wake up.
         self.0.queue.lock().must_wake = false;
         match flow {
             Ok(Flow::Continue) => Some(worker),

@@ -42,6 +42,7 @@ pub(crate) fn members_to_connect(
     }
     let mut members = outline.members.records();
     let others = newer.iter().flat_map(|newer| &newer.members);
+    // The peer's record of a member replaces the local one, except for the record of this member.
     for other in others.filter(|other| other.id != shared.identity.member_id) {
         members.retain(|member| member.id != other.id);
         members.push(other.clone());
@@ -91,6 +92,7 @@ impl MembershipWatch {
     async fn poll_peers(&self) -> Option<MembersResponse> {
         tokio::time::sleep(POLL_INTERVAL).await;
         let role = *self.shared.published.role.borrow();
+        // `active_since` is `Some` only while this member is connected to that peer.
         if role.is_leader || self.peers.active_since(role.leader).is_some() {
             return None;
         }
@@ -100,7 +102,8 @@ impl MembershipWatch {
         responses.into_iter().max_by_key(|response| response.applied_index)
     }
 
-    /// Connects to the members of [`members_to_connect`].
+    /// Connects to the members of [`members_to_connect`]. Also passes the cluster's protocol version to `peers`, which
+    /// rejects members that do not support it.
     pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
         self.peers.set_protocol(self.shared.state.outline().protocol);
         self.peers.update(&members_to_connect(&self.shared, newer));

@@ -77,11 +77,12 @@ impl Outbox for PeerOutbox {
     /// sent by a task of its own, which reports the result to raft later.
     fn send(&mut self, message: Outgoing) -> bool {
         let Outgoing { to, bytes, kind, promise } = message;
-        // Peers must learn this member's directory ID before they rely on its vote or its log. Otherwise they could
-        // not detect that the directory was lost. `promise` is set on such messages, and `Peers::promise` has the ID
-        // sent ahead of them.
+        // A *promise* is a message that the receiver relies on, such as a vote or an acknowledgement. A member that
+        // loses its data directory forgets its promises, and peers detect that by the directory's ID. So
+        // `Peers::promise` makes sure that each peer gets this ID before the first promise.
         match promise {
-            // If this member and `to` are the only voters, a forgotten vote cannot elect a second leader.
+            // A vote needs no ID if this member and `to` are the only voters: forgetting it cannot elect a second
+            // leader, because every leader also needs the vote of `to`.
             Some(Promise::Vote) if self.shared.peers.directories().known().may_forget_vote(to) => {}
             Some(_) => self.shared.peers.promise(),
             None => {}
@@ -116,6 +117,7 @@ impl Outbox for PeerOutbox {
         if !sources.making.insert(to) {
             return;
         }
+        // If a source is left for this member, it ends before `first_index` and is of no use.
         sources.made.remove(&to);
         drop(sources);
         let shared = Arc::clone(&self.shared);
@@ -137,6 +139,7 @@ impl OutboxState {
     async fn create_source(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
         let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
+        // The outer error is a failure of the task, and the inner error comes from creating the source.
         let made = made.map_err(|error| error.to_string());
         let source = match made.and_then(|made| made.map_err(|error| error.to_string())) {
             Ok(source) => source,

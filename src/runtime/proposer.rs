@@ -181,6 +181,7 @@ impl Proposer {
         loop {
             let queue_span = trace.map(|trace| trace.stage("queue"));
             let role = match self.admit(origin, deadline).await {
+                // An earlier attempt was sent, so the caller gets the usual timeout of a proposal.
                 Err(Error::Timeout) if first_term.is_some() => return Err(Error::Timeout),
                 // Without a leader, etcd's raft accepts no proposal, and etcd reports that its own
                 // deadline has passed.
@@ -205,6 +206,7 @@ impl Proposer {
             };
             let parent = forward_span.as_deref().or(trace);
             let size = data.len();
+            // The waiter is registered before the command is sent, so that the answer cannot arrive first.
             let answer =
                 self.waiters.register(&header, size, role.term, deadline, parent.cloned())?;
             if let Some(trace) = trace {
@@ -250,6 +252,7 @@ impl Proposer {
                         return Err(self.wait_for_timeout(deadline, first_term).await);
                     }
                 }
+                // An entry of a later term was applied first, so this attempt can never be applied.
                 Answer::Overtaken => {
                     if !self.retries_after_leader_change(origin) {
                         return Err(self.wait_for_timeout(deadline, first_term).await);
@@ -348,9 +351,9 @@ impl Proposer {
             if waited != Err(Error::Timeout) || until == deadline {
                 return waited;
             }
-            // `written_for` is how long the apply thread has held the state's write lock; `None` if it does not hold
-            // it.
-            if index.saturating_sub(*applied.borrow()) <= HEALTHY_BACKLOG_MAX
+            let backlog = index.saturating_sub(*applied.borrow());
+            // `written_for` is the duration of the write that holds the state's lock now, if there is one.
+            if backlog <= HEALTHY_BACKLOG_MAX
                 && state.written_for().is_some_and(|time| (LONG_WRITE..STUCK_WRITE).contains(&time))
             {
                 return Ok(());
@@ -404,10 +407,12 @@ impl Proposer {
         index.map_err(|_| Error::Stopped)
     }
 
-    /// Confirms that this member was the leader of `term` recently. A leader that was suspended may not know that a
-    /// new one was elected, so its responses can be stale. An earlier confirmation is reused for half an election
-    /// timeout. That is safe, because a new leader extends by a whole election timeout each lease whose renewal
-    /// needs no commit.
+    /// Confirms that this member was the leader of `term` recently, before a lease renewal is answered. A leader that
+    /// was suspended may not know that a new one was elected, so its responses can be stale.
+    ///
+    /// An earlier confirmation is reused for half an election timeout, so a deposed leader may still renew leases
+    /// without a commit for that time. That is safe, because the new leader adds a whole election timeout to the
+    /// deadline of each such lease.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
@@ -418,9 +423,9 @@ impl Proposer {
         if self.published.leading_term() != Some(term) {
             return Err(Error::NotLeader);
         }
-        // The index need not be applied, which can take long.
+        // Only the quorum's response matters. A read barrier would also wait for the apply, which can take long.
         self.read_index(Instant::now() + self.request_timeout()).await?;
-        // Another leader may have answered.
+        // ReadIndex also succeeds through a new leader, so the role is checked again.
         if self.published.leading_term() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
     }
 
@@ -529,20 +534,23 @@ pub(crate) fn change_of(request: &Request) -> Option<Change> {
 /// `identity_bytes` is the result of [`identity_lens`].
 fn etcd_command_len(len: usize, header: &CommandHeader, identity_bytes: (usize, usize)) -> usize {
     let (identity_len, etcd_identity_len) = identity_bytes;
+    // The encodings differ only in the header and the identity, so their lengths are replaced by etcd's.
     len - header.encoded_len() - identity_len + etcd_header_len(header.member) + etcd_identity_len
 }
 
-/// The length of the header in etcd's encoding of a command: one number, with the member's ID in
-/// its upper bits and the time in its lower bits. The rest of a command has the same encoding, so
-/// the size limit is the same as etcd's to the byte.
+/// The length of the header in etcd's encoding of a command: a tag byte and the request ID. The rest of a command has
+/// the same encoding, so the size limit is the same as etcd's to the byte.
 fn etcd_header_len(member: u64) -> usize {
+    // etcd's request ID has the low 16 bits of the member ID above 48 bits that begin with the time. Only the length of
+    // the varint matters, so bit 47 stands in for the time.
     1 + prost::encoding::encoded_len_varint(member << 48 | 1 << 47)
 }
 
-/// The lengths of an identity in a command, and in the header of etcd's encoding.
+/// Returns the encoded length of an identity in kvorum's command, and in etcd's. kvorum nests it as a message, with a
+/// tag and a length prefix. etcd puts the same fields directly into its header.
 fn identity_lens(identity: &Identity) -> (usize, usize) {
     let fields = identity.encoded_len();
-    // The tag of the field 101 has two bytes.
+    // `Command::identity` has the field number 101, whose tag takes two bytes.
     (2 + prost::length_delimiter_len(fields) + fields, fields)
 }
 

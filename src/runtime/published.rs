@@ -99,6 +99,7 @@ impl Published {
 
     /// Whether this member leads, or has ever applied an entry or a snapshot of a leader.
     pub(crate) fn has_data(&self) -> bool {
+        // A new cluster starts in the bootstrap term without a leader, so every leader's entry has a later term.
         self.applied_term() > crate::log::BOOTSTRAP.term || self.role.borrow().is_leader
     }
 
@@ -136,7 +137,8 @@ impl Published {
         self.logged.store(index, Ordering::Release);
     }
 
-    /// The member of the last removal in the log, which need not be committed yet; 0 if there is none.
+    /// The ID of the member that the log's last removal entry removes, or 0 if there is no such entry. The entry need
+    /// not be committed yet.
     pub(crate) fn last_removed(&self) -> u64 {
         self.last_removed.load(Ordering::Relaxed)
     }
@@ -171,10 +173,12 @@ impl Published {
         self.checkpoint_stored_bytes.store(stored_bytes, Ordering::Relaxed);
     }
 
-    /// Whether this member is the leader and the only member, and has applied an entry of its term
-    /// and everything that removed members may have received. Then no other member can have
-    /// acknowledged a write, all writes acknowledged in earlier runs are applied, and this member
-    /// applies its own writes before it acknowledges them.
+    /// Whether this member has applied every acknowledged write, so that a linearizable read needs no ReadIndex. This
+    /// requires that the member:
+    ///
+    /// - is the leader and the only member, and so applies each new write before it is acknowledged;
+    /// - has applied an entry of its term, and with it all writes that were acknowledged in earlier runs;
+    /// - has applied everything that removed members may have received, and could have acknowledged.
     pub(crate) fn is_lone_leader(&self) -> bool {
         self.lone_leader.load(Ordering::Acquire)
     }
@@ -219,7 +223,7 @@ impl Published {
         self.auth_enabled.load(Ordering::Relaxed)
     }
 
-    /// Called with the state's lock held, and by the server when it starts.
+    /// Publishes whether authentication is enabled. Called with the state's lock held, and by the server at its start.
     pub(super) fn set_auth_enabled(&self, is_enabled: bool) {
         self.auth_enabled.store(is_enabled, Ordering::Relaxed);
     }

@@ -17,6 +17,7 @@ pub(super) struct Replacements(VecDeque<String>);
 impl Replacements {
     /// Records a membership change. Returns the names of the members that have just replaced a removed member.
     pub(super) fn note(&mut self, before: &[MemberRecord], now: &[MemberRecord]) -> Vec<String> {
+        // The names of the members that this change has removed are remembered.
         for old in before {
             if !old.name.is_empty() && now.iter().all(|member| member.id != old.id) {
                 self.0.push_back(old.name.clone());
@@ -24,7 +25,8 @@ impl Replacements {
         }
         let mut replaced = Vec::new();
         for member in now {
-            // A new member has no name until it has started.
+            // A new member has no name until it has started. It counts as a replacement when it first appears with the
+            // name of a removed member.
             let had_name = before.iter().any(|old| old.id == member.id && !old.name.is_empty());
             if !had_name && let Some(position) = self.0.iter().position(|name| *name == member.name)
             {

@@ -222,14 +222,15 @@ impl Shortage {
         }
     }
 
-    /// Whether the log should keep as few entries as possible.
+    /// Whether the last check found less room than the reserve. The log should then keep as few entries as possible.
     pub(super) fn is_tight(&self) -> bool {
         self.log_bytes_max.load(Ordering::Relaxed) != usize::MAX
     }
 
-    /// The maximum size of the log that is retained for lagging followers. The retained entries leave as much space
-    /// for new writes as they take, and are dropped before the disk [is tight](Shortage::is_tight).
+    /// The maximum size of the log that is retained for lagging followers, if the state has `data_bytes` of data.
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
+        // The retained entries are already missing from the free space, so this limit leaves as much room for new
+        // writes as they take. Subtracting the largest reserve drops them before the disk is tight (`is_tight`).
         let room_bytes = match &*self.sample.lock() {
             Some(sample) => sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX),
             None => u64::MAX,
@@ -238,7 +239,7 @@ impl Shortage {
         room_bytes.min(2 * data_bytes + KEPT_LOG_EXTRA_BYTES)
     }
 
-    /// Whether the log should be truncated after this many bytes of records.
+    /// Whether low disk space requires a log truncation, after `bytes` of records were written since the last snapshot.
     pub(super) fn is_log_too_long(&self, bytes: usize) -> bool {
         bytes > self.log_bytes_max.load(Ordering::Relaxed)
     }
@@ -274,7 +275,7 @@ impl Shortage {
         self.unwritten_bytes() > UNWRITTEN_BYTES_THROTTLED
     }
 
-    /// Whether changes that are due for the checkpoint have to wait: [`UNWRITTEN_BYTES_LATE`].
+    /// Whether the next delta is overdue, so that a checkpoint rewrite must not pause: [`UNWRITTEN_BYTES_LATE`].
     pub(super) fn is_next_delta_late(&self) -> bool {
         self.unwritten_bytes() > UNWRITTEN_BYTES_LATE
     }
@@ -317,19 +318,19 @@ pub(crate) fn reserve_bytes(disk_bytes: u64, data_bytes: u64) -> u64 {
         .clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
 
-/// The reserve on a directory's disk. The maximum reserve if the disk does not report its size;
-/// then it is not compared with anything.
+/// The reserve on a directory's disk. Returns the maximum reserve if there is no directory, or its disk does not report
+/// its size. That value has no effect, because the free space is unknown too.
 pub(crate) fn reserve_bytes_at(directory: Option<&Path>, data_bytes: u64) -> u64 {
     let space = directory.and_then(DiskSpace::of);
     space.map_or(RESERVE_BYTES_MAX, |space| reserve_bytes(space.total_bytes, data_bytes))
 }
 
-/// `STORE_SPARE_BYTES`, but at most half of the reserve.
+/// The free space that a checkpoint write needs beyond its records: `STORE_SPARE_BYTES`, but at most half the reserve.
 pub(super) fn store_spare_bytes(reserve_bytes: u64) -> u64 {
     STORE_SPARE_BYTES.min(reserve_bytes / 2)
 }
 
-/// `LOG_SPARE_BYTES`, but at most half of the reserve.
+/// The free space that a new checkpoint must leave for the log: `LOG_SPARE_BYTES`, but at most half the reserve.
 pub(super) fn log_spare_bytes(reserve_bytes: u64) -> u64 {
     LOG_SPARE_BYTES.min(reserve_bytes / 2)
 }
@@ -358,17 +359,19 @@ pub(crate) fn rewrite_floor_bytes(directory: Option<&Path>) -> u64 {
     floor_bytes().min((disk_bytes / REWRITE_PART_OF_DISK).max(RESERVE_BYTES_MIN))
 }
 
-/// Whether to rewrite a checkpoint that takes `on_disk_bytes` and needs `kept_bytes` of records.
-/// `overhead_bytes` is the size of its other data after the last rewrite, which a new one would
-/// need again. `floor_bytes` is [`rewrite_floor_bytes`].
+/// Whether a rewrite would free enough space: the checkpoint's size, `on_disk_bytes`, exceeds both `floor_bytes`
+/// ([`rewrite_floor_bytes`]) and `REWRITE_PERCENT` percent of the size that a rewrite would leave.
+///
+/// A rewrite would leave `kept_bytes`, here the records that compaction has not removed, and `overhead_bytes`, the size
+/// of the checkpoint's other data after the last rewrite.
 pub(crate) fn is_rewrite_due(
     on_disk_bytes: u64,
     kept_bytes: u64,
     overhead_bytes: u64,
     floor_bytes: u64,
 ) -> bool {
-    let least_bytes = kept_bytes.saturating_add(overhead_bytes);
-    on_disk_bytes > floor_bytes.max((least_bytes / 100).saturating_mul(REWRITE_PERCENT))
+    let left_bytes = kept_bytes.saturating_add(overhead_bytes);
+    on_disk_bytes > floor_bytes.max((left_bytes / 100).saturating_mul(REWRITE_PERCENT))
 }
 
 #[cfg(not(test))]
@@ -388,7 +391,7 @@ fn floor_bytes() -> u64 {
     FLOOR_BYTES.get()
 }
 
-/// The size of a rewritten checkpoint with this many bytes of records.
+/// Estimates the size of a rewritten checkpoint as the size of its records plus an eighth.
 pub(crate) fn rewritten_bytes(records_bytes: u64) -> u64 {
     records_bytes.saturating_add(records_bytes / 8)
 }
@@ -415,16 +418,16 @@ impl Shortage {
         let reserve_bytes = reserve_bytes(space.total_bytes, data_bytes);
         let kept_bytes = reserve_bytes.saturating_add(owed_bytes);
         let room_bytes = free_bytes.saturating_sub(kept_bytes);
-        // Space needed for accepted writes does not count as a shortage: the checkpoint takes it
-        // within a moment, the log is truncated afterwards, and writers wait for that. Ending a
-        // shortage takes more free space than starting one, so that the state does not change with
-        // every write.
+        // A shortage starts when only the reserve is free. Owed space does not start one: the checkpoint takes it
+        // within a moment, the log is truncated afterwards, and writers wait for that.
+        // A shortage ends only when the room exceeds a quarter of `kept_bytes`. This hysteresis keeps the state from
+        // changing with every write.
         let is_low =
             if was_low { room_bytes <= kept_bytes / 4 } else { free_bytes <= reserve_bytes };
         *self.sample.lock() =
             Some(DiskSample { directory: directory.clone(), free_bytes, kept_bytes });
-        // Writes in flight make others wait, but do not count as a shortage, because they may
-        // still be refused.
+        // `admit` hands out `left_bytes` until the next check. Writes in flight reduce this budget, so that others
+        // wait. They do not start a shortage, because they may still be refused.
         let left_bytes = if is_low { 0 } else { room_bytes.saturating_sub(in_flight_bytes) };
         self.room_bytes.store(left_bytes, Ordering::Relaxed);
         // When little room is left, the log is truncated after this many bytes. `usize::MAX` means no limit.

@@ -55,6 +55,7 @@ impl History for StateHistory {
         })
     }
 
+    /// Copies each version to its offset in `buffer`. After a read error, calls `on_read_error` and returns `false`.
     fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
         read_into(buffer, parts, None).map_err(&self.on_read_error).is_ok()
     }
