@@ -70,7 +70,8 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Lists the files of `dir` by type; none if it does not exist.
+    /// Sorts the files of `dir` by their names into segments, spares and temporary files, and notes whether there are
+    /// foreign ones. The listing is empty if `dir` does not exist.
     pub(super) fn of(dir: &Path) -> Result<Listing, LogError> {
         let mut listing = Listing::default();
         for path in files::entries(dir).map_err(|e| LogError::io("list", dir, e))? {

@@ -121,7 +121,8 @@ impl Log {
             .next_multiple_of(PAGE_BYTES);
         let mut listing = Listing::of(dir.path())?;
         check_unique(&listing.segments)?;
-        // Segments before a gap in the sequence numbers are left over from an interrupted truncation.
+        // The log consists of the last run of consecutive sequence numbers. Segments before a gap are left over from an
+        // interrupted truncation.
         let run = listing.segments.split_off(last_run_start(&listing.segments));
         let mut retired: Vec<PathBuf> =
             listing.segments.into_iter().map(|(_, _, path)| path).collect();
@@ -132,6 +133,8 @@ impl Log {
         }
         // The guard file keeps an etcd that is started here by mistake from deleting the directory.
         guard::write(dir.path());
+        // An earlier process may have renamed files without syncing the directory. The names must be durable before
+        // the log is used or a spare is overwritten.
         dir.sync()?;
         if let Some(repaired) = &repaired {
             tracing::warn!("{repaired}");
@@ -151,6 +154,7 @@ impl Log {
                 last_index: s.last_index,
             })
             .collect();
+        // An earlier process may have stopped before it recycled the segments that end at or before the log's start.
         retired.extend(drain_up_to(&mut sealed, bounds.start.index));
         let spares = Spares::start(dir.clone(), segment_bytes, listing.spares, retired)?;
         let log = Log {
@@ -282,7 +286,8 @@ impl Log {
         }
         let began = Instant::now();
         let bytes = self.batch.len() as u64;
-        // An empty segment that is too small grows, because a new one would be too small as well.
+        // A batch that does not fit goes into a new segment. If the current segment is still empty, its file grows
+        // instead, because a new one would be too small as well.
         let overflows = self.current.end + bytes > self.current.capacity;
         let has_records = self.current.end > SEGMENT_HEADER_BYTES;
         if overflows && has_records {
@@ -328,9 +333,11 @@ impl Log {
         Ok(SyncStats { bytes, write_duration, fsync_duration })
     }
 
-    /// Starts a new segment. The current one must be synced, except for the record of `attest`.
+    /// Seals the current segment and starts a new one. The current one must be synced, except for the empty record of
+    /// `attest`.
     fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.spares.take();
+        // Without a spare, `create_segment` makes only a small file, so the next spare is needed soon.
         if spare.is_none() {
             self.request_spare();
         }
@@ -529,6 +536,7 @@ fn create_segment(
     spare: Option<PathBuf>,
     segment_bytes: u64,
 ) -> Result<FoundSegment, LogError> {
+    // `written_bytes` is the size of the write below: the header page, and the zeros after it.
     let (temporary, file, file_bytes, written_bytes) = match spare {
         Some(path) => {
             let file = OpenOptions::new()
@@ -537,12 +545,13 @@ fn create_segment(
                 .open(&path)
                 .map_err(|e| LogError::io("open", &path, e))?;
             let metadata = file.metadata().map_err(|e| LogError::io("stat", &path, e))?;
-            // Also overwrite the first record header with zeros, which mark the end of the log.
+            // A spare already has its size. Only its first record header needs zeros, which mark the end of the log.
             (path, file, metadata.len(), SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES)
         }
         None => {
             let path = dir.temporary(&format!("segment-{sequence:016x}"));
             let file = dir.create(&path)?;
+            // A new file is filled with zeros completely. It is kept small, because the writer waits for that.
             let file_bytes = segment_bytes.min(INLINE_SEGMENT_BYTES);
             (path, file, file_bytes, file_bytes)
         }

@@ -60,6 +60,7 @@ pub(super) fn segment_name(sequence: u64, first_index: u64) -> String {
 /// The sequence number and the first index in the file name of a segment, with the current or the old
 /// extension. `None` for other names.
 pub(crate) fn segment_numbers(file_name: &str) -> Option<(u64, u64)> {
+    // The pattern matches only a name with one of the two extensions.
     let (stem, EXTENSION | OLD_EXTENSION) = file_name.split_once('.')? else { return None };
     let (sequence, first_index) = stem.split_once('-')?;
     Some((file_number(sequence)?, hex(first_index)?))
@@ -267,8 +268,8 @@ impl RecordHeader {
 
 const HAS_HEADER: &str = "a record begins with its header";
 
-/// The marker written after the last record of a segment, at `position`, once the next segment is on
-/// disk. It includes the zeros that mark the end.
+/// Encodes the continuation marker: a record header without payload, followed by the zeros that mark the end. It is
+/// written at `position`, after the last record of a segment, once the next segment is on disk.
 pub(super) fn continuation(position: RecordPosition) -> [u8; 2 * RECORD_HEADER] {
     let mut bytes = [0; 2 * RECORD_HEADER];
     let header = bytes.first_chunk_mut::<RECORD_HEADER>().must(HAS_HEADER);

@@ -28,11 +28,12 @@ pub struct OpenSegment {
 }
 
 impl OpenSegment {
-    /// Durably writes a copy of the file under its name, after another program has removed it. The log
-    /// must not be written any more. Blocks.
+    /// Restores a segment that another program has removed: durably copies the content of the open file to `path`. The
+    /// log must not be written any more. Blocks.
     pub fn put_back(&self) -> io::Result<()> {
         let temporary = self.path.with_file_name(temporary_name("segment-copy"));
         let mut source = self.file.as_ref();
+        // The copy gets the segment's name only when it is complete and synced, so a crash leaves no partial segment.
         let copied = files::create(&temporary).and_then(|mut copy| {
             source.rewind()?;
             io::copy(&mut source, &mut copy)?;

@@ -94,8 +94,9 @@ pub(super) struct FoundSegment {
     pub(super) last_index: u64,
 }
 
-/// Reads `segments`, which have consecutive sequence numbers, oldest first. The log once contained
-/// a synced entry with index `reaches`.
+/// Checks and replays all records of `segments`, and returns the log's state and the locations of its entries.
+/// `segments` has the sequence number, first index and path of each file, oldest first and without gaps. The log once
+/// contained a synced entry with index `reaches`.
 ///
 /// Changes nothing on disk except a torn tail. On return, all data read is synced. The caller must
 /// sync the directory.
@@ -127,6 +128,7 @@ pub(super) fn read(
         let mut known_synced = SEGMENT_HEADER_BYTES;
         let mut offset = SEGMENT_HEADER_BYTES;
         let sealed_end = ends.next();
+        // The loop replays the segment's records. Afterwards, `offset` is the end of the valid ones.
         loop {
             if sealed_end.is_some_and(|end| offset >= end) {
                 break;
@@ -160,6 +162,7 @@ pub(super) fn read(
             // A sealed segment may lack only the empty record of `attest`, which is not synced.
             Some(end) if offset == end || offset + RECORD_HEADER_BYTES == end => {}
             Some(_) => return Err(reader.damaged(offset, "invalid record")),
+            // The last segment has no recorded end, so it is checked for a lost end and for a torn write.
             None => {
                 reader.check_not_truncated(offset, bounds.last_index(), reaches)?;
                 let may_repair = reaches != REACHES_UNKNOWN;
@@ -271,6 +274,7 @@ impl Reader {
     fn bytes(&mut self, offset: u64, wanted: usize) -> Result<&[u8], LogError> {
         let left = usize::try_from(self.file_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = wanted.min(left);
+        // The number of bytes from `offset` on that the window already has; 0 if `offset` is outside it.
         let buffered = offset
             .checked_sub(self.window_offset)
             .and_then(|skip| self.window.len().checked_sub(usize::try_from(skip).ok()?))
@@ -278,7 +282,7 @@ impl Reader {
         if buffered < wanted {
             let len = wanted.max(READ_BYTES).min(left);
             if len > self.window.len() {
-                // `resize` would write each byte alone in a build without optimization.
+                // A new vector is used because `resize` writes one byte at a time in a build without optimization.
                 self.window = vec![0; len];
             }
             self.window.truncate(len);
@@ -304,7 +308,7 @@ impl Reader {
         let length = header.payload_bytes as usize;
         let at = offset + RECORD_HEADER_BYTES;
         if length > READ_BYTES && at + length as u64 <= self.file_bytes {
-            // Through the window, a large record would be in memory twice.
+            // A large payload is read directly. Copied out of the window, it would be in memory twice.
             let mut payload = vec![0; length];
             let read = self.file.read_exact_at(&mut payload, at);
             read.map_err(|e| LogError::io("read", &self.path, e))?;
@@ -343,13 +347,15 @@ impl Reader {
         Ok(())
     }
 
-    /// Scans the file from `end`, where the valid records end, for the remains of a torn write. Fails if a later
-    /// record header proves that the data at `end` was synced, and is therefore damaged.
+    /// Scans the file from `end`, where the valid records end, for the remains of a torn write: bytes other than
+    /// the end marker of zeros at `end`, or a valid record header anywhere later. Fails if such a header proves that
+    /// the data at `end` was synced, and is therefore damaged.
     fn has_torn_write(&mut self, end: u64) -> Result<bool, LogError> {
         let ends_with_zeros =
             self.bytes(end, RECORD_HEADER)?.iter().take(RECORD_HEADER).all(|&byte| byte == 0);
         let mut has_torn_data = !ends_with_zeros;
         let mut offset = end;
+        // The record boundaries after `end` are unknown, so each aligned offset is tried, one read window per pass.
         while offset + RECORD_HEADER_BYTES <= self.file_bytes {
             // Only the salt and the sequence number matter here. Each candidate header below gets its own offset.
             let position = self.position(0);
@@ -359,6 +365,7 @@ impl Reader {
             let mut max_synced = 0;
             for block in (0..starts).step_by(SCAN_BLOCK_BYTES) {
                 let stop = block + SCAN_BLOCK_BYTES;
+                // No header starts in a block of zeros, because a header begins with the record's magic number.
                 if window.get(block..stop) == Some(&[0; SCAN_BLOCK_BYTES]) {
                     continue;
                 }
@@ -376,6 +383,7 @@ impl Reader {
                     self.damaged(end, "invalid record, but later ones prove that it was synced")
                 );
             }
+            // The next window begins at the first aligned offset that was not tried.
             offset += starts.next_multiple_of(RECORD_ALIGN_BYTES) as u64;
         }
         Ok(has_torn_data)

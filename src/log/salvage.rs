@@ -42,7 +42,7 @@ pub(crate) struct Salvaged {
     commit: u64,
 }
 
-/// Reads the entries from index `from` on. `None` if the directory has no log.
+/// Collects the intact entries from index `from` on, out of all segments. `None` if the directory has no log.
 ///
 /// # Errors
 /// A file cannot be opened, or has a later format.
@@ -52,9 +52,12 @@ pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> 
         return Ok(None);
     };
     let mut log = Salvaged::default();
+    // Whether the segment that was read last ends with a continuation marker.
     let mut is_continued = true;
     for (sequence, first_index, path) in segments {
+        // A gap in the sequence numbers means that a segment is lost.
         log.lacks_end |= sequence != expected_sequence;
+        // The file name has the log's next index at the segment's creation, even if the file's content is lost.
         log.last_index = first_index.saturating_sub(1);
         expected_sequence = sequence + 1;
         let bytes = read_lossy(&path).map_err(|error| LogError::io("read", &path, error))?;
@@ -78,6 +81,7 @@ pub(crate) fn read(dir: &Path, from: u64) -> Result<Option<Salvaged>, LogError> 
     }
     // A continuation marker in the last segment means that its successor is lost.
     log.lacks_end |= is_continued;
+    // The log once reached its commit index, even if those entries are lost.
     log.last_index = log.last_index.max(log.commit);
     Ok(Some(log))
 }
@@ -103,7 +107,7 @@ impl Salvaged {
         let salt = bytes.get(SALT_OFFSET..).and_then(<[u8]>::first_chunk);
         let salt = salt.map_or(0, |salt| u64::from_le_bytes(*salt));
         let mut at = SEGMENT_HEADER_BYTES as usize;
-        // The first offset at which no valid record starts.
+        // The first offset at which no valid record starts, unless that damage is already recorded in `lacks_end`.
         let mut invalid_at: Option<u64> = None;
         while let Some((header, rest)) = bytes.get(at..).and_then(<[u8]>::split_first_chunk) {
             let offset = at as u64;
@@ -152,14 +156,14 @@ impl Salvaged {
         if let Some((first, last)) = record.entries.first().zip(record.entries.last()) {
             let is_other_term =
                 self.entries.values().next_back().is_some_and(|old| old.term != first.term);
-            // If the term has changed across a lost record, a new leader may have replaced the uncommitted entries in
-            // that record, so they are discarded. Otherwise (`u64::MAX`), only the entries that this record overwrites
-            // are.
+            // If the term has changed across a lost record, that record may have overwritten the uncommitted entries
+            // collected so far, so they are discarded. `u64::MAX` discards none of them.
             let discard_from = if self.lacks_end && is_other_term {
                 self.commit.saturating_add(1)
             } else {
                 u64::MAX
             };
+            // The entries that this record overwrites are discarded in any case.
             self.entries.split_off(&first.index.min(discard_from));
             self.first_index.get_or_insert(first.index);
             self.last_index = last.index;

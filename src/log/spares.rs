@@ -11,8 +11,9 @@
 //! The content of a spare does not matter, because segments are salted. Its *name* does: a retired
 //! segment is renamed, and the new name must be on disk before the file is overwritten. Otherwise,
 //! after a power failure, the name of an old segment could refer to the data of a new one. Errors
-//! in this module are logged, and the work is retried when the next spare is needed. They never
-//! reach the writer, which creates a small segment itself if necessary.
+//! in this module are logged. A failed fill is retried when the next spare is needed, and failed
+//! recycling at the next start. Errors never reach the writer, which creates a small segment itself
+//! if necessary.
 //!
 //! Limits: [`SPARES_MAX`] ready files, one thread, one buffer of [`FILL_CHUNK_BYTES`].
 
@@ -70,8 +71,8 @@ struct State {
 }
 
 impl Spares {
-    /// Starts the thread. `found` are the spares of an earlier process. `retired` are segments that
-    /// it did not recycle.
+    /// Starts the thread. `found` has the number and path of each spare of an earlier process. Up to `SPARES_MAX` of
+    /// the full size are reused, and the others are removed. `retired` are segments that still have to be recycled.
     pub(super) fn start(
         dir: Arc<Directory>,
         segment_bytes: u64,
@@ -217,6 +218,7 @@ impl SparesState {
         let mut to_free = Vec::new();
         for segment in segments {
             let metadata = fs::metadata(&segment).map_err(|e| LogError::io("stat", &segment, e))?;
+            // The segment gets a number for its new name only if it is kept as a spare.
             let number = {
                 let mut state = self.state.lock();
                 let has_room = state.ready.len() + renamed.len() < SPARES_MAX;
@@ -238,6 +240,7 @@ impl SparesState {
             self.dir.crash_point(CrashPoint::SegmentGone);
         }
         self.dir.sync()?;
+        // The writer may overwrite the spares only now that their new names are on disk.
         self.state.lock().ready.append(&mut renamed);
         // Free the space only now. A power failure before the directory sync could bring the name
         // back, and the segment would then be shorter than before. `give_back` syncs, so it is

@@ -252,9 +252,13 @@ impl LogCache {
 
     /// Evicts old entries, but never the one at `applied` or a later one.
     ///
-    /// Entries up to the index `forget` are dropped. Later ones leave the memory only if the cache exceeds a size
-    /// limit, and can then still be sent from disk, unless all members have them (`replicated`). The entries after
-    /// `needed_after` count as needed even then, because the receiver of a snapshot continues with them.
+    /// The oldest entry leaves the memory in three cases:
+    /// - Its index is at most `forget`. The entry is dropped.
+    /// - No member needs it, and the cache exceeds `REPLICATED_BYTES_MAX`. The entry is dropped.
+    /// - The cache exceeds its limit for applied entries. The entry moves to `on_disk`, and can be sent from there.
+    ///
+    /// No member needs an entry if all have it (`replicated`), unless it follows `needed_after`. The receiver of a
+    /// snapshot continues with the entries after that index.
     pub(super) fn evict_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let members = voters.len() + learners.len();
@@ -263,14 +267,16 @@ impl LogCache {
         // Each pass moves the oldest entry from memory to `on_disk`. The next pass drops it there unless it is needed.
         loop {
             self.on_disk.drop_through(forget.max(unneeded));
+            // The limit is lower while entries are only on disk. A member that catches up from there is then sent all
+            // entries in memory at once, and its queue must have room for them.
             let is_full = if self.on_disk.groups.is_empty() {
                 self.bytes > applied_bytes_max(members)
             } else {
                 self.bytes > applied_bytes_max_with_disk(members)
             };
             let Some(first) = self.entries.front() else { return };
-            let is_spare = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
-            let must_leave = first.index <= forget || is_spare || is_full;
+            let is_surplus = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
+            let must_leave = first.index <= forget || is_surplus || is_full;
             if first.index >= applied || !must_leave {
                 return;
             }
@@ -310,11 +316,11 @@ impl Storage for LogCache {
         // Raft asks for everything up to the end of the log after each response of a member that is
         // behind. Copy only the entries that fit into one message.
         let max_size = max_size.into().unwrap_or(u64::MAX);
-        let mut size = 0;
+        let mut total_bytes = 0;
         let fits = |entry: &&eraftpb::Entry| {
-            let is_first = size == 0;
-            size += u64::from(entry.compute_size());
-            is_first || size <= max_size
+            let is_first = total_bytes == 0;
+            total_bytes += u64::from(entry.compute_size());
+            is_first || total_bytes <= max_size
         };
         // Entries that are only on disk are available only while `Node::send_read` sends them.
         if low <= self.start.index && low > self.log_start().index {
@@ -339,6 +345,7 @@ impl Storage for LogCache {
         if index == start.index {
             return Ok(start.term);
         }
+        // The search finds the first group that ends at or after `index`. There is none for an entry in memory.
         if index > start.index
             && let Some(group) =
                 groups.get(groups.partition_point(|group| group.last.index < index))
@@ -388,6 +395,7 @@ fn conf_state(configuration: &Configuration) -> ConfState {
     ConfState::from((configuration.voters.clone(), configuration.learners.clone()))
 }
 
+/// The memory that a cached entry uses, in bytes.
 fn size(entry: &eraftpb::Entry) -> usize {
     size_of::<eraftpb::Entry>() + entry.data.len() + entry.context.len()
 }
@@ -413,7 +421,7 @@ pub(super) fn from_raft(entry: eraftpb::Entry) -> Entry {
     }
 }
 
-/// Only this module writes entry kinds, so the log cannot contain an unknown one.
+/// Converts an entry kind of the log to raft's type. Only this module writes kinds, so none is unknown.
 fn entry_type(kind: u8) -> EntryType {
     if kind == EntryType::EntryConfChangeV2 as u8 {
         EntryType::EntryConfChangeV2

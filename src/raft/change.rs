@@ -36,7 +36,7 @@ impl Change {
     }
 }
 
-/// Whether raft can carry out the change without a joint configuration, as those of [`Change`].
+/// Whether the change names exactly one member and needs no joint configuration. Every [`Change`] is of this kind.
 pub(super) fn is_single(change: &ConfChangeV2) -> bool {
     let is_one = change.changes.len() == 1 && change.changes.iter().all(|one| one.node_id != 0);
     is_one && change.enter_joint().is_none()
@@ -78,7 +78,7 @@ pub struct Removal {
 /// The last one of these entries that removes a member.
 pub fn last_removal(entries: &[Entry]) -> Option<Removal> {
     entries.iter().rev().filter(|entry| is_change(entry)).find_map(|entry| {
-        // An invalid change stops the member when it is committed.
+        // An invalid change can be skipped here, because `Node::note_change` stops the member when it is committed.
         let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
         let mut singles = change.changes.iter();
         let removal = singles.find(|one| one.change_type == ConfChangeType::RemoveNode)?;

@@ -43,7 +43,8 @@ impl Committed {
         );
     }
 
-    /// The applied index for raft-rs.
+    /// The applied index to report to raft-rs. It stops at the last entry that raft-rs has delivered, because raft-rs
+    /// panics if an applied entry is not on disk.
     pub(super) fn applied_and_logged(&self) -> u64 {
         self.applied.min(self.delivered)
     }
@@ -87,6 +88,7 @@ impl Node {
                 .must("the cache has the committed entries")
                 .into_iter()
                 .map(cache::from_raft);
+            // A configuration change, and each entry after it, waits until it is on this member's disk.
             entries.extend(unpersisted.take_while(|entry| !is_change(entry)));
             returned = entries.last().map_or(returned, |last| last.index);
         }

@@ -40,6 +40,7 @@ impl ElectionTimeout {
         (self.election_ticks / SHORT_TIMEOUT_PART).max(1) + TURN_TICKS * before
     }
 
+    /// A pseudo-random number that depends only on the seed, the term and the number of campaigns so far.
     fn random(&self, term: u64) -> u64 {
         mix(self.seed ^ mix(term ^ mix(self.round)))
     }
@@ -50,7 +51,7 @@ fn spread(from: usize, random: u64) -> usize {
     from + usize::try_from(random % from.max(1) as u64).unwrap_or(0)
 }
 
-/// The first random number of this seed.
+/// Hashes a number: returns the first output of a random generator that has it as the seed.
 pub(super) fn mix(number: u64) -> u64 {
     Rng::new(number).next()
 }
@@ -73,6 +74,7 @@ impl Node {
                     progress.recent_active = true;
                 }
             }
+            // Unlike `tick`, this omits `tick_stall`, which could make the leader step down.
             self.ticks += 1;
             self.tick_raft();
         }
@@ -94,13 +96,15 @@ impl Node {
             return Ok(());
         }
         self.connected = None;
+        // Only a voter (`promotable`) that is a follower without a leader campaigns early.
         if raft.state != StateRole::Follower || raft.leader_id != 0 || !raft.promotable() {
             return Ok(());
         }
         if voters.first() == Some(&raft.id) {
             self.campaign()?;
         }
-        // The first voter is also still a follower if it has yet to apply a configuration change.
+        // The other voters wait for their turn. So does the first one if it could not campaign, for example because it
+        // has yet to apply a configuration change.
         if self.raw.raft.state == StateRole::Follower {
             // 0 means that there is no former leader to skip when the voters take turns.
             self.campaign_soon(0);
@@ -129,8 +133,9 @@ impl Node {
         self.reset_election_timeout();
         let raft = &mut self.raw.raft;
         let voters = raft.prs().conf().voters().ids();
-        let before = voters.iter().filter(|id| *id < raft.id && *id != lost).count();
-        let ticks = self.election_timeout.short_ticks(before);
+        let earlier_voters = voters.iter().filter(|id| *id < raft.id && *id != lost).count();
+        let ticks = self.election_timeout.short_ticks(earlier_voters);
+        // The timer counts up to the timeout, so this leaves `ticks` until it expires.
         raft.election_elapsed = raft.randomized_election_timeout().saturating_sub(ticks);
     }
 

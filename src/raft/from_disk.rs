@@ -81,8 +81,8 @@ impl Node {
         if self.members_needing_disk().contains(&to) { Some(progress.next_idx) } else { None }
     }
 
-    /// Sends the entries of a read. If there are none, the read has failed, and the member gets a
-    /// snapshot.
+    /// Sends the member `to` the entries that the caller has read from disk for it. Empty `entries` mean that the read
+    /// has failed. The member then gets a snapshot, if it still needs entries from disk.
     pub fn send_read(&mut self, to: u64, entries: &[Entry]) {
         self.retention.reading.remove(&to);
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
@@ -93,6 +93,7 @@ impl Node {
             return;
         };
         self.raw.mut_store().on_disk.sending = Some(entries.iter().map(cache::to_raft).collect());
+        // The entries can need several appends, or none if the member's next index has changed during the read.
         // The loop ends, because each append advances the member's next index or pauses sending to it.
         while self.next_on_disk(to).is_some_and(|next| (first.index..=last.index).contains(&next)) {
             self.raw.raft.send_append(to);

@@ -149,7 +149,7 @@ pub(super) fn check(node: &RawNode<LogCache>, message: &eraftpb::Message) -> Res
         return malformed("a term or index is too large");
     }
     if message.term == 0 {
-        // raft-rs treats a message without a term as a local one.
+        // raft-rs treats a message without a term as a local one. Only a ReadIndex request is sent without a term.
         return match message.get_msg_type() {
             MessageType::MsgReadIndex => check_read_index(message),
             _ => malformed("the message has no term"),
@@ -206,7 +206,8 @@ fn check_snapshot(message: &eraftpb::Message) -> Result<(), Malformed> {
     if members.voters.is_empty() {
         return Err(Malformed::Message("the snapshot has no voters"));
     }
-    // raft-rs panics if its own configuration differs from this one afterwards.
+    // After it has restored a snapshot, raft-rs panics if its configuration differs from the snapshot's. So the IDs
+    // must be distinct and not 0. kvorum never creates a joint configuration.
     let ids: BTreeSet<u64> = members.voters.iter().chain(&members.learners).copied().collect();
     let is_joint = !members.voters_outgoing.is_empty()
         || !members.learners_next.is_empty()
@@ -227,17 +228,17 @@ fn check_read_index(message: &eraftpb::Message) -> Result<(), Malformed> {
 
 /// Checks that the entries of an append are well-formed, and contradict no entry that is committed on this member.
 fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Result<(), Malformed> {
-    let (mut index, mut term) = (message.index, message.log_term);
-    // raft-rs takes 0 for the term of all entries that it does not have, and would append after a
-    // gap.
-    if index != 0 && term == 0 {
+    let (mut prev_index, mut prev_term) = (message.index, message.log_term);
+    // raft-rs uses the term 0 for all entries that it does not have. A previous term of 0 would
+    // therefore match beyond the end of the log, and the entries would be appended after a gap.
+    if prev_index != 0 && prev_term == 0 {
         return Err(Malformed::Message("the entry before the new ones has no term"));
     }
     for entry in &message.entries {
-        if Some(entry.index) != index.checked_add(1) {
+        if Some(entry.index) != prev_index.checked_add(1) {
             return Err(Malformed::Message("the entries are not consecutive"));
         }
-        if entry.term < term.max(1) || entry.term > message.term {
+        if entry.term < prev_term.max(1) || entry.term > message.term {
             return Err(Malformed::Message("the terms of the entries decrease or are too high"));
         }
         match entry.get_entry_type() {
@@ -253,7 +254,7 @@ fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Resu
                 }
             }
         }
-        (index, term) = (entry.index, entry.term);
+        (prev_index, prev_term) = (entry.index, entry.term);
     }
     // A deposed leader may have conflicting entries, and raft-rs does not append them.
     if message.term < raft.term {
@@ -261,13 +262,13 @@ fn check_append(raft: &raft::Raft<LogCache>, message: &eraftpb::Message) -> Resu
     }
     // Committed entries must have the same term here and in the message.
     let committed = raft.raft_log.committed;
-    let first = raft.raft_log.store.start.index + 1;
+    let first_in_memory = raft.raft_log.store.start.index + 1;
     for entry in &message.entries {
         if entry.index > committed {
             break;
         }
         // The comparison covers the entries in memory, and the one just before them.
-        let known = entry.index + 1 >= first;
+        let known = entry.index + 1 >= first_in_memory;
         if known && raft.raft_log.term(entry.index).is_ok_and(|term| term != entry.term) {
             return Err(Malformed::Diverged { from: message.from, index: entry.index });
         }

@@ -165,13 +165,14 @@ impl Node {
             HardState { commit, ..hard_state },
             &configuration,
         );
-        // A member that is alone has nobody to send the older entries to.
+        // The entries that were left on disk are kept for members that are behind. A single member has no such peers.
         if configuration.voters.len() + configuration.learners.len() > 1 {
             cache.on_disk = OnDisk::of_spans(start.start, &start.unread);
         }
         let LogId { index: last, term } = cache.last();
         if term > hard_state.term {
-            // Only imported or changed files have this. The member cannot have voted in that term.
+            // The last entry has a later term than the hard state, which happens only with imported or changed files.
+            // The member adopts that term. It has sent no vote in it, because a vote waits until its term is on disk.
             cache.set_hard_state(HardState { term, vote: 0, commit });
         }
         if commit > last || applied < before_entries.index {
@@ -183,7 +184,8 @@ impl Node {
                 re_add(id),
             )));
         }
-        // The index 0 forces no entry out, so only the size limits of the cache apply.
+        // This call trims the cache to its size limits. With the arguments 0 and `None`, it drops no entry because of
+        // its age, and keeps none for the receiver of a snapshot.
         cache.evict_applied(applied, 0, None);
         let config = RaftConfig {
             id,
@@ -256,7 +258,8 @@ impl Node {
             return;
         }
         self.raw.tick();
-        // The election timer has expired, so the next campaign gets another random timeout.
+        // raft-rs resets `election_elapsed` when the election timer expires. The next campaign then gets another random
+        // timeout, even if a failed pre-vote has left the term unchanged.
         if !leads && self.raw.raft.election_elapsed == 0 {
             self.election_timeout.round += 1;
         }
@@ -303,6 +306,7 @@ impl Node {
         // The next effects send all new entries together.
         let mut entries = [eraftpb::Entry { data: command, ..Default::default() }];
         if !self.raw.raft.append_entry(&mut entries) {
+            // The uncommitted entries would exceed `MAX_UNCOMMITTED_BYTES`.
             return Err(Refused::Full);
         }
         self.has_unsent = true;
@@ -321,7 +325,7 @@ impl Node {
             return Err(Refused::Busy);
         }
         // A leader transfers leadership before it is removed. Stepping down after the removal is
-        // applied would cost an election.
+        // applied would cost an election. If no other voter responds, the removal is proposed anyway.
         if change == Change::Remove(self.raw.raft.id) && self.transfer_leadership() {
             return Err(Refused::NotLeader);
         }
@@ -397,7 +401,7 @@ impl Node {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The member of the last removal in the log, which need not be committed yet.
+    /// The ID of the member that the log's last removal entry removes. That entry need not be committed yet.
     pub fn last_removed(&self) -> Option<u64> {
         self.raw.store().last_removal.map(|removal| removal.member)
     }

@@ -48,7 +48,7 @@ pub(super) struct OneWay {
 }
 
 impl Node {
-    /// Makes this member ask for no transfer, as in etcd.
+    /// Stops this member from requesting a leader transfer when the leader does not hear it. etcd requests none either.
     pub fn keep_leader_despite_one_way_links(&mut self) {
         self.one_way.is_off = true;
     }
@@ -77,7 +77,7 @@ impl Node {
         }
     }
 
-    /// Tells the receiver of a heartbeat that it has not responded for an election timeout, if that is so.
+    /// Puts the receiver's silent ticks into an outgoing heartbeat, if they exceed an election timeout.
     pub(super) fn add_silence(&self, message: &mut Message) {
         if message.get_msg_type() == MessageType::MsgHeartbeat
             && let Some(ticks) = self.one_way.silent_ticks.get(&message.to)
@@ -94,6 +94,7 @@ impl Node {
         }
         match message.get_msg_type() {
             MessageType::MsgHeartbeatResponse => {
+                // The leader's count for this member restarts at 0.
                 self.one_way.silent_ticks.remove(&message.from);
             }
             MessageType::MsgHeartbeat if message.reject_hint != 0 => {
@@ -158,7 +159,8 @@ impl Node {
         }
     }
 
-    /// A voter other than this member and the leader. Each request goes to the next one.
+    /// The voter to ask to take over: one other than this member and the leader, or `None` if there is none. Successive
+    /// requests go to these voters round-robin.
     fn third_voter(&self, leader: u64) -> Option<u64> {
         let raft = &self.raw.raft;
         let voters = raft.prs().conf().voters().ids();

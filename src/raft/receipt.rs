@@ -41,6 +41,8 @@ impl Node {
         let logged = self.logged();
         let acknowledges_new_entries =
             is_acknowledgement(held) && held.term == term && held.index > logged;
+        // A receipt makes the leader send more appends. This member would drop them during a snapshot installation, and
+        // their acknowledgements would lengthen the queue of held messages.
         let is_busy =
             self.writes.installing.is_some() || self.writes.held.len() >= HELD_MESSAGES_MAX;
         if !acknowledges_new_entries || is_busy {
@@ -57,7 +59,8 @@ impl Node {
         Some(message::encode(&receipt))
     }
 
-    /// Continues to send entries, if the message is a receipt for this leader.
+    /// Handles a follower's receipt on the leader, and ignores all other messages. Updates the follower's progress so
+    /// that the leader sends it further entries without waiting for its disk.
     pub(super) fn note_receipt(&mut self, message: &Message) {
         let raft = &mut self.raw.raft;
         let logged = message.commit;

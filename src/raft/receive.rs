@@ -27,6 +27,9 @@ impl Node {
     /// term. Committed entries are the same for every leader, so the message is treated as one from
     /// the current leader.
     ///
+    /// The caller must call `effects` before it steps another message. Appends are dropped only from then on, and
+    /// entries in the same `Ready` as the snapshot would not be written.
+    ///
     /// # Errors
     /// As [`Node::step`].
     pub fn step_snapshot(&mut self, bytes: &[u8]) -> Result<bool, Malformed> {
@@ -39,6 +42,7 @@ impl Node {
         }
         let raft = &self.raw.raft;
         let follows = raft.state == StateRole::Follower && raft.leader_id != 0;
+        // The range excludes the invalid term 0, so that `step_message` still rejects it.
         if (1..raft.term).contains(&message.term) && follows {
             message.term = raft.term;
             message.from = raft.leader_id;
@@ -63,6 +67,7 @@ impl Node {
         if message.get_msg_type() == MessageType::MsgRequestVote
             && message.term < self.raw.raft.term
         {
+            // raft-rs would not respond. The rejection tells the candidate the current term.
             self.raw.raft.msgs.push(refusal(&self.raw.raft, &message));
             return Ok(());
         }
@@ -156,6 +161,7 @@ impl Node {
         response.to = request.from;
         response.term = raft.term;
         response.index = raft.raft_log.committed;
+        // The request's only entry carries the context by which the follower identifies the read.
         response.set_entries(request.take_entries());
         raft.msgs.push(response);
     }
@@ -201,9 +207,11 @@ impl Node {
     }
 }
 
-/// Removes the committed entries from an append that also has later ones. raft-rs (like etcd) would
-/// ignore all of it, and reject the next append. Both responses wait for this member's disk, and so would
-/// its clients. A leader sends such an append after this member was unreachable.
+/// Trims an append that contains the entry at the commit index, so that it starts after that entry. A leader sends such
+/// an append after this member was unreachable.
+///
+/// raft-rs (like etcd) ignores an append that starts at or below the commit index, including its new entries, and then
+/// rejects the next one. Both responses wait for this member's disk, and so would its clients.
 fn skip_committed(append: &mut eraftpb::Message, committed: u64) {
     if let Some(entry) = append.entries.iter().find(|entry| entry.index == committed) {
         append.index = entry.index;

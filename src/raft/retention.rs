@@ -98,8 +98,8 @@ impl Node {
         self.evict_applied();
     }
 
-    /// Sets the size of the entries that may be kept only on disk, in bytes. Until then, only those of
-    /// [`Start::unread`](super::Start::unread) are.
+    /// Limits the total size of the entries that are kept only on disk for members that are behind, in bytes. Before
+    /// the first call, the limit is 0, or unlimited if the node keeps [`Start::unread`](super::Start::unread).
     pub fn keep_on_disk_at_most(&mut self, bytes: u64) {
         self.raw.mut_store().on_disk.bytes_max = bytes;
         self.evict_applied();
@@ -140,6 +140,7 @@ impl Node {
     fn evict_applied(&mut self) {
         self.update_replicated();
         let applied = self.raw.raft.raft_log.applied;
+        // The entries after this index are the last `--snapshot-catchup-entries` applied ones.
         let catch_up_start = applied.saturating_sub(self.retention.catch_up_entries);
         let members = self.raw.raft.prs();
         let cache = self.raw.store();
@@ -148,6 +149,7 @@ impl Node {
             let Some(progress) = members.get(*id) else { return false };
             // As the member catches up, it needs fewer of the kept entries.
             kept.after_index = kept.after_index.max(sends_after(progress));
+            // A member has caught up once the ordinary catch-up entries in memory are enough for it.
             let has_caught_up = progress.state == ProgressState::Replicate
                 && progress.matched >= catch_up_start
                 && cache.is_near_end(progress.matched);
@@ -167,7 +169,8 @@ impl Node {
         }
     }
 
-    /// The lowest index after which a member needs the log because of a snapshot, and can still get it.
+    /// The lowest index after which the receiver of a snapshot needs the log, or `None` if no receiver needs it. A
+    /// receiver whose entries are already dropped does not count, because it needs another snapshot anyway.
     fn needed_after(&self) -> Option<u64> {
         let sent = self.raw.raft.prs().iter().filter_map(|(_, progress)| snapshot_index(progress));
         let kept = self.retention.kept_for.values().map(|kept| kept.after_index);

@@ -45,6 +45,7 @@ impl Node {
     /// Counts the ticks without a commit, and makes a stalled leader step down. Runs before raft's own tick.
     pub(super) fn tick_stall(&mut self) {
         let committed = self.committed();
+        // A new commit ends the stall and the backoff.
         if committed > self.stall.committed {
             self.stall.committed = committed;
             self.stall.uncommitted_ticks = 0;
@@ -60,6 +61,7 @@ impl Node {
             self.stall.received.clear();
             return;
         }
+        // A leader without uncommitted entries is idle, not stalled.
         if self.last_index() == committed {
             return;
         }
@@ -79,8 +81,8 @@ impl Node {
         }
     }
 
-    /// Whether this member lets the others campaign first. A member that follows a leader needs its timer, which
-    /// also decides when it grants votes again.
+    /// Whether this member stops its election timer, so that the others campaign first. The timer runs while a leader
+    /// is known, because the member refuses votes until the timer shows that this leader is silent.
     pub(super) fn is_backing_off(&self) -> bool {
         self.ticks < self.stall.backoff_until && self.raw.raft.leader_id == 0
     }
@@ -89,7 +91,7 @@ impl Node {
     /// backoff if the member had stalled and the others can elect a leader. The backoff doubles until the next commit.
     fn end_leadership(&mut self) {
         let election_ticks = self.election_ticks();
-        // An entry that was proposed a moment ago shows nothing.
+        // Entries are normally uncommitted for a moment, so only more than half an election timeout counts as a stall.
         let has_stalled = self.stall.uncommitted_ticks > election_ticks / 2;
         if has_stalled && self.others_are_a_majority() {
             let timeouts = (2 * self.stall.backoff_timeouts).clamp(1, BACKOFF_TIMEOUTS_MAX);
@@ -107,8 +109,9 @@ impl Node {
         raft.prs().has_quorum(&others.collect())
     }
 
-    /// Whether other voters that respond, and have none of the uncommitted entries, are a majority. They could elect
-    /// one of them. A slow disk does not count, because its member reports entries before it syncs them (`received`).
+    /// Whether a majority of the voters responds to this leader, but has none of its uncommitted entries. That majority
+    /// could elect another leader. A member that is being sent a snapshot does not count. Neither does one with a slow
+    /// disk, because it reports entries before it syncs them (`received`).
     fn majority_lacks_uncommitted(&self) -> bool {
         let raft = &self.raw.raft;
         let committed = self.committed();

@@ -153,6 +153,7 @@ impl Node {
         let install = snapshot.map(|log_id| Install { log_id, number, hard_state });
         let mut append = None;
         if needs_write {
+            // With a snapshot, `install` is the write. It includes the hard state, and the `Ready` has no entries.
             if snapshot.is_none() {
                 let hard_state =
                     if self.writes.hard_state_is_new { Some(hard_state) } else { None };
@@ -162,7 +163,8 @@ impl Node {
             self.writes.hard_state_is_new = false;
             self.writes.installing = snapshot.map(|last| (number, last.index));
         } else if self.writes.last_pending_write == 0 {
-            // This Ready needs no write, so raft can mark it as persisted.
+            // This Ready needs no write, so raft can mark it as persisted. That would also mark all earlier ones, so it
+            // is done only if no write is pending.
             self.raw.on_persist_ready(number);
         }
 
@@ -173,6 +175,7 @@ impl Node {
         for message in leader_messages {
             self.send_or_hold(message, self.writes.last_pending_vote_write != 0, &mut messages);
         }
+        // The messages of a follower or candidate, such as votes and acknowledgements, wait for all pending writes.
         for message in messages_after_write {
             self.send_or_hold(message, self.writes.last_pending_write != 0, &mut messages);
         }
@@ -275,22 +278,25 @@ impl Node {
         }
     }
 
-    /// Takes the messages that reads need, which are sent at once: requests for a read index, and responses
-    /// to heartbeats. A response depends only on the term being on disk. Until it is, responses are dropped,
-    /// because the next heartbeat gets a new one.
+    /// Removes ReadIndex requests and heartbeat responses from the queue of raft-rs, and returns them to be sent at
+    /// once. In a `Ready` they would wait for the disk, and so would linearizable reads.
+    ///
+    /// A heartbeat response needs only the term to be on disk. Until it is, responses are dropped, because the next
+    /// heartbeat gets a new one.
     fn take_urgent(&mut self) -> Vec<Outgoing> {
         use MessageType::{MsgHeartbeatResponse, MsgReadIndex};
-        let is_written = self.is_term_on_disk();
+        let is_term_on_disk = self.is_term_on_disk();
         let messages = &mut self.raw.raft.msgs;
         messages
             .extract_if(.., |one| matches!(one.msg_type, MsgHeartbeatResponse | MsgReadIndex))
-            .filter(|one| is_written || one.msg_type == MsgReadIndex)
+            .filter(|one| is_term_on_disk || one.msg_type == MsgReadIndex)
             .map(|one| message::encode(&one))
             .collect()
     }
 
     /// Whether the current term and vote are on disk.
     pub(super) fn is_term_on_disk(&self) -> bool {
+        // The cache has an older term than raft-rs until `effects` has returned the write of the new one.
         self.writes.last_pending_vote_write == 0 && self.term() == self.raw.store().hard_state.term
     }
 
@@ -304,6 +310,7 @@ impl Node {
     }
 }
 
+/// Converts a confirmed read of raft-rs. `None` if its context lacks the 24 bytes that `Node::read_index` takes.
 fn read_ready(state: &raft::ReadState) -> Option<ReadReady> {
     let context = state.request_ctx.as_slice().try_into().ok()?;
     Some(ReadReady { context, index: state.index })
