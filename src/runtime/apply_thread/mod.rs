@@ -235,8 +235,7 @@ impl Worker<ApplyTask> for Running {
 }
 
 impl ApplyThread {
-    /// Runs until told to stop, or until an entry cannot be decoded. Then all waiting callers get
-    /// an error.
+    /// Runs until told to stop, or until an entry cannot be applied. Then all waiting callers get an error.
     pub(crate) fn run(self) {
         let waiters = Arc::clone(&self.shared.waiters);
         // `mailbox::run` drops the inbox at its end. The raft thread then sees that this thread has ended, and
@@ -355,8 +354,8 @@ impl ApplyThread {
         let mut applied = Vec::with_capacity(decoded.len());
         let mut rolling_hashes = Vec::with_capacity(decoded.len());
         let mut last = LogId::default();
-        // Raft waits for the first entry of a term, for changes of its configuration, and for each step of the
-        // replay at a start.
+        // The raft thread waits until these entries are applied, so they are reported at once: the empty first entry
+        // of a term, a configuration change, and the entries that are replayed at a start.
         let mut raft_is_waiting = false;
         let began = Instant::now();
 
@@ -398,9 +397,10 @@ impl ApplyThread {
                 // As in etcd, compactions that are replayed at a start are not hashed again.
                 effects.compactions.clear();
             }
-            let now = began.elapsed();
-            let took = now.saturating_sub(held);
-            held = now;
+            // One reading of the clock gives both this command's duration and the time for which the lock is held.
+            let elapsed = began.elapsed();
+            let took = elapsed.saturating_sub(held);
+            held = elapsed;
             applied.push(Applied { header, outcome, op, took, changed });
             if held >= held_max {
                 break;
@@ -511,6 +511,7 @@ impl ApplyThread {
         let mut deletes = 0;
         for Applied { outcome, op, took, changed, .. } in applied {
             if let Some(op) = *op {
+                // As in etcd, a request for a compacted revision counts as a success.
                 let success = matches!(outcome, Ok(_) | Err(Error::Compacted));
                 metrics.server_apply_duration_seconds.observe(op, success, *took);
                 deletes += match outcome {
@@ -532,8 +533,10 @@ impl ApplyThread {
         metrics.debugging_lease_revoked_total.inc_by(revoked.count() as u64);
     }
 
-    /// Examines up to `budget` changes for physical compaction, if it is due. Entries are applied between
-    /// the parts of a step, so a write does not wait for a whole step.
+    /// Runs the next part of physical compaction, if it is due, and schedules the following one.
+    ///
+    /// A *step* examines `keys_per_step` changes, and is split into *parts* of up to `budget` changes. Entries are
+    /// applied between the parts, so a write does not wait for a whole step.
     fn compact(&mut self, progress: &mut ApplyProgress, budget: usize) {
         if progress.compact_at.is_none_or(|due| due > Instant::now()) {
             return;
@@ -552,8 +555,10 @@ impl ApplyThread {
         }
         let began = Instant::now();
         let mut state = self.shared.state.write();
+        // The pins are read again, because a reader may have added one before the write lock was taken.
         let lowest_pinned_revision = self.lowest_pinned_revision();
         let removed_before = state.dirty().removed;
+        // A part ends with its step at the latest.
         let budget = budget.min(self.pace.keys_per_step - progress.examined);
         let done = state.compact_step(lowest_pinned_revision, budget);
         let removed = state.dirty().removed - removed_before;
@@ -573,6 +578,7 @@ impl ApplyThread {
         progress.compact_at = if done { None } else { Some(Instant::now() + pause) };
         progress.examined += budget;
         if done || progress.examined >= self.pace.keys_per_step {
+            // The next part begins a new step.
             progress.examined = 0;
         }
         if done {
@@ -632,6 +638,7 @@ fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
         |decoded: &Decoded| match decoded.command.as_ref().map(|command| &command.request) {
             // With `ignore_value`, a put reads the current value, which may be on disk.
             Some(Some(Request::Put(put))) => !put.ignore_value,
+            // An empty `range_end` means a single key.
             Some(Some(Request::DeleteRange(delete))) => delete.range_end.is_empty(),
             Some(Some(Request::Txn(txn))) => check::is_txn_quick(txn),
             Some(Some(Request::LeaseGrant(_))) => true,
@@ -642,6 +649,7 @@ fn decode_if_quick(entries: &[Entry]) -> Option<VecDeque<Decoded>> {
     if !is_small {
         return None;
     }
+    // An entry that cannot be decoded also gives `None`. The apply thread's own turn then reports the error.
     entries.iter().map(|entry| decode(entry).ok().filter(is_quick)).collect()
 }
 

@@ -138,6 +138,7 @@ impl Checkpointer {
             None if is_old => CheckpointReason::Dirty,
             None => return,
         };
+        // If the flag was already set, the previous delta is not durable yet. `due_at` then schedules a retry.
         if self.busy.swap(true, Ordering::AcqRel) {
             return;
         }

@@ -63,6 +63,7 @@ impl CheckpointThread {
         let Some((next, state)) = self.fill_next(&mut received_snapshot, snapshot_id)? else {
             return Ok(None);
         };
+        // The switch writes a file, so it can also find the disk full. It is then retried until there is space.
         while let Err(error) = self.generations.switch() {
             if !error.is_full() {
                 return Err(error.into());
@@ -196,6 +197,7 @@ impl CheckpointThread {
         let spare_bytes = space::log_spare_bytes(reserve_bytes);
         let checked_at = Cell::new(Instant::now());
         let is_full = Cell::new(false);
+        // `fill` calls this closure often, so it asks for the free space only once per `SPACE_POLL`.
         let should_abort = || {
             if checked_at.get().elapsed() >= SPACE_POLL {
                 checked_at.set(Instant::now());
@@ -222,6 +224,7 @@ impl CheckpointThread {
         }
     }
 
+    /// Whether the disk has space for a checkpoint of this snapshot, and some for the log. Always true in memory.
     fn has_room(&self, received_snapshot: &ReceivedSnapshot) -> bool {
         let directory = self.directory.as_deref();
         directory

@@ -41,14 +41,15 @@ impl CheckpointThread {
 
     /// Chooses the layout of a new checkpoint with `kept_bytes` of records.
     pub(super) fn next_layout(&self, kept_bytes: u64) -> Layout {
-        // Without a storage, the disk was full or damaged.
+        // A store that was closed after a full disk or damage has no known usage. The version file takes any size.
         let Some(storage) = &self.storage else { return Layout::File };
         let limit = self.current_sled_limit();
         let mut usage = storage.usage();
         let has_returned_lately =
             self.returned_to_sled_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL);
         if usage.layout == Layout::File && !has_returned_lately {
-            // Only the versions that the rewrite keeps count for this return.
+            // The store may return to sled, so only the versions that the rewrite keeps count against the limit.
+            // Shortly after an earlier return, this step is skipped, and the compacted versions count too.
             let kept_versions = self.shared.state.blocking_read().store().kept_versions();
             usage.counted_bytes = usage.counted_bytes.min(counted_bytes(kept_versions, kept_bytes));
         }
@@ -79,7 +80,7 @@ impl CheckpointThread {
             return Ok(false);
         }
         let Some(storage) = &mut self.storage else { return Ok(false) };
-        // After an earlier overflow, the data can have any size.
+        // After an earlier overflow, the data can have any size, so a synchronous rewrite could take too long.
         if storage.usage().has_overflowed {
             return Ok(false);
         }

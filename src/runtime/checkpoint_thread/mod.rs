@@ -193,12 +193,13 @@ impl CheckpointThread {
                     None => return Ok(Flow::Stop),
                 }
             }
+            // The member shuts down, and its last changes are written before the thread ends.
             Ok(CheckpointTask::WriteLast) if pending.delta.is_none() => {
                 self.cancel_rewrite();
                 self.write_last_changes()?;
                 return Ok(Flow::Stop);
             }
-            // A delta that waits for space is in the log, so it can be dropped.
+            // The thread ends without a write. A delta that waits for space is dropped, as the log has its changes.
             Ok(CheckpointTask::Stop | CheckpointTask::WriteLast)
             | Err(RecvTimeoutError::Disconnected) => {
                 self.cancel_rewrite();
@@ -295,6 +296,7 @@ impl CheckpointThread {
         if is_rewrite_due && self.rewrite_now_or_begin()? {
             return Ok(true);
         }
+        // At the sled limit, a rewrite moves all versions to the version file, and includes the delta too.
         if self.move_to_file_at_limit(delta)? {
             return Ok(true);
         }
@@ -351,9 +353,11 @@ impl CheckpointThread {
             }
             Err(error) if error.is_damage() => {
                 self.replace_damaged(&error)?;
+                // A small checkpoint is rewritten at once, and the new one then includes the delta.
                 if self.durable_index >= delta.head.applied_index {
                     return Ok(true);
                 }
+                // The damaged store is closed, so the delta waits until a rewrite has replaced it.
                 if self.storage.is_none() {
                     return Ok(false);
                 }

@@ -31,7 +31,7 @@ impl CheckpointThread {
                 );
             }
         } else if self.current_sled_limit().layout_after(usage) != usage.layout {
-            // Without space for the move, both layouts work.
+            // The versions belong in the other layout. A lack of space is ignored, because both layouts work.
             let _ = self.begin_rewrite()?;
         }
         Ok(())
@@ -49,7 +49,7 @@ impl CheckpointThread {
 
     /// Starts a rewrite, and closes the unusable store so that nothing more is written to it.
     fn replace_unusable(&mut self) -> Result<(), StorageError> {
-        // Without disk space, the pending delta retries the rewrite.
+        // Without disk space, no rewrite begins here. The attempt to write the next delta then retries it.
         self.rewrite_now_or_begin()?;
         // The unusable store is still open if the rewrite continues in the background, or had no space.
         let is_unusable = self.storage.as_ref().is_some_and(|storage| !storage.is_usable());
@@ -74,10 +74,10 @@ impl CheckpointThread {
             "a part of the checkpoint cannot be read. The member rewrites the checkpoint if that part \
              has only compacted versions, and stops otherwise. Check the disk"
         );
-        // The condition holds if a rewrite has neither completed nor begun.
-        if !self.rewrite_now_or_begin()? && self.rewrite.is_none() {
-            // There is no space for a rewrite. Read all live versions instead, to find out whether the damage
-            // affects one.
+        let is_rewritten = self.rewrite_now_or_begin()?;
+        if !is_rewritten && self.rewrite.is_none() {
+            // No rewrite has begun, for lack of space. Read and discard all live versions instead, to find out whether
+            // the damage affects one. The iterator stores a read error in `records.error`.
             let (_, mut records) = records::snapshot(&self.shared.state, &self.shared.pins);
             let is_running = |_: &_| !*self.shared.published.stopped.borrow();
             records.by_ref().take_while(is_running).for_each(drop);

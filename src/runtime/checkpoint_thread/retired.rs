@@ -71,11 +71,11 @@ impl ReclaimPacer {
         now < changed_at + PAUSE_MAX
     }
 
-    /// Truncates `file` in steps until the deadline `until`. If `is_throttled`, does one step, or none during a
-    /// pause. Returns whether data is left.
+    /// Truncates `file` in steps until the deadline `until`. If `is_throttled`, does one step, or none during the
+    /// pause that follows each step. Returns whether data is left.
     fn free(&mut self, file: &File, is_throttled: bool, until: Instant) -> io::Result<bool> {
         let began = Instant::now();
-        if is_throttled && self.paused_until.is_some_and(|until| began < until) {
+        if is_throttled && self.paused_until.is_some_and(|pause_end| began < pause_end) {
             return Ok(true);
         }
         let mut has_more = large_file::shrink(file)?;
@@ -131,6 +131,8 @@ impl CheckpointThread {
             }
             send(std::mem::take(&mut versions))
         });
+        // The last batch is not full. It is sent even if it is empty, because the first batch makes the apply thread
+        // forget the locations in the old checkpoint.
         let _ = send(versions);
         match read {
             Ok(()) => Ok(()),
@@ -153,9 +155,10 @@ impl CheckpointThread {
             return false;
         }
         let now = Instant::now();
-        // Throttled truncation takes minutes, so it is used only if the disk has enough space for the next rewrite
-        // and for other programs meanwhile.
         let held_bytes: u64 = self.retired.iter().flat_map(|file| file.file().size_bytes()).sum();
+        // Throttling protects the latency of writes, but takes minutes. So it is used only while clients write and
+        // nothing waits: no defragmentation, rewrite, second retired file or backlog of changes. The disk must also
+        // have enough space for the next rewrite and for other programs meanwhile.
         let is_throttled = pacer.has_writes(self.shared.published.committed(), now)
             && !pacer.is_urgent
             && self.rewrite.is_none()
@@ -183,6 +186,7 @@ impl CheckpointThread {
         if self.retired.len() < count_before && self.rewrite.is_none() {
             self.generations.discard();
         }
+        // A file that only this list refers to still has data to free.
         self.retired.iter().any(|file| Arc::strong_count(file) == 1)
     }
 }

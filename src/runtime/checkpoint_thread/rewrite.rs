@@ -69,12 +69,14 @@ impl CheckpointThread {
         if !self.has_compacted || self.rewrite.is_some() {
             return Ok(());
         }
+        // The disk counts as short of space below twice the reserve.
         if self.has_free_space(self.reserve_bytes().saturating_mul(2)) {
             self.has_compacted = false;
             return Ok(());
         }
         let Some(storage) = &self.storage else { return Ok(()) };
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
+        // The rewrite is worthwhile if the new checkpoint needs less than half the size of the current one.
         if storage.size_uncompressed()? / 2 > self.needed_bytes(kept_bytes) {
             // Without space for the rewrite, the next delta tries again.
             self.rewrite_now_or_begin()?;
@@ -191,7 +193,8 @@ impl CheckpointThread {
         Ok(Ok(()))
     }
 
-    /// Runs one step of the rewrite in progress. Returns the result if the rewrite has ended.
+    /// Runs one step of the rewrite in progress. If the rewrite ends, responds to its callers and returns its result,
+    /// in which an error means too little disk space. Returns `None` if it continues, or if none is in progress.
     pub(super) fn continue_rewrite(&mut self) -> Result<Option<Result<(), Error>>, StorageError> {
         let Some(mut rewrite) = self.rewrite.take() else { return Ok(None) };
         let result = match self.write_step(&mut rewrite) {
@@ -208,6 +211,7 @@ impl CheckpointThread {
                 self.generations.discard();
                 self.send_new_locations()?;
                 self.has_compacted = false;
+                // The next rewrite uses the default order again, even if a full disk has changed it for this one.
                 self.sorts_by_key = true;
                 Ok(())
             }
@@ -220,6 +224,7 @@ impl CheckpointThread {
                     retry.callers = rewrite.callers;
                     return Ok(None);
                 }
+                // The new attempt was rejected for lack of disk space, and the callers get that error.
                 begun
             }
             Err(error) => {
@@ -331,7 +336,8 @@ impl CheckpointThread {
         let skips_pause =
             || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
 
-        // First, the versions below the compact revision, in runs that are sorted by key.
+        // Phase 1 copies the versions below the compact revision, in runs that are sorted by key. A step writes as many
+        // whole runs as fit into its budget, and at least one. Without `sorts_by_key`, phase 2 copies these too.
         let run_bytes = RUN_BYTES.min(step_bytes as usize).max(1);
         let mut runs_left = (step_bytes as usize / run_bytes).max(1);
         let mut has_more_runs = self.sorts_by_key;
@@ -344,16 +350,18 @@ impl CheckpointThread {
                 })?;
         }
         if has_more_runs {
-            // Carry the unused budget over to the next step, which doubles `grown_bytes`.
+            // The unused budget goes to the next step. It is halved here, because that step doubles `grown_bytes`.
             *grown_bytes = end_bytes.saturating_sub(*written_bytes) / 2;
         }
 
-        // After the last run, the remaining versions in revision order.
+        // Phase 2 begins after the last run, and copies the remaining versions in revision order. The iterator ends
+        // when the step's budget is used up, or when the new checkpoint has caught up with the old one.
         let mut is_complete = false;
         let mut step = std::iter::from_fn(|| {
             while !has_more_runs && *written_bytes <= end_bytes && !is_complete {
                 if let Some(record) = records.next() {
-                    let kv_len = record.2.len();
+                    let (_, _, kv) = &record;
+                    let kv_len = kv.len();
                     *written_bytes += record_bytes(kv_len);
                     throttle.add_and_pause(kv_len, records.yielded(), skips_pause);
                     return Some(record);

@@ -84,6 +84,7 @@ impl FileWatch {
         }
     }
 
+    /// Checks all files once. The returned losses are not confirmed yet.
     fn check(&mut self) -> Vec<Loss> {
         let MemberHandles { state, shortage, .. } = &self.shared;
         self.files.check(&|| state.outline().revision, shortage.is_present())
@@ -111,12 +112,13 @@ impl FileWatch {
         // An error means that the raft thread has ended.
         let _ = self.raft.send(RaftInput::Stop);
         tracing::error!(%loss, "a file of this member is lost; refusing requests and stopping");
-        // After this, the state has every write that this member has acknowledged.
-        // The call returns when `running` is disconnected, after the raft, log and apply threads have ended.
+        // This call waits until the raft, log and apply threads have ended, which disconnects `running`. The state
+        // then has every write that this member has acknowledged.
         let _ = running.recv();
         let saved = if self.is_disposable {
             "The data was not saved, because --unsafe-no-fsync is set".to_owned()
         } else {
+            // More files may have been lost meanwhile, and `save` chooses its method from all losses.
             let mut losses = self.check();
             // A checkpoint rewrite may have hidden the original loss, but `save` must still take it into account.
             if !losses.contains(loss) {

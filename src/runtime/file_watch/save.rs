@@ -69,6 +69,7 @@ fn save_anywhere(files: &Files, shared: &MemberHandles) -> io::Result<PathBuf> {
     let mut first_error = None;
     for dir in candidates.filter(|dir| dir.is_dir()) {
         let path = dir.join(&name);
+        // The closure could replace records, and leaves them unchanged here.
         match Save::new(&shared.state, &shared.pins).write_file(&path, |record| record) {
             Ok(()) => return Ok(path),
             Err(error) => {

@@ -43,6 +43,7 @@ impl TermDeadlines {
     /// Frees the memory of the deadlines.
     pub(super) fn clear(&self) {
         let old = self.latest.lock().take();
+        // As in `begin`, the deadlines are freed after the lock is released.
         drop(old);
     }
 

@@ -120,9 +120,9 @@ impl LeaseClock {
     pub(crate) fn advance(&self, by: Duration) {
         let micros = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         let add = |advanced: u64| Some(advanced.saturating_add(micros));
-        // The function always returns a value, so this cannot fail.
+        // `fetch_update` cannot fail, because `add` always returns `Some`.
         let _ = self.advanced_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        // Wakes the task that revokes expired leases.
+        // The task that revokes expired leases watches the role, so this empty update wakes it.
         self.published.role.send_modify(|_| {});
     }
 
@@ -304,9 +304,10 @@ impl LeaseClock {
         if !proposer.policies.checkpoint_lease_ttls {
             return;
         }
+        // `exchange` extends the timeout if the election timeout is above its default, as on a slow network.
+        let limit = proposer.timeouts().exchange(FINAL_CHECKPOINT_TIMEOUT);
         // After a timeout, the last proposal may still be committed. That is harmless: a keepalive's reset is
         // proposed later, and this proposal is not retried.
-        let limit = proposer.timeouts().exchange(FINAL_CHECKPOINT_TIMEOUT);
         match tokio::time::timeout(limit, self.commit_final_checkpoints(proposer)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
@@ -367,6 +368,7 @@ impl LeaseClock {
         // The lock is held during the proposals, so that a keepalive's reset follows these checkpoints in the log.
         let _checkpoint_guard = self.checkpoint_lock.lock().await;
         let Some(term) = self.published.leading_term() else { return Ok(()) };
+        // The batches go through the leases in ID order. `after` is the last ID of the previous batch.
         let mut after = None;
         loop {
             let remaining_ttls = match self.deadlines.of_term(term) {

@@ -197,7 +197,7 @@ impl RaftThread {
             shared: self.parts.shared.clone(),
         };
         let mut thread = self;
-        // The replay can already truncate the log.
+        // A checkpoint during the replay can truncate the log, so the log thread must first learn what to retain.
         thread.update_log_retention();
         let begun = thread.replay().and_then(|flow| match flow {
             Flow::Continue => thread.begin(Instant::now()).map(|()| flow),
@@ -283,6 +283,7 @@ impl RaftThread {
             RaftInput::ReadIndex(_) | RaftInput::Persisted(_) => Some(0),
             _ => None,
         });
+        // The closure tells whether a member that has the entries up to `index` lacks only a few.
         let is_near_end = |index| node.last_index().saturating_sub(index) < QUICK_ITEMS_MAX as u64;
         // Only a lone leader writes the log in its turn, and none of these inputs can make this member one.
         let may_write = shared.published.is_lone_leader();
@@ -294,7 +295,7 @@ impl RaftThread {
         if !node.progress().iter().all(|member| is_near_end(member.matched)) {
             return false;
         }
-        // A write is quick only if the log is in memory (`is_quick`) and the log thread is not using it.
+        // A write is quick only if the log is in memory (`writer.is_quick`) and no other thread holds its lock.
         !may_write || writer.try_lock().is_some_and(|writer| writer.is_quick)
     }
 
@@ -383,10 +384,11 @@ impl RaftThread {
     /// Tells the log thread which entries to retain for lagging followers, as far as the disk has space.
     fn update_log_retention(&mut self) {
         let RaftParts { node, shared, log, .. } = &mut self.parts;
+        // The node gets the current space limit first, because that limit decides which entries it keeps.
         node.keep_on_disk_at_most(
             shared.shortage.kept_log_bytes_max(shared.published.size_bytes()),
         );
-        // The log must keep the entries after this one. `None` lifts the limit on truncations.
+        // The log must keep the entries after this one. With `None`, the node does not restrict truncations.
         let after = node.kept_on_disk_after();
         if self.kept_after != after {
             self.kept_after = after;
@@ -574,7 +576,8 @@ impl RaftThread {
                 self.send(message);
             }
             for to in snapshots_wanted {
-                // Must reach the log thread before any truncation beyond the snapshot.
+                // The follower will need the entries after the snapshot. The log thread must learn that before it
+                // truncates the log beyond the snapshot.
                 self.update_log_retention();
                 self.parts.outbox.make_snapshot(to, self.parts.node.log_start());
             }
@@ -634,6 +637,7 @@ impl RaftThread {
         // The trace spans of this write end when the function returns.
         let _traced = self.traces.take_writing();
         let mut writer = self.parts.writer.lock();
+        // The log thread has a timer only while a write is not attested (see below). The append resets that state.
         let is_log_thread_idle = writer.is_attested();
         let is_durable = writer.append(append).and_then(|()| writer.sync()).is_ok();
         drop(writer);

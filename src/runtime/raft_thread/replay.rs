@@ -43,8 +43,9 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    /// Takes the committed entries that are not applied, unless they are few. `start` then counts them as
-    /// applied.
+    /// Collects the committed entries that are not applied yet, and advances `start.applied` past them, so that the
+    /// node does not deliver them again. If they are all in memory and smaller than a batch, returns an empty replay
+    /// and leaves them to the node.
     pub(crate) fn take_from(start: &mut Start) -> Replay {
         let after = start.applied;
         let commit = start.hard_state.commit;
@@ -135,7 +136,9 @@ impl RaftThread {
     /// up before clients have deleted data.
     fn is_checkpoint_behind(&self) -> bool {
         let shortage = &self.parts.shared.shortage;
-        shortage.owed_bytes() > UNWRITTEN_BYTES_MAX * STORE_BYTES_PER_BYTE && !shortage.is_present()
+        // `owed_bytes` is the disk space that the unwritten changes will need, so the limit is scaled likewise.
+        let owed_bytes_max = UNWRITTEN_BYTES_MAX * STORE_BYTES_PER_BYTE;
+        shortage.owed_bytes() > owed_bytes_max && !shortage.is_present()
     }
 }
 

@@ -30,6 +30,7 @@ impl SlowDisk {
         logged: u64,
     ) -> bool {
         let (at, committed_then) = *self.checked.get_or_insert((now, committed));
+        // With short ticks, some checks are skipped, so that the disk has at least `DISK_LAG_MIN` for a write.
         if now.saturating_duration_since(at) < DISK_LAG_MIN {
             return false;
         }
@@ -43,6 +44,7 @@ impl SlowDisk {
         }
         let is_too_slow = self.behind_for >= DISK_LAG_TOTAL;
         if is_too_slow {
+            // If the transfer fails, the next attempt follows only after another `DISK_LAG_TOTAL` of lag.
             self.behind_for = Duration::ZERO;
         }
         is_too_slow

@@ -39,8 +39,9 @@ impl EarlyProgress {
         self.0.remove(&stream);
     }
 
-    /// Notifies the streams of a new revision, and drops streams whose window has ended or that have no watch
-    /// cache. The position of `watchers` is their latest revision, and the events up to it must have been sent.
+    /// Sends a progress notification for the revision `watchers.position()` to each stream that has not got that
+    /// revision yet. The events up to it must have been sent. A stream is dropped from the set when its window has
+    /// ended, when it has had `NOTIFICATIONS_MAX` notifications, or if it has no watch cache.
     pub(super) fn send(&mut self, watchers: &Watchers<impl Outbox>) {
         self.0.retain(|stream, request| {
             if request.received_at.elapsed() >= WINDOW || request.sent == NOTIFICATIONS_MAX {

@@ -604,8 +604,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Runs until the hub is closed or the [`Feed`] is dropped, then ends all streams.
     pub(crate) async fn run(self) {
         self.run_with(|hub| async {
-            // `without_hook` treats a violated invariant on that thread as caught, because its panic is resumed
-            // below.
+            // A violated invariant must not call the panic hook, with which an embedding program may exit. So the
+            // blocking thread uses `without_hook`, and its panic is resumed below, in this task.
             match task::spawn_blocking(|| crate::invariant::without_hook(|| hub.blocking_turns()))
                 .await
             {
@@ -723,6 +723,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
 
     /// Re-enables the feed when the first stream opens. Skips the revisions in between, which no watcher needed.
     fn resume_feed(&mut self) {
+        // The flag is set before `latest` is read, and `Feed::publish` uses the opposite order. So a concurrent write
+        // is either included in `latest` or sent through the feed.
         self.shared.has_streams.store(true, Ordering::SeqCst);
         self.watchers.skip_to(self.shared.latest.load(Ordering::SeqCst));
     }
@@ -778,12 +780,14 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Delivers the changes published by the apply thread, and reads missing ones from the history. Returns whether
     /// there may be more work.
     fn drain_feed(&mut self, may_block: bool) -> bool {
-        // The history has the changes up to this revision that are not in the queue.
+        // `latest` is read before the queue is drained. So a revision up to `latest` that is not in the queue will
+        // not arrive there later, and must be read from the history.
         let latest = self.shared.latest.load(Ordering::SeqCst);
         let mut batch = Vec::new();
         let (mut changes, mut bytes) = (0, 0);
         // `through` is the last revision that is delivered or in `batch`.
         let mut through = self.watchers.position();
+        // The loop collects one batch. Its result is `true` if the queue is empty, and `false` if work is left.
         let drained = loop {
             if changes >= TURN_CHANGES || bytes >= TURN_BYTES {
                 break false;
@@ -796,6 +800,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 continue;
             }
             let Some(loaded) = self.load_prev_kvs(&message.changes, may_block) else {
+                // This message may block, so the next blocking turn begins with it.
                 self.postponed = Some(message);
                 self.needs_blocking_turn = true;
                 break false;

@@ -33,9 +33,9 @@ impl ApplyThread {
         }
         let revision = new.store().revision();
         let old = std::mem::replace(&mut *state, new);
-        // Readers at a revision that the new state has compacted must fail. The lines after this one reset the data
-        // that is derived from the state, before the lock is released.
+        // Readers at a revision that the new state has compacted must fail.
         self.shared.pins.lose_below(state.store().compact_revision());
+        // The data that is derived from the state is reset under the lock, before readers can see the new state.
         self.checkpointer.on_snapshot_installed(&state);
         self.resident.clear();
         self.shared.published.set_size(state.store().size_in_use_bytes());
@@ -48,6 +48,7 @@ impl ApplyThread {
 
         self.shared.published.set_applied(applied.index, applied.term);
         self.shared.metrics.server_proposals_applied_total.set(applied.index as i64);
+        // Queued entries that the snapshot includes must not be applied again.
         progress.entries.retain(|entry| entry.index > applied.index);
         // The new state may hold compacted versions that still have to be removed, as after a
         // start.
@@ -55,6 +56,7 @@ impl ApplyThread {
         progress.compact_at = Some(tokio::time::Instant::now() + self.pace.pause);
         // A message without changes makes the hub read the missed events from the history.
         self.feed.publish(revision, revision, Arc::default());
+        // Pending proposals may be among the skipped entries, so their results are unknown.
         self.shared.waiters.fail_all(&Error::Timeout);
         // The log thread, not this one, reports the installation to raft, because raft does not accept the
         // snapshot's index as applied before it is persisted.

@@ -92,16 +92,18 @@ impl Files {
     /// `is_disk_full` relaxes the checks, because the member may then close and reopen the checkpoint.
     /// `revision` returns the store's current revision, which tells whether the member may have written new versions.
     pub(super) fn check(&mut self, revision: &dyn Fn() -> i64, is_disk_full: bool) -> Vec<Loss> {
+        // `expected` is rebuilt, so that it forgets the files that the member no longer uses.
         let mut before = std::mem::take(&mut self.expected);
         let mut losses = Vec::new();
         let is_first = self.current.is_empty();
-        let current = self.check_current();
+        // `CURRENT` is read first, because it names the checkpoint's directory. Its loss is reported last.
+        let current_result = self.check_current();
         let log_dir = self.log_dir();
         let Files { member_dir, segments, expected, untrimmed_version_file, sled_size, .. } = self;
         // Runs the check of one path, collects its loss, and stores the expectation for the next call.
-        let mut check = |path: &Path, check: &mut dyn FnMut(&mut ExpectedFile) -> CheckResult| {
+        let mut check = |path: &Path, verify: &mut dyn FnMut(&mut ExpectedFile) -> CheckResult| {
             let mut of_file = before.remove(path).unwrap_or_default();
-            losses.extend(loss_of(path, check(&mut of_file)));
+            losses.extend(loss_of(path, verify(&mut of_file)));
             expected.insert(path.to_owned(), of_file);
         };
         for dir in std::iter::once(&*member_dir).chain(&log_dir) {
@@ -111,14 +113,16 @@ impl Files {
         for segment in &segments {
             check(&segment.path, &mut |expected| expected.check_segment(segment));
         }
-        // The files of the current checkpoint. A file may shrink as long as it keeps `bytes_max`.
+        // The first line of `CURRENT` names the checkpoint's directory. Its files must keep their length, counted only
+        // up to `bytes_max`. So `db` may shrink to `SLED_BYTES_KEPT`, and the other two may not shrink at all.
         let dir = member_dir.join(self.current.lines().next().unwrap_or_default());
         for (name, bytes_max) in [("db", SLED_BYTES_KEPT), ("synced", u64::MAX), ("conf", u64::MAX)]
         {
             let path = dir.join(name);
             check(&path, &mut |expected| {
                 let (file, metadata) = open(&path)?;
-                // The inode number is stable only while the member keeps the file open.
+                // The inode number is stable only while the member keeps the file open. That is not the case for
+                // `conf`, or while a full disk has closed the checkpoint.
                 if is_disk_full || name == "conf" {
                     expected.id = None;
                 }
@@ -138,7 +142,8 @@ impl Files {
         // The version file.
         let path = dir.join("frozen");
         check(&path, &mut |expected| {
-            // The file is created for the first version, before the index has a record.
+            // The file is created for the first version, before the index gets a record. So its absence is no loss if
+            // no check has seen it yet and the index is still empty.
             let has_index = fs::metadata(dir.join("index"))
                 .is_ok_and(|index| index.len() > EMPTY_INDEX_BYTES_MAX);
             if expected.id.is_none() && !has_index && !path.exists() {
@@ -159,7 +164,7 @@ impl Files {
                 is_disk_full,
             )
         });
-        losses.extend(loss_of(&DiskGenerations::current(member_dir), current));
+        losses.extend(loss_of(&DiskGenerations::current(member_dir), current_result));
         losses
     }
 
