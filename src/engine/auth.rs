@@ -123,12 +123,13 @@ impl Engine {
         &self,
         AuthenticateRequest { name, password }: AuthenticateRequest,
     ) -> Result<Snapshot, Error> {
+        // Catch up on changed passwords if possible. Without a leader, the barrier would only time out.
         if self.has_leader() {
             self.linearizable_barrier().await?;
         }
         let (_, auth_revision) = match self.verify_password(&name, password).await {
             Err(Error::AuthNotEnabled) => return self.begin_snapshot().await,
-            // `--auth-token` allows no passwords.
+            // If `--auth-token` selects no kind of token, every login fails. This call must not bypass that.
             Ok(_) if matches!(self.parts.tokens, Tokens::None) => return Err(Error::AuthFailed),
             verified => verified.inspect_err(|error| self.log_failed_login(error, &name))?,
         };

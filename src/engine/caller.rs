@@ -52,8 +52,8 @@ impl Engine {
         self.for_anonymous_client()
     }
 
-    /// An engine that acts for the member itself: to undo what a client has done, whose token may have
-    /// expired since.
+    /// An engine that acts for the member itself, and needs no permissions. It serves work for a client that has no
+    /// valid token, such as a cleanup after the token may have expired.
     pub(crate) fn for_member(&self) -> Engine {
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: None, trace: self.trace.clone(), call: None }
@@ -210,9 +210,10 @@ impl Engine {
     }
 }
 
-/// Checks that no user or role changed since the client authenticated. As in etcd, a read ends with
-/// this check. Without it, a read of several steps could return keys that the client may no longer
-/// read. A JSON Web Token can also have a later revision, such as one from before a restore.
+/// Fails with `AuthOldRevision` if a user or role has changed since the client authenticated.
+///
+/// etcd checks this at the end of a read. Here each step of a read does, so that none returns keys that the client may
+/// no longer read. A revision ahead of the store's also fails: a JSON Web Token from before a restore can have one.
 pub(super) fn check_auth_revision(
     auth: &AuthStore,
     identity: Option<&Identity>,

@@ -27,6 +27,7 @@ impl Engine {
         // This member may have yet to learn that authentication is enabled.
         self.linearizable_barrier().await?;
         let has_auth = self.auth_status().enabled;
+        // The node's request is checked like a client's: it logs in if authentication is enabled, and needs root.
         let token = match node.login.take() {
             Some(login) if has_auth => {
                 Some(self.for_client(caller.clone(), None).await.authenticate(login).await?.token)
@@ -73,6 +74,7 @@ impl Engine {
     async fn is_gone(&self, members: &[MemberRecord], id: u64) -> bool {
         let voters = members.iter().filter(|member| !member.is_learner && member.id != id);
         let answers = join_all(voters.map(|voter| self.peers().ask_may_run(voter.id, id))).await;
+        // A voter that did not respond yields `None`, and does not count towards the quorum.
         let may_run: Vec<bool> = answers.into_iter().flatten().collect();
         id != self.member_id() && join::is_gone(members, &may_run)
     }

@@ -4,6 +4,8 @@
 //!
 //! A *record* is an encoded `KeyValue`. The state returns records that may still be on disk, and `read_records` loads
 //! them into the response. An *allowance* is the memory reserved for them.
+//!
+//! `consume_budget` makes a caller's loop yield to other tasks, even if none of its requests has to wait.
 
 use std::time::Instant;
 
@@ -57,6 +59,7 @@ impl Engine {
         let began = Instant::now();
         let (key, range_end) = (request.key.clone(), request.range_end.clone());
         let access = Access::Read(&key, &range_end);
+        // `run_scan` checks `access`, creates the scan with `begin`, and calls `step` until the range is complete.
         let begin =
             |store: &Store| RangeScan::new(request, store.revision(), store.compact_revision());
         let scanned = self.run_scan(access, begin, RangeScan::at, RangeScan::step).await;
@@ -153,6 +156,7 @@ impl Engine {
         Ok(response)
     }
 
+    /// Evaluates the compares of a read-only transaction, and finds the keys of the ranges in the chosen branch.
     async fn scan_txn(&self, request: &TxnRequest) -> Result<TxnScan, Error> {
         let begin = |store: &Store| TxnScan::new(store, request);
         self.run_scan(Access::Txn(request), begin, TxnScan::at, TxnScan::step).await
@@ -172,7 +176,8 @@ impl Engine {
             self.commit_traced(span.as_deref(), identity, Request::Compaction(request));
         let compacted = committing.await;
         if request.physical && matches!(compacted, Ok(_) | Err(Error::Compacted)) {
-            // As in etcd, a retried compaction waits until the first one has finished.
+            // `Compacted` can mean that this request is a retry. As in etcd, it then waits until the earlier compaction
+            // has finished, and returns the error afterwards.
             let revision = match compacted {
                 Ok(_) => request.revision,
                 Err(_) => self.outline().compact_revision,

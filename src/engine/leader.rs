@@ -1,6 +1,7 @@
 //! Routes requests that only the leader can serve, transfers leadership, and detects the loss of the leader.
 //!
 //! `role` is the published raft state of this member. Its `leader` is 0 while no leader is known.
+//! `Error::check_runtime` returns an error where a timer would panic because the caller has no tokio runtime.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl Engine {
         }
     }
 
-    /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`].
+    /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`] election timeouts in a row.
     pub(crate) async fn leader_lost(self) {
         let timeout = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
         let mut role = self.parts.shared.published.role.subscribe();
@@ -72,12 +73,13 @@ impl Engine {
         let mut stopped = self.parts.shared.published.stopped.subscribe();
         // By default, a forwarded call moves to a newly elected leader. A test cluster can turn that off.
         let waits_for_leader = !self.parts.shared.policies.abandon_unresponsive_leader;
-        // Only set with `waits_for_leader`: a leader whose call failed slowly, without a response. Retries keep
-        // going to it, even if another member is elected.
+        // Only such a test cluster sets `unresponsive`. It is a leader whose call ended without a response after more
+        // than half an election timeout. Retries go to it until it responds, even if another member is elected.
         let mut unresponsive = None;
         loop {
             let has_stopped = *stopped.borrow();
-            // Wait for a leader. The branches are polled in order, so a call that need not wait sets no timer.
+            // Wait for a leader. The branches are polled in order, so a call that need not wait sets no timer. A
+            // stopped member skips the first branch, because its `role` may still name a leader.
             let (leader, term) = tokio::select! {
                 biased;
                 role = role.wait_for(|role| role.leader != 0 || unresponsive.is_some()), if !has_stopped => {
@@ -105,7 +107,7 @@ impl Engine {
                 } else {
                     None
                 };
-                // A member that does not answer may no longer be the leader.
+                // A member that does not answer may no longer be the leader. `NotLeader` causes a retry below.
                 let answer = answer.map_err(|refused| refused.unwrap_or(Error::NotLeader));
                 answer.inspect_err(|error| self.log_denied(error, identity))
             };

@@ -4,6 +4,7 @@
 //! keepalives and questions about the remaining time.
 //!
 //! `fatal.guard` and `fatal.guard_future` run work so that a violated invariant stops the member and becomes an error.
+//! `consume_budget` makes a caller's loop yield to other tasks, even if none of its requests has to wait.
 
 use std::time::Duration;
 
@@ -70,6 +71,8 @@ impl Engine {
         self.check_tasks_running()?;
         let _span = self.span("lease_renew", || spans::lease(id));
         let identity = self.authorize_lease(Access::WriteLease(id)).await?;
+        // As in etcd, the header is taken before the renewal. A later one could have a revision at which the lease is
+        // already revoked.
         let header = Some(self.header());
         Error::check_runtime()?;
         let shared = &self.parts.shared;
@@ -128,6 +131,7 @@ impl Engine {
             self.linearizable_barrier().await?;
             let allowed = self.parts.shared.read(|state| {
                 let may = |access| state.authorize(identity.as_ref(), access);
+                // Root may read all keys, so only other users need a check of each key.
                 may(Access::Root).or_else(|_| {
                     response.keys.iter().try_for_each(|key| may(Access::Read(key, b"")))
                 })
@@ -147,6 +151,7 @@ impl Engine {
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
+        // The barrier makes all acknowledged grants and revocations visible.
         self.linearizable_barrier().await?;
         // A new leader must first set the deadlines of all leases.
         self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await?;

@@ -3,6 +3,8 @@
 //!
 //! The *outline* is a copy of the state without keys and leases, which is read without the state's lock. A `HashJob`
 //! hashes the keys in steps, and pins the history that it reads against compaction.
+//!
+//! `consume_budget` makes a caller's loop yield to other tasks, even if none of its requests has to wait.
 
 use std::time::Instant;
 
@@ -63,6 +65,7 @@ impl Engine {
         }
         errors.extend(outline.alarms.iter().map(alarm_text));
         errors.extend(self.disk_shortage().map(|reason| format!("kvorum: {reason}")));
+        // `db_size` is the size of the checkpoint on disk, but never less than the data that is in use.
         let in_use = i64::try_from(outline.size_in_use_bytes).unwrap_or(i64::MAX);
         let on_disk = *self.parts.shared.published.checkpoint_bytes.borrow();
         let on_disk = i64::try_from(on_disk).unwrap_or(i64::MAX);

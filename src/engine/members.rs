@@ -9,6 +9,7 @@
 //! members forward the request to it.
 //!
 //! The *outline* is a copy of the state without keys and leases, which is read without the state's lock.
+//! `consume_budget` makes a caller's loop yield to other tasks, even if none of its requests has to wait.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -166,8 +167,8 @@ impl Engine {
         let change =
             |peer_urls| Change::Update(MemberRecord { id, peer_urls, ..MemberRecord::default() });
         let peer_urls = reconfig::peer_urls(&peer_ur_ls).map_err(|bad| {
-            // etcd does not validate the URLs here, and all its members then fail because of them.
-            // So report etcd's other errors first, and then the invalid URL.
+            // etcd accepts invalid URLs here, and all its members then fail because of them. kvorum refuses them. An
+            // error that etcd would return for this request, such as an unknown member, takes precedence.
             self.outline().members.check(&change(peer_ur_ls)).err().unwrap_or(bad)
         })?;
         let change = change(peer_urls);
@@ -213,6 +214,7 @@ impl Engine {
                 Err(Error::MemberNotLearner)
                     if was_learner && unanswered.load(Ordering::Relaxed) > 0 =>
                 {
+                    // Catch up, so that the returned list shows the promotion.
                     engine.linearizable_barrier().await?;
                     let members = engine.outline().members.list();
                     Ok(MemberPromoteResponse { header: None, members })
@@ -250,6 +252,7 @@ impl Engine {
     /// Checks that this member leads and that the learner has caught up, then proposes the promotion.
     async fn promote(&self, identity: Option<Identity>, id: u64) -> Result<Vec<Member>, Error> {
         let published = &self.parts.shared.published;
+        // The checks below must see all committed membership changes, so those have to be applied first.
         let committed = published.committed();
         let applied = self.wait_for(&published.applied, |applied| *applied >= committed);
         timeout(APPLY_TIMEOUT, applied).await.map_err(|_| Error::TimeoutWaitAppliedIndex)??;
@@ -270,6 +273,7 @@ impl Engine {
     /// leader.
     fn is_in_sync(&self, id: u64) -> bool {
         let progress = self.parts.shared.published.progress.borrow();
+        // `matched` is raft's match index: the last entry that a member is known to have.
         let matched = |id| Some(progress.iter().find(|member| member.id == id)?.matched);
         match (matched(id), matched(self.member_id())) {
             (Some(learner), Some(leader)) => reconfig::is_in_sync(learner, leader),

@@ -344,6 +344,7 @@ impl Engine {
     }
 
     /// Whether this is the only member and has writes in flight, of at most [`QUICK_BYTES_MAX`] in total.
+    /// The API may then spin instead of sleeping, because such writes finish soon.
     pub(crate) fn has_small_local_write(&self) -> bool {
         let MemberHandles { published, waiters, .. } = &self.parts.shared;
         published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())

@@ -87,6 +87,7 @@ impl Engine {
         self.before_read(request.serializable).await?;
         let identity = self.identity()?;
         let (messages, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
+        // The revision is chosen and pinned under one hold of the state's lock, so no compaction comes in between.
         let begun = self.parts.shared.read(|state| {
             state.authorize(identity.as_ref(), Access::Read(&request.key, &request.range_end))?;
             let chunks = Chunks::new(request, state.store(), self.parts.limits.max_request_bytes)?;
@@ -127,6 +128,7 @@ impl<M> Reader<M> {
                     }
                 }
                 Ok(Ready::Message) => {
+                    // The values are loaded without the state's lock. A failed read is sent as the last message.
                     let message = self.engine.read_records(answer(self.chunks.take())).await;
                     let Some(permit) =
                         wait_for_permit(&self.engine, &self.messages, &mut self.pin).await
@@ -147,6 +149,7 @@ impl<M> Reader<M> {
             }
             self.pin.release_if_too_much(&self.engine.parts.shared.state);
         }
+        // The scan is complete, so compaction need not wait until the client takes the last message.
         drop(self.pin);
         let last = self.engine.read_records(answer(self.chunks.finish())).await;
         let last = last.map(|mut last| {
@@ -165,12 +168,12 @@ async fn wait_for_permit<'a, M>(
     pin: &mut ClientPin,
 ) -> Option<Permit<'a, M>> {
     let mut permit = pin!(messages.reserve());
-    let stalled_at = Instant::now() + STREAM_STALL_MAX;
+    let stall_deadline = Instant::now() + STREAM_STALL_MAX;
     loop {
         if let Ok(permit) = timeout(STREAM_HELD_INTERVAL, permit.as_mut()).await {
             return permit.ok();
         }
-        if Instant::now() >= stalled_at {
+        if Instant::now() >= stall_deadline {
             pin.release();
             return permit.await.ok();
         }

@@ -59,12 +59,13 @@ impl Engine {
         }
     }
 
-    /// Like [`Engine::linearizable_barrier`], but does not wait for one long write.
+    /// Like [`Engine::linearizable_barrier`], for a health check. It also succeeds if the member is nearly up to date
+    /// and is applying one long write, unless that write is stuck.
     pub(crate) async fn health_barrier(&self) -> Result<(), Error> {
         self.parts.proposer.health_barrier(&self.parts.shared.state).await
     }
 
-    /// Whether this member can serve serializable reads.
+    /// Checks that this member can serve serializable reads.
     ///
     /// # Errors
     /// [`Error::Stopped`] after a shutdown or a fatal error.
@@ -113,7 +114,8 @@ impl Engine {
         A::Response: Send + 'static,
     {
         let (cache, state) = (&self.parts.read_cache, &self.parts.shared.state);
-        // Count the records, and load those that the read cache has. At most `KEYS_PER_STEP` lookups run in this task.
+        // First, load the records that the read cache has. `on_disk` and `bytes` measure what is left to read. At most
+        // `KEYS_PER_STEP` lookups run in this task, and further records count as being on disk.
         let mut records = 0;
         let mut looked_up = 0;
         let mut on_disk = 0;
@@ -129,7 +131,8 @@ impl Engine {
             }
         });
         let mut may_block = records > RECORDS_IN_TASK_MAX || !values::is_short_read(on_disk, bytes);
-        // A short read stays in this task if the page cache has all its records.
+        // Next, try a short read in this task. A record that is not in the page cache makes a blocking thread
+        // necessary.
         if on_disk > 0 && !may_block {
             state.guard(|| answer.visit(&mut |kv| may_block |= !load_now(cache, kv)))?;
         }
@@ -140,6 +143,7 @@ impl Engine {
                 if looked_up > KEYS_PER_STEP {
                     answer.visit(&mut |kv| _ = cache.load(kv));
                 }
+                // With this, the records that are read from disk are offered to the read cache.
                 allowance.cache = Some(cache);
                 state.guard(|| answer.response(&mut allowance))?
             });
@@ -168,7 +172,8 @@ impl Engine {
         if needed.is_empty() {
             return;
         }
-        // A client that will be refused causes no reads.
+        // Permissions are checked first, so that a client that will be refused causes no disk reads. An invalid token
+        // counts as no user here. The transaction itself reports and logs it.
         let identity =
             self.client.as_ref().map(|client| self.verify_credentials(client).unwrap_or_default());
         let found = self.parts.shared.read(|state| {
@@ -192,8 +197,9 @@ impl Engine {
         }
     }
 
-    /// Creates a scan with `begin` and runs all its steps. Writes continue between the steps. The
-    /// revision `at` that the scan reads is pinned. The client needs `access` to what is read.
+    /// Checks that the client has `access`, creates a scan with `begin`, and calls `step` until the scan is done.
+    /// Returns the finished scan. Each step holds the state's lock, and writes continue between the steps. `at` returns
+    /// the revision that the scan reads, which is pinned against compaction meanwhile.
     pub(super) async fn run_scan<S>(
         &self,
         access: Access<'_>,
@@ -203,6 +209,7 @@ impl Engine {
     ) -> Result<S, Error> {
         let identity = self.identity()?;
         let shared = &self.parts.shared;
+        // A denial is only noted under the lock, and is logged after the lock is released.
         let mut is_denied = false;
         let begun = shared.read(|state| {
             state.authorize(identity.as_ref(), access).inspect_err(|_| is_denied = true)?;

@@ -23,7 +23,8 @@ use crate::state::txn::RangeScan;
 const SINGLE_KEYS_UNMEASURED: usize = 4;
 
 impl Engine {
-    /// Reserves the memory for the response to a delete or a transaction.
+    /// Measures the records that a delete or a transaction would return now, and reserves their memory. Returns the
+    /// reservation as an `Allowance`, or fails with `ResponseTooLarge` before anything is written.
     pub(super) async fn reserve_response(
         &self,
         identity: Option<&Identity>,
@@ -31,7 +32,8 @@ impl Engine {
     ) -> Result<Allowance, Error> {
         let mut allowance = Allowance::default();
         let deleted;
-        // Which branch of a transaction runs is known only when it is applied.
+        // Which branch of a transaction runs is known only when it is applied, so the larger one counts. A delete is
+        // treated as a transaction with one operation.
         let branches: [&[RequestOp]; 2] = match request {
             Request::DeleteRange(delete) if delete.prev_kv => {
                 let request = Some(request_op::Request::RequestDeleteRange(delete.clone()));

@@ -96,7 +96,7 @@ impl Snapshot {
         Ok(response.transpose()?.map(|response| response.blob))
     }
 
-    /// The next message of etcd's stream.
+    /// Polls for the next message of etcd's `Snapshot` stream. Returns `None` after the checksum or an error.
     pub(crate) fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -109,8 +109,8 @@ impl Snapshot {
         } else {
             match std::task::ready!(self.blobs.poll_recv(cx)) {
                 Some(received) => received.map_err(Error::from),
-                // End with an error; otherwise clients would treat the incomplete data as a
-                // complete file.
+                // The save has ended before the checksum. Without an error, clients would treat the incomplete data as
+                // a complete file.
                 None => Err(Error::from(SaveError::Stalled)),
             }
         };

@@ -29,6 +29,7 @@ impl Engine {
         let quota = u64::try_from(self.parts.limits.quota_bytes).unwrap_or(u64::MAX);
         let size = self.parts.shared.published.size_bytes().saturating_add(cost);
         if size <= quota {
+            // The first write beyond half of the quota may cause a warning.
             if size > quota / 2 && !self.parts.has_reached_half_of_quota.load(Ordering::Relaxed) {
                 Box::pin(self.warn_if_never_compacted(quota)).await;
             }

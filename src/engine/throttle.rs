@@ -32,6 +32,7 @@ impl Throttle {
             return now;
         }
         let mut next_turn = self.next_turn.lock();
+        // The write begins when the earlier ones have used their share, but waits at most `DELAY_MAX`.
         let turn = next_turn.unwrap_or(now).clamp(now, now + DELAY_MAX);
         // This write uses up `bytes / BYTES_PER_SEC` seconds of the shared rate.
         *next_turn = Some(turn + Duration::from_secs(bytes) / BYTES_PER_SEC);

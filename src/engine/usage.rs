@@ -70,6 +70,7 @@ impl Traffic {
                 address = "others".to_owned();
             }
             let client = clients.entry(id).or_default();
+            // A row covers all ports of an IP address, and shows the address of the latest call.
             client.address = address;
             client.requests += 1;
             client.request_bytes += bytes[0];
@@ -117,6 +118,7 @@ impl Engine {
             return Err(Error::Stopped);
         }
         let interval_ms = began.elapsed().as_millis() as u64;
+        // These are the revisions that were written during the interval.
         let written = revision_before + 1..=self.revision();
         let clients = std::mem::take(&mut *counting.1.lock());
         drop(counting);
@@ -153,6 +155,7 @@ impl Engine {
     ) -> Result<KeysUsage, Error> {
         let mut tally = Tally::new(limit);
         loop {
+            // Each step tallies about `KEYS_PER_STEP` versions, and returns the key at which to continue.
             let next = self.parts.shared.read(|state| {
                 let add = &mut |key: &[u8], usage: &_| tally.add(key, usage);
                 Ok(state.store().usage(&range, &written, KEYS_PER_STEP, add))

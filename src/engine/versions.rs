@@ -110,6 +110,7 @@ impl Engine {
                 Some(target.ok_or(Error::WrongDowngradeVersionFormat)?)
             }
         };
+        // Each pass is one compare-and-swap. It is retried if another entry sets the versions after they were read.
         for _ in 0..ATTEMPTS_MAX {
             self.linearizable_barrier().await?;
             let before = local_versions(&self.outline());
@@ -194,6 +195,7 @@ impl Engine {
             let known: Vec<VersionState> = answers.chain([own]).collect();
             // Bring a member that missed a change up to date before the cluster version changes again.
             let next = if let Some(newest) = missed_update(&known) {
+                // The values may be another member's, but the compare-and-swap uses the index of this member's read.
                 VersionState { applied: own.applied, ..newest }
             } else {
                 // If a member's server version is unknown, the list is empty, and the cluster version stays as it is.

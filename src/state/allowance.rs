@@ -50,9 +50,11 @@ impl Allowance {
         Ok(())
     }
 
-    /// Charges `bytes` for a part of the response. Returns their reservation; `None` while the response is small. An
-    /// admitted response gets its reservation even beyond the limit. Any other draws on the memory reserved in advance,
-    /// and fails if it needs more than is available.
+    /// Charges `bytes` for a part of the response, and returns their reservation. Returns `None` while all parts
+    /// together are small.
+    ///
+    /// With `is_admitted`, the reservation is granted even beyond the limit. Otherwise it comes from the memory that
+    /// was reserved in advance, then from the budget of the process, and fails if that is exhausted.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
         let reservation = if !is_large {
@@ -77,9 +79,11 @@ impl Allowance {
         Ok(records)
     }
 
-    /// Reads the records straight into the encoding of the repeated `field`. Blocks. `None` if too many of
-    /// them are in memory, or the encoding does not fit: the caller uses [`Allowance::read`] then.
+    /// Returns the protobuf encoding of the records as the repeated field with the number `field`. Records on disk are
+    /// read straight into that buffer, which saves a copy. Blocks. Returns `None` if too many of them are in memory, or
+    /// if the buffer exceeds the memory budget. The caller uses [`Allowance::read`] then.
     pub(super) fn encode(&mut self, field: u32, kvs: &[Kv]) -> Result<Option<Bytes>, Error> {
+        // A field consists of a tag, the length of the record, and the record.
         let len_of = |kv: &Kv| key_len(field) + encoded_len_varint(kv.len() as u64) + kv.len();
         let cost: usize = kvs.iter().map(Allowance::cost).sum();
         // A cost of 0 means that no record is on disk.
@@ -91,6 +95,7 @@ impl Allowance {
         if in_memory >= LARGE_BYTES && in_memory > len / IN_MEMORY_PART_MAX {
             return Ok(None);
         }
+        // In-memory records have no cost of their own, but are copied into the buffer here.
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
         let mut buffer = reservation.unwrap_or_default().into_buffer(len);
         // Write the tag and length of each record, and leave a gap for its bytes. `read_into` fills the gaps.

@@ -50,11 +50,12 @@ impl ByValue {
     /// disk.
     pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, Error> {
         let mut rows = rows.into_iter();
+        // `ranked` pairs each row that may be in the result with its value, which is the sort key.
         let mut ranked = Vec::new();
         for versions in self.versions.chunks(ROWS_PER_STEP) {
-            let kvs = read_all(versions.to_vec())?.into_iter().zip(versions);
-            for ((kv, version), row) in kvs.zip(&mut rows) {
-                let mut value = value_in(kv)?;
+            let records = read_all(versions.to_vec())?.into_iter().zip(versions);
+            for ((record, version), row) in records.zip(&mut rows) {
+                let mut value = value_in(record)?;
                 if version.in_memory().is_none() {
                     // A slice would keep the whole read buffer in memory.
                     value = Bytes::copy_from_slice(&value);

@@ -109,7 +109,8 @@ fn judge(
         match vote(members, &hashes) {
             Vote::Equal => {}
             Vote::Outvoted(members) => return RoundResult::Diverged { index: *index, members },
-            // An older index may still have a majority. Until then, prefer an index that all members answered for.
+            // The loop goes on, because an older index may still have a majority. The first undecided index is kept as
+            // the fallback. One that all members answered for replaces it, because `act_on` need not wait then.
             Vote::NoMajority if all || verdict == RoundResult::Agreed => {
                 verdict = RoundResult::Undecided { index: *index, all };
             }
@@ -148,8 +149,9 @@ impl Engine {
     /// Compares this member with the others until the future is dropped or the member has to stop.
     pub(crate) async fn compare_states(self) {
         let mut rounds = Rounds::default();
-        // This is when the member next compares all its data because an alarm names it; with `None`, it does so as soon
-        // as one does. An alarm from before the start can wait, because `verify_alarm_at_start` handles it.
+        // While a CORRUPT alarm names this member, it compares all its data periodically. `next_verification` is the
+        // time of the next comparison. It is `None` without an alarm, so that a new alarm is verified at once. An
+        // alarm from before the start can wait, because `verify_alarm_at_start` handles it.
         let mut next_verification =
             self.is_named_corrupt().then(|| Instant::now() + VERIFY_ALARM_INTERVAL);
         let mut ticks = interval(INTERVAL);
@@ -182,16 +184,18 @@ impl Engine {
         if !self.is_named_corrupt() {
             return;
         }
-        let answer = async {
+        let verification = async {
             // The rolling hash also covers leases and members, which HashKV does not.
             self.compare(&mut Rounds::default()).await;
             let is_stopped = || self.parts.shared.fatal.get().is_some();
+            // Retry until the member stops, enough members have answered, or the alarm is disarmed.
             while !is_stopped() && !self.verify_alarm().await && self.is_named_corrupt() {
                 sleep(INTERVAL).await;
             }
         };
         // If the time runs out, serve anyway: writes are refused while the alarm is active.
-        let _ = timeout(self.peers().timeouts().nested(VERIFY_AT_START_TIMEOUT), answer).await;
+        let limit = self.peers().timeouts().nested(VERIFY_AT_START_TIMEOUT);
+        let _ = timeout(limit, verification).await;
     }
 
     /// Compares all data with the others, because the CORRUPT alarm names this member. Stops the
@@ -233,6 +237,8 @@ impl Engine {
         if rounds.replaced != replaced {
             *rounds = Rounds { replaced, ..Rounds::default() };
         }
+        // The newest hash becomes a sample. Samples of recent rounds are kept, so that a lagging member can be compared
+        // once it has applied their indexes.
         if let Some(newest) = hashes.newest()
             && rounds.samples.back() != Some(&newest)
         {
@@ -320,7 +326,8 @@ impl Engine {
                     }
                 }
                 if members.contains(&this) {
-                    // Record the divergence on disk: this member may have applied writes that the others have lost.
+                    // This file prevents a restart until an operator acts: this member may have applied writes that the
+                    // others have lost.
                     let dir = self.parts.shared.member_dir.clone();
                     let _ = task::spawn_blocking(move || StopFile::Diverged.write(dir.as_deref()))
                         .await;

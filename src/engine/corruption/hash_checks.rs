@@ -81,6 +81,8 @@ impl Engine {
         let peers = answers.len();
         let mut compared = 0;
         let mut is_different = false;
+        // Only a different hash at the same compact revision proves corruption. In the other cases of a mismatch or
+        // an error, the peer cannot be compared, and is only logged.
         for PeerHash { id, answer } in answers {
             let peer = format!("{id:x}");
             match answer {
@@ -162,18 +164,20 @@ impl Engine {
 
     /// Runs one periodic check on the leader, and raises the CORRUPT alarm for each member with wrong data.
     async fn check_all_data(&self) -> Result<(), Error> {
+        // The leader hashes its data twice. `before` fixes the revision at which all members are compared. `after`
+        // gives the revisions that no follower may exceed.
         let before = self.hash_kv(HashKvRequest { revision: 0 }).await?;
         let peers = self.hashes_of_peers(before.hash_revision).await;
         // After the barrier, the leader has applied everything that a follower had when it responded.
         self.linearizable_barrier().await?;
         let after = self.hash_kv(HashKvRequest { revision: 0 }).await?;
-        let is_same_moment = after.hash_revision == before.hash_revision
+        let has_same_revisions = after.hash_revision == before.hash_revision
             && after.compact_revision == before.compact_revision;
         let this = self.member_id();
         let members = peers.len() + 1;
         let mut wrong = BTreeSet::new();
         // Two hashes of the same revisions differ only if the leader's own data is corrupt.
-        if is_same_moment && after.hash != before.hash {
+        if has_same_revisions && after.hash != before.hash {
             tracing::warn!(revision = before.hash_revision, "found hash mismatch");
             wrong.insert(this);
         }
@@ -193,6 +197,7 @@ impl Engine {
                 tracing::error!(peer, "{reason}");
                 wrong.insert(id);
             }
+            // A hash with another compact revision covers other data, so it gets no vote.
             if answer.compact_revision == before.compact_revision {
                 hashes.push((id, answer.hash));
             }
@@ -288,18 +293,19 @@ impl Engine {
         let mut answers = self.hashes_of_peers(0).await;
         answers.push(PeerHash { id: self.member_id(), answer: Ok(own) });
         let (voters, _) = self.outline().members.voters_and_learners();
-        let range = |hash: &HashKvResponse| (hash.hash_revision, hash.compact_revision);
+        let revisions = |hash: &HashKvResponse| (hash.hash_revision, hash.compact_revision);
         let mut hashes = Vec::new();
         for PeerHash { id, answer } in answers {
             let Ok(theirs) = answer else { continue };
             // Hashes are comparable only if they cover the same revisions.
-            if range(&theirs) == range(&own) && voters.contains(&id) {
+            if revisions(&theirs) == revisions(&own) && voters.contains(&id) {
                 hashes.push((id, theirs.hash));
             }
         }
         match majority(voters.len(), &hashes) {
             Some(hash) => Some(hash != own.hash),
-            // All voters have answered, and no hash has a majority.
+            // No hash has a majority. If all voters were compared, none can arise, so this member is not outvoted.
+            // Otherwise the missing voters could still decide.
             None => (hashes.len() == voters.len()).then_some(false),
         }
     }

@@ -16,14 +16,15 @@ pub(super) enum Vote {
     NoMajority,
 }
 
-/// Compares the hashes of a cluster with `members` members.
+/// Compares the hashes of a cluster with `members` members. `hashes` has the id and hash of each that answered.
 pub(super) fn vote<H: Eq + Copy>(members: usize, hashes: &[(u64, H)]) -> Vote {
-    let differ = |right: H| hashes.iter().filter(move |(_, hash)| *hash != right);
-    if hashes.first().is_none_or(|(_, first)| differ(*first).next().is_none()) {
+    let other_than = |right: H| hashes.iter().filter(move |(_, hash)| *hash != right);
+    let all_equal = hashes.first().is_none_or(|(_, first)| other_than(*first).next().is_none());
+    if all_equal {
         return Vote::Equal;
     }
     match majority(members, hashes) {
-        Some(right) => Vote::Outvoted(differ(right).map(|(id, _)| *id).collect()),
+        Some(right) => Vote::Outvoted(other_than(right).map(|(id, _)| *id).collect()),
         None => Vote::NoMajority,
     }
 }

@@ -45,6 +45,7 @@ impl Ranges {
         };
         match end {
             None => true,
+            // A bounded range cannot cover a request without an end. An empty `range_end` passes the last comparison.
             Some(end) => end.as_ref() > key && range_end != OPEN && range_end <= end.as_ref(),
         }
     }
@@ -60,11 +61,12 @@ pub(crate) struct Permissions {
 impl Permissions {
     /// The union of `granted`.
     pub(crate) fn new<'a>(granted: impl Iterator<Item = &'a Permission> + Clone) -> Permissions {
-        let ranges = |of: Type| {
+        // This collects the keys that are granted as `wanted` or as `Readwrite`.
+        let ranges = |wanted: Type| {
             let ranges = granted
                 .clone()
                 // A type that does not exist allows nothing. `perm_type()` would take it for `Read`.
-                .filter(|one| [Type::Readwrite as i32, of as i32].contains(&one.perm_type))
+                .filter(|one| [Type::Readwrite as i32, wanted as i32].contains(&one.perm_type))
                 .map(|one| {
                     // As in etcd, an empty end means the single key, and `OPEN` (a zero byte) means no upper bound.
                     let end = match one.range_end.as_ref() {

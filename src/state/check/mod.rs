@@ -118,6 +118,7 @@ pub(crate) fn is_txn_serializable(request: &TxnRequest) -> bool {
 /// Whether a transaction may need space: a branch contains a put, at any depth. Such transactions
 /// are refused while the NOSPACE alarm is active.
 pub(crate) fn txn_has_put(request: &TxnRequest) -> bool {
+    // Only puts have a cost, and it is never 0.
     txn_write_cost(request) > 0
 }
 
@@ -159,8 +160,8 @@ pub(crate) fn txn_write_cost(request: &TxnRequest) -> u64 {
     branch(&request.success).max(branch(&request.failure))
 }
 
-/// Whether the range can use the store's order, ascending by key, and stop at `limit`. With sort
-/// order `NONE` this holds for every sort target: etcd applies the limit first and then sorts.
+/// Whether the sort options let the range use the store's order, ascending by key, and stop at `limit`. With sort order
+/// `NONE` this holds for every sort target: without revision filters, etcd applies the limit first and then sorts.
 pub(crate) fn has_default_order(request: &RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         || (request.sort_order == SortOrder::Ascend as i32

@@ -208,7 +208,8 @@ impl StateMachine {
         self.authorize(identity, access::required(request))
     }
 
-    /// The lease that a client revokes with this command, if [`StateMachine::apply`] will accept it.
+    /// The lease that a client revokes with this command, if [`StateMachine::apply`] will accept it. The apply thread
+    /// asks this beforehand, so that renewals of the lease stop before the revocation is applied.
     pub(crate) fn will_revoke(&self, command: &Command) -> Option<i64> {
         let Some(request @ Request::LeaseRevoke(revoke)) = &command.request else { return None };
         self.admit(command.identity.as_ref(), request).is_ok().then_some(revoke.id)
@@ -295,6 +296,7 @@ impl StateMachine {
             Request::Compaction(CompactionRequest { revision, .. }) => {
                 self.compact(revision, effects)
             }
+            // A command that a leader decided takes effect only if its entry has that leader's term.
             Request::AutoCompact(request) if request.term == entry.term => {
                 self.compact(request.revision, effects)
             }
@@ -343,6 +345,7 @@ impl StateMachine {
                     Some(change) => self.auth.apply(change)?,
                     None => Vec::new(),
                 };
+                // Each changed row goes into the rolling hash and the next checkpoint.
                 for ((table, key), value) in changed {
                     self.rolling.auth_row(table as u64, &key, value.as_deref());
                     self.dirty.auth.insert((table, key), value);
@@ -462,7 +465,7 @@ fn is_decided_in(term: u64, entry: LogId) -> bool {
     term == entry.term
 }
 
-/// Like etcd's capped applier: these requests are refused until the NOSPACE alarm is disarmed.
+/// Whether a request is refused while the NOSPACE alarm is active, as in etcd's capped applier.
 fn takes_space(request: &Request) -> bool {
     match request {
         Request::Put(_) | Request::LeaseGrant(_) => true,
@@ -471,8 +474,8 @@ fn takes_space(request: &Request) -> bool {
     }
 }
 
-/// Like etcd's corrupt applier: while the CORRUPT alarm is active, requests that depend on the
-/// state are refused.
+/// Whether a request is refused while the CORRUPT alarm is active, as in etcd's corrupt applier. The requests listed
+/// here stay allowed. They change no keys, and include those that replace a member and disarm the alarm.
 fn is_refused_when_corrupt(request: &Request) -> bool {
     !matches!(
         request,

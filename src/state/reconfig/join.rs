@@ -71,7 +71,8 @@ pub(crate) fn next_step(
     };
     let has_url = has_url(member, node);
     let urls = peer_urls.join(",");
-    // The node sets `overdue` after it has waited long enough for the same obstacle.
+    // The node sets `overdue` after it has waited long enough for the same obstacle. `is_gone` must also match, so that
+    // the time in which the member ran does not count as its absence.
     let is_overdue = node.overdue == Some(Obstacle { id, is_gone });
     // A member at the node's own URL is removed at once. A member at another URL may only be restarting, so the
     // node waits first.

@@ -55,6 +55,8 @@ impl View<'_> {
         if !is_learner && !grows_from_one && started < quorum(voters + 1) {
             return Err(Error::NotEnoughStartedMembers);
         }
+        // The connected voters must be a quorum even with one more voter. As in etcd, this also holds for adding a
+        // learner. A single voter is exempt, because it could never grow otherwise.
         if voters != 1 && self.connected_voters() < quorum(voters + 1) {
             return Err(Error::UnhealthyCluster);
         }
@@ -79,7 +81,8 @@ impl View<'_> {
             return Ok(());
         }
         let others = self.members.voters().count().saturating_sub(1);
-        // The count is taken to include the member that leaves, so it must exceed the new quorum by one.
+        // The member that leaves is assumed to be one of the connected voters, and the rest must be a quorum of
+        // `others`.
         if self.connected_voters() < 1 + quorum(others) {
             return Err(Error::UnhealthyCluster);
         }

@@ -201,8 +201,8 @@ fn check_path(
     })
 }
 
-/// Checks the revision of a range in a transaction. There, a negative revision does not mean the newest revision.
-/// It counts as compacted, once there has been a compaction.
+/// Checks the revision of a range in a transaction; 0 means the newest. Unlike in a plain range, a negative revision is
+/// compared with the compact revision, which starts at -1. So only -1 passes, and only until the first compaction.
 fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
     if revision == 0 {
         Ok(())

@@ -110,9 +110,11 @@ impl RangeScan {
                 self.is_count_known = true;
             }
         }
-        let known = self.is_count_known;
-        // `max` limits the live keys that this step visits. `wanted` is how many more the rows can need.
-        let max = match (self.rows.wanted(), known) {
+        let is_count_known = self.is_count_known;
+        // `max` limits the live keys that this step visits. `wanted` is the number of keys that the rows may still
+        // need.
+        let max = match (self.rows.wanted(), is_count_known) {
+            // The rows and the count are complete.
             (0, true) => {
                 self.done = true;
                 return ScanProgress::Done;
@@ -128,11 +130,12 @@ impl RangeScan {
             seen = seen.saturating_add(1);
             rows.offer(key, version);
         });
-        if !known {
+        if !is_count_known {
             self.count = self.count.saturating_add(seen);
         }
+        // `resume` is the next key, if the range may have more. The scan continues while rows or the count are missing.
         match resume {
-            Some(key) if !known || self.rows.wanted() > 0 => {
+            Some(key) if !is_count_known || self.rows.wanted() > 0 => {
                 self.rest.start = key;
                 ScanProgress::More
             }

@@ -148,7 +148,7 @@ impl Rows {
         if self.request.keys_only { without_value(key, version) } else { version.kv.clone() }
     }
 
-    /// Adds a row with its sort key for `target`.
+    /// Adds a row to `ranked`, with its sort key for `target`. For a sort by value, adds it to `kvs` instead.
     fn rank(&mut self, target: SortTarget, key: &[u8], version: &Version) {
         let kv = self.row(key, version);
         let number = match target {
@@ -194,6 +194,7 @@ impl Rows {
         });
     }
 
+    /// Removes and returns the first `max` rows of `kvs`.
     pub(super) fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
         let rest = self.kvs.split_off(max.min(self.kvs.len()));
         std::mem::replace(&mut self.kvs, rest)
@@ -212,6 +213,7 @@ impl Rows {
                 Some(Box::new(ByValue { versions: self.versions, descending, limit })),
             );
         }
+        // Any other sort has collected its rows in `ranked`. The first `limit` of them move to `kvs`.
         if self.order != Order::AsStored {
             self.sort();
             self.more = self.ranked.len() > self.limit;

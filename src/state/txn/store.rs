@@ -32,7 +32,8 @@ pub(crate) trait Reads {
         looked_max: usize,
         visit: &mut dyn FnMut(&[u8], &Version),
     ) -> Option<Bytes>;
-    /// The number of live keys at `at`; `None` if `at` is too old to count without a scan.
+    /// The number of live keys at `at`; `None` if `at` is too old to count without a scan. The count may examine up to
+    /// `budget` changes.
     fn count(&self, range: &KeyRange, at: i64, budget: usize) -> Option<u64>;
 }
 

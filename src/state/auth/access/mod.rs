@@ -204,6 +204,7 @@ impl Check<'_> {
         if self.root().is_ok() {
             return Ok(());
         }
+        // The keys are sorted. A range end is exclusive, so the appended zero byte makes the span include the last key.
         let mut keys = lease.keys();
         let Some(first) = keys.next() else { return Ok(()) };
         let after_last = [keys.next_back().unwrap_or(first).as_ref(), b"\0"].concat();

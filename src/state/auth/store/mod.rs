@@ -144,7 +144,7 @@ impl AuthStore {
         self.roles.get(name).ok_or(Error::RoleNotFound)
     }
 
-    /// Applies a change. Returns the rows that it changed; none if there was nothing to do.
+    /// Applies a change. Returns the rows that it changed; none if there was nothing to do, or for the token key.
     ///
     /// # Errors
     /// etcd's errors for users and roles. Then nothing was changed.
@@ -268,8 +268,8 @@ impl AuthStore {
 
     /// Grants a permission, or changes the type of one with the same range.
     ///
-    /// etcd looks only at the first permission with the same key. If there are several, it adds a
-    /// second one with the same range, and a permission that was to be reduced to reading remains.
+    /// Unlike etcd, this searches all permissions of the role. etcd looks only at the first one with the same key. If
+    /// several have that key, it can add a duplicate, so that a write permission survives a reduction to reading.
     fn grant(
         &mut self,
         request: AuthRoleGrantPermissionRequest,
@@ -287,6 +287,7 @@ impl AuthStore {
         match granted.iter_mut().find(same) {
             Some(one) => one.perm_type = permission.perm_type,
             None => {
+                // The permissions stay sorted by key.
                 let at = granted.partition_point(|one| one.key <= permission.key);
                 granted.insert(at, permission);
             }
@@ -341,7 +342,8 @@ fn put(row: AuthRow) -> ChangedRow {
     ((row.table, row.key), Some(row.value))
 }
 
-/// The stored form of a password: its bcrypt hash, which requests contain in base64.
+/// The stored form of a password: its bcrypt hash, which requests contain in base64. It is empty for a user without
+/// a password. As in etcd, invalid base64 fails with `NoPasswordUser`.
 fn password(no_password: bool, hashed: &str) -> Result<Bytes, Error> {
     if no_password {
         return Ok(Bytes::new());
