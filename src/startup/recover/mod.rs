@@ -474,7 +474,7 @@ fn refuse_if_stop_file_exists(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<
 }
 
 fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
-    for stop in StopFile::PREVENT_START {
+    for stop in StopFile::ALL {
         stop.remove(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;
     }
     Ok(())

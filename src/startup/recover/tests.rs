@@ -219,6 +219,19 @@ fn a_joiner_is_who_its_peers_say() {
 }
 
 #[test]
+fn a_new_member_inherits_no_stop_file_of_an_earlier_one() {
+    for stop in StopFile::ALL {
+        let dir = tempfile::tempdir().expect("a directory");
+        let member_dir = dir.path().join("member");
+        drop(begin(dir.path(), &founder()));
+        stop.write(Some(&member_dir));
+        lose_log_too(dir.path());
+        assert_joining(&begin(dir.path(), &joiner()), true);
+        assert!(!stop.path(&member_dir).exists(), "{stop:?}");
+    }
+}
+
+#[test]
 fn a_joiner_that_was_half_made_is_completed() {
     for cut in [lose_current, lose_log_too] {
         let dir = tempfile::tempdir().expect("a directory");
