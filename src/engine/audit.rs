@@ -29,30 +29,41 @@ pub(crate) struct Audit(Mutex<DenialWindow>);
 struct DenialWindow {
     since: Option<Instant>,
     count: u32,
+    /// Denials of earlier intervals that were not logged, and that no message has reported yet.
+    omitted: u32,
+}
+
+impl DenialWindow {
+    /// Counts a denied request, and returns whether to log it.
+    fn admit(&mut self, now: Instant) -> bool {
+        if self.since.is_none_or(|since| now.duration_since(since) >= INTERVAL) {
+            let omitted = self.omitted.saturating_add(self.count.saturating_sub(DENIED_MAX));
+            *self = DenialWindow { since: Some(now), count: 0, omitted };
+        }
+        self.count += 1;
+        self.count <= DENIED_MAX
+    }
 }
 
 impl Audit {
-    /// Counts a denied request. Returns whether to log it and, for the first one of an interval, how many denials
-    /// of the previous interval were not logged.
+    /// Counts a denied request. Returns whether to log it, and the number of omitted denials that its message must
+    /// report.
     fn count(&self) -> (bool, u32) {
         let mut denied = self.0.lock();
-        let mut omitted = 0;
-        if denied.since.is_none_or(|since| since.elapsed() >= INTERVAL) {
-            omitted = denied.count.saturating_sub(DENIED_MAX);
-            *denied = DenialWindow { since: Some(Instant::now()), count: 0 };
+        if !denied.admit(Instant::now()) {
+            return (false, 0);
         }
-        denied.count += 1;
-        (denied.count <= DENIED_MAX, omitted)
+        (true, std::mem::take(&mut denied.omitted))
     }
 
     /// Counts a rejected call for which the caller writes its own log message. Returns whether the rate limit
     /// allows that message.
     pub(crate) fn may_log_denial(&self) -> bool {
-        self.count().0
+        self.0.lock().admit(Instant::now())
     }
 
     /// Logs a call to the peer port that was denied. `call` is `None` if it names no member. The message is
-    /// rate-limited, and its field `omitted` counts the denials that the previous interval did not log.
+    /// rate-limited, and its field `omitted` counts the denials that earlier intervals did not log.
     pub(crate) fn log_denied_peer(
         &self,
         method: &str,
@@ -203,4 +214,18 @@ fn without_password(login: &str) -> &str {
 
 fn user(identity: Option<&Identity>) -> Option<&str> {
     identity.map(|identity| identity.user.as_str()).filter(|user| !user.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_denials_are_reported_once_also_if_another_message_begins_the_interval() {
+        let since = Instant::now().checked_sub(INTERVAL);
+        let window = DenialWindow { since, count: DENIED_MAX + 7, ..DenialWindow::default() };
+        let audit = Audit(Mutex::new(window));
+        assert!(audit.may_log_denial());
+        assert_eq!([audit.count(), audit.count()], [(true, 7), (true, 0)]);
+    }
 }
