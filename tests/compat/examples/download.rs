@@ -35,6 +35,10 @@ enum Mode {
     /// It stops after half of the file, until the mode changes.
     Slow,
     Missing,
+    /// Each request gets 401.
+    Unauthorized,
+    /// Each request is redirected to the same path at this address.
+    MovedTo(SocketAddr),
     /// The first request for a checksum gets 503, and a request for a whole program is cut short.
     Unreliable,
     /// The first request for each program is cut short, and `Range` is ignored.
@@ -124,8 +128,13 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
         stream.write_all(body)
     };
     let name = target.rsplit('/').next().unwrap();
-    if mode == Mode::Missing {
-        return send("404 Not Found", 0, b"");
+    match mode {
+        Mode::Missing => return send("404 Not Found", 0, b""),
+        Mode::Unauthorized => return send("401 Unauthorized", 0, b""),
+        Mode::MovedTo(address) => {
+            return send(&format!("302 Found\r\nLocation: http://{address}{target}"), 0, b"");
+        }
+        _ => {}
     }
     if target.ends_with("/release/stable-1.34.txt") {
         return send("200 OK", RELEASE.len(), RELEASE.as_bytes());
@@ -207,6 +216,25 @@ fn a_download_that_goes_wrong_leaves_nothing_and_says_why() {
         assert_eq!(cached(cache.path()), [""; 0], "{mode:?}");
         assert!(!output.contains("name a mirror") && !output.contains("proxy"), "{output}");
     }
+}
+
+#[test]
+fn the_password_of_the_mirror_is_blamed_only_if_the_mirror_refuses_it() {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    let error = |mode| {
+        mirror.set(mode);
+        let (code, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
+        assert_eq!(code, Some(125), "{output}");
+        output
+    };
+    let output = error(Mode::Unauthorized);
+    assert!(output.contains("401 Unauthorized; check the user and the password"), "{output}");
+
+    let other = Mirror::with_stand_ins();
+    other.set(Mode::Unauthorized);
+    let output = error(Mode::MovedTo(other.address));
+    assert!(output.contains(&format!("redirected to http://{}", other.address)), "{output}");
+    assert!(!output.contains("password"), "{output}");
 }
 
 #[test]

@@ -103,6 +103,12 @@ impl Mirror {
                     "there is no {url}; check --kubernetes-version{mirror}"
                 )))
             }
+            // Another host does not get the mirror's password, so that password cannot be the cause.
+            StatusCode::UNAUTHORIZED if url.origin() != self.releases.origin() => {
+                let origin = url.origin().ascii_serialization();
+                let cause = format!("it is redirected to {origin}, where {answer}");
+                Err(self.permanent(path, &cause, &url))
+            }
             StatusCode::UNAUTHORIZED if !self.is_official => {
                 Err(DownloadError::Permanent(format!(
                     "{}; check the user and the password in ${VARIABLE}, as in https://user:password@host",
