@@ -16,6 +16,7 @@ use super::committed::Committed;
 use super::message::{self, Kind, Outgoing};
 use super::receipt::is_acknowledgement;
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
+use crate::invariant::invariant;
 use crate::log::{Entry, HardState, LogId};
 
 /// Writes that are not yet on disk, and the messages that wait for them.
@@ -133,6 +134,11 @@ impl Node {
 
         // Update the cache at once. raft-rs reads it while the write to disk is in flight.
         let snapshot = self.cache_snapshot(&ready);
+        // Only the snapshot of such a `Ready` would be written, but its entries would be acknowledged too.
+        invariant!(
+            snapshot.is_none() || entries.is_empty(),
+            "no entries arrive between a snapshot and its installation"
+        );
         self.committed.check_kept(&entries);
         self.raw.mut_store().append(&entries);
         self.cache_hard_state(&ready);

@@ -222,3 +222,25 @@ fn a_second_snapshot_is_rejected_during_an_installation() {
     three.settle();
     assert_eq!(three.installs.pop().unwrap().1.log_id.index, 200);
 }
+
+/// The member would acknowledge the entry without writing it.
+#[test]
+fn a_caller_that_steps_an_append_before_the_effects_of_a_snapshot_stops_the_member() {
+    use raft::eraftpb::{Entry as RaftEntry, Message};
+    let mut three = Cluster::new();
+    let last = LogId { index: 100, term: 5 };
+    assert!(three.node(1).step_snapshot(&snapshot(2, 1, last, vec![1, 2, 3])).unwrap());
+    let entry = RaftEntry { index: last.index + 1, term: last.term, ..RaftEntry::default() };
+    let append = Message {
+        msg_type: MessageType::MsgAppend,
+        from: 2,
+        to: 1,
+        term: three.node(1).term(),
+        index: last.index,
+        log_term: last.term,
+        entries: vec![entry].into(),
+        ..Message::default()
+    };
+    three.node(1).step(&append.write_to_bytes().unwrap()).unwrap();
+    assert!(crate::invariant::catch(|| three.node(1).effects()).is_err());
+}
