@@ -61,8 +61,8 @@ impl Reads {
     /// Starts without pending reads. `boot` differs for each start of the member, which keeps contexts unique.
     /// `timeout_max` is the election timeout.
     pub(super) fn new(member: u64, boot: u64, timeout_max: Duration) -> Reads {
-        // Until a round has been measured, allow two round trips of the network that the election timeout is tuned
-        // for. `extra` is the amount by which the election timeout exceeds its default.
+        // Until a round has been measured, allow at least two round trips of the network that the election timeout is
+        // tuned for. `extra` is the amount by which the election timeout exceeds its default.
         let initial_timeout = READ_INDEX_TIMEOUT_MIN + Timeouts::of(timeout_max).extra / 2;
         Reads {
             term_index: None,

@@ -1,7 +1,7 @@
 //! Replaces the damaged checkpoint of a member without breaking what raft requires of the member.
 //!
 //! ```text
-//! 1  read the log: its member, start and entries            changes nothing
+//! 1  read the log: its member, start and entries            only cuts off a torn last write
 //! 2  fetch a peer's snapshot that the log can continue      member/snap
 //! 3  fill a checkpoint with it, read it back, sync it       member/healing
 //! 4  rename the damaged checkpoint                          member/damaged-ckpt-3

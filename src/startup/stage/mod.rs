@@ -265,8 +265,7 @@ impl StagingDirectory {
 impl Drop for StagingDirectory {
     fn drop(&mut self) {
         for path in self.created_dirs.drain(..).rev() {
-            // A directory that cannot be removed is incomplete. A start refuses it, and the next
-            // attempt removes it.
+            // If an incomplete directory cannot be removed, a start refuses it, and the next attempt removes it.
             let _ = fs::remove_dir_all(&path);
         }
         // A log directory that existed before stays, and loses only the files that this attempt has added.
