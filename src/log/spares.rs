@@ -290,6 +290,8 @@ impl SparesState {
             let piece = left.min(zeros.len() as u64);
             file.write_all(zeros.get(..piece as usize).unwrap_or(&zeros)).map_err(failed)?;
             left -= piece;
+            // A sync of the log also waits for the pending writes of other files on its file system. Syncing each chunk
+            // keeps that wait short, while one large sync at the end would delay client writes.
             self.dir.sync_file(&file, path)?;
         }
         Ok(true)

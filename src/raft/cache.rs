@@ -326,6 +326,8 @@ impl Storage for LogCache {
         if low <= self.start.index && low > self.log_start().index {
             let read =
                 self.on_disk.sending.as_ref().ok_or(StorageError::LogTemporarilyUnavailable)?;
+            // `high` needs no check. Raft reads these entries only for an append, and then asks for all entries up to
+            // the end of the log, while `read` ends at `start` or earlier. Raft accepts the shorter result.
             let rest = read.iter().skip_while(|entry| entry.index != low);
             return Ok(rest.take_while(fits).cloned().collect());
         }

@@ -108,14 +108,18 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
         MessageType::MsgAppend | MessageType::MsgAppendResponse => Kind::Log,
         _ => Kind::Urgent,
     };
+    // A member reveals the ID of its data directory before its first promise. Its peers can then refuse it if it
+    // returns with an empty directory, and so has forgotten that promise.
     let promise = match message.get_msg_type() {
         _ if message.reject => None,
         MessageType::MsgRequestVoteResponse => Some(Promise::Vote),
         // `index` acknowledges synced entries, and `reject_hint` reports entries that have only arrived (a receipt).
-        // The response to a leader of an earlier term has neither index.
+        // The leader relies on a receipt too: it can take the receipt's `commit` as this member's match index.
+        // The response to a leader of an earlier term has neither `index` nor `reject_hint`.
         MessageType::MsgAppendResponse if message.index > 0 || message.reject_hint > 0 => {
             Some(Promise::Entries)
         }
+        // Only a leader sends these messages. Its followers rely on its log, and on the vote that it gave itself.
         MessageType::MsgAppend | MessageType::MsgHeartbeat => Some(Promise::Entries),
         _ => None,
     };

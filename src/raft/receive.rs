@@ -27,8 +27,9 @@ impl Node {
     /// term. Committed entries are the same for every leader, so the message is treated as one from
     /// the current leader.
     ///
-    /// The caller must call `effects` before it steps another message. Appends are dropped only from then on, and
-    /// entries in the same `Ready` as the snapshot would not be written.
+    /// The caller must call `effects` before it steps another message. That call begins the installation, during which
+    /// this member drops appends. An append before that call could put entries into the same `Ready` as the snapshot.
+    /// Such entries cannot be written, so an invariant in `handle_ready` would stop the member.
     ///
     /// # Errors
     /// As [`Node::step`].

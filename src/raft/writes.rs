@@ -235,6 +235,8 @@ impl Node {
         // A heartbeat also carries the index that all members have, and reports a long silence of its receiver.
         self.add_replicated(&mut message);
         self.add_silence(&mut message);
+        // `forgets_to_hold` is always false outside tests. The simulator turns it on to check that it detects a message
+        // that is sent before its write is on disk.
         if must_wait && !self.forgets_to_hold() {
             // While an acknowledgement is held, a receipt can tell the leader that the entries have arrived.
             outgoing.extend(self.receipt_for(&message));

@@ -136,6 +136,9 @@ fn snapshot_made_input(to: u64, source: &Source) -> RaftInput {
 impl OutboxState {
     /// Creates a snapshot source for member `to`, and notifies raft. Evicts the source if it is still unused after
     /// [`RESUME_MAX`].
+    ///
+    /// This function does not retry after a failure. Raft still lacks the snapshot, so the raft thread calls
+    /// `make_snapshot` again when raft next tries to send entries to `to`.
     async fn create_source(self: Arc<Self>, to: u64, first_index: u64) {
         let snapshots = Arc::clone(&self.snapshots);
         let made = task::spawn_blocking(move || snapshots.source(to, first_index)).await;
@@ -144,6 +147,7 @@ impl OutboxState {
         let source = match made.and_then(|made| made.map_err(|error| error.to_string())) {
             Ok(source) => source,
             Err(error) => {
+                // The removal lets the next `make_snapshot` begin another attempt.
                 self.sources.lock().making.remove(&to);
                 tracing::warn!(
                     member = format!("{to:x}"),

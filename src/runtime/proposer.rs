@@ -174,6 +174,7 @@ impl Proposer {
             self.wait_for_protocol(protocol).await?;
         }
         let change = change_of(&request);
+        // These are the encoded lengths of the client's identity in kvorum and in etcd, for the size check below.
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
         let mut command = Command { header: None, identity, request: Some(request) };
         // The term of the first attempt, which decides the error after a timeout.
@@ -181,7 +182,8 @@ impl Proposer {
         loop {
             let queue_span = trace.map(|trace| trace.stage("queue"));
             let role = match self.admit(origin, deadline).await {
-                // An earlier attempt was sent, so the caller gets the usual timeout of a proposal.
+                // An earlier attempt was sent, so the caller gets the timeout of a proposal. There is no leader now, so
+                // the error is the plain one: `TimeoutLeaderFail` requires that a new leader was elected, as in etcd.
                 Err(Error::Timeout) if first_term.is_some() => return Err(Error::Timeout),
                 // Without a leader, etcd's raft accepts no proposal, and etcd reports that its own
                 // deadline has passed.
@@ -194,6 +196,8 @@ impl Proposer {
             let sequence = header.sequence;
             command.header = Some(header);
             let data = command.encode_to_vec();
+            // `--max-request-bytes` applies to the length in etcd's encoding, so that kvorum and etcd accept the same
+            // requests, to the byte.
             if etcd_command_len(data.len(), &header, identity_bytes) > self.max_request_bytes
                 || data.len() > PENDING_BYTES_MAX
             {
@@ -249,12 +253,15 @@ impl Proposer {
                         // A leader refuses proposals while it transfers its leadership.
                         return Err(Error::ProposalDropped);
                     } else {
+                        // The failure is known, but test clusters turn retries off to show clients etcd's errors. etcd
+                        // does not notice a lost proposal, so its client gets a timeout at the deadline.
                         return Err(self.wait_for_timeout(deadline, first_term).await);
                     }
                 }
                 // An entry of a later term was applied first, so this attempt can never be applied.
                 Answer::Overtaken => {
                     if !self.retries_after_leader_change(origin) {
+                        // As above, the client waits for the timeout that etcd would give it.
                         return Err(self.wait_for_timeout(deadline, first_term).await);
                     }
                 }

@@ -229,8 +229,10 @@ impl Shortage {
 
     /// The maximum size of the log that is retained for lagging followers, if the state has `data_bytes` of data.
     pub(super) fn kept_log_bytes_max(&self, data_bytes: u64) -> u64 {
-        // The retained entries are already missing from the free space, so this limit leaves as much room for new
-        // writes as they take. Subtracting the largest reserve drops them before the disk is tight (`is_tight`).
+        // The retained log may be as large as the room that is still free beside it, so new writes have at least as
+        // much room as that log takes.
+        // `kept_bytes` already includes the reserve, but a disk is tight (`is_tight`) once its room is less than a
+        // second reserve. Subtracting `RESERVE_BYTES_MAX` too makes the limit reach 0 before that happens.
         let room_bytes = match &*self.sample.lock() {
             Some(sample) => sample.free_bytes.saturating_sub(sample.kept_bytes + RESERVE_BYTES_MAX),
             None => u64::MAX,

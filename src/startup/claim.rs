@@ -71,7 +71,8 @@ impl Claim {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
-            // Another process has removed the directory: create it again and retry.
+            // Another process has removed the directory: create it again and retry. The 0 (`synced_min`) means that
+            // only the names of newly created directories are synced.
             created_dirs.extend(files::create_directory_durably(data_dir, fsync, 0)?);
             // Parents first.
             created_dirs.sort_unstable();

@@ -211,14 +211,19 @@ impl OpenError {
     }
 
     /// Whether the checkpoint is damaged or unknown, so that `repair` can replace it.
+    ///
+    /// A repair fetches the state from a peer, but needs this member's own log: only that has its votes and the entries
+    /// that it acknowledged. `repair` checks the log itself.
     pub fn is_damaged_checkpoint(&self) -> bool {
         match self {
             OpenError::Storage(error) | OpenError::Checkpoint(RecoverError::Storage(error)) => {
                 error.is_damage()
             }
+            // `Choose` means that `CURRENT` is damaged or missing, and could name any of several checkpoints.
             OpenError::Checkpoint(RecoverError::Record { .. }) | OpenError::Choose(_) => true,
             OpenError::PutBack { lost, .. } => {
-                // In both cases the log exists: only `CURRENT` is missing, or the checkpoint is older than the log.
+                // `PutBack` means that files are missing. These two cases leave the log that a repair needs: only
+                // `CURRENT` is missing, or the checkpoint is older than the log.
                 matches!(lost, Lost::Current | Lost::NewCheckpoint)
             }
             _ => false,

@@ -6,8 +6,9 @@
 //!                   cancel ─▶ cluster version 3.7, when all members are 3.7 or later
 //! ```
 //!
-//! The cluster version is at most that of the oldest member. The leader changes it, one step at a
-//! time, when it knows the versions of all members.
+//! The cluster version is at most that of the oldest member. The leader changes it when it knows the
+//! versions of all members. A downgrade lowers it by one minor version. An upgrade raises it
+//! directly to the version of the oldest member.
 //!
 //! Members of an earlier kvorum ignore all this. After their update they can differ from the others.
 //! [`missed_update`] detects that, and the leader proposes the newest versions again.
@@ -67,6 +68,7 @@ pub(crate) fn next_cluster_version(
             let is_valid = cluster.previous() == Some(target) && oldest.previous() == Some(target);
             is_valid.then_some(target)
         }
+        // An upgrade may skip minor versions, but never changes the major version.
         None => {
             let can_upgrade = cluster.major == oldest.major && cluster < oldest;
             can_upgrade.then_some(oldest)

@@ -75,10 +75,14 @@ pub(crate) struct CompactionPace {
 }
 
 impl CompactionPace {
-    /// A step is split into parts, with a pause after each. Returns the pause after a part of `keys` keys, when
-    /// earlier parts of the step covered `before` keys. The pauses of a step add up to `pause`.
+    /// Returns the pause after a part of `keys` keys, when earlier parts of the step covered `before` keys.
+    ///
+    /// A whole step can occupy a processor for a millisecond, while writes and other threads wait. So a step is split
+    /// into parts, with a pause after each. The pauses of a step add up to `pause`.
     fn pause_after(self, before: usize, keys: usize) -> Duration {
         let count = |keys: usize| u32::try_from(keys).unwrap_or(u32::MAX);
+        // The cap moves most of a long `pause` to the end of the step. So a compaction of less than one step finishes
+        // soon, however long `--compaction-sleep-interval` is.
         let per_key = (self.pause / count(self.keys_per_step).max(1)).min(PAUSE_PER_KEY_MAX);
         if before + keys < self.keys_per_step {
             per_key * count(keys)

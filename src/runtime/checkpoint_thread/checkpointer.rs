@@ -60,7 +60,8 @@ pub(crate) struct Checkpointer {
     applied_index: u64,
     /// Size of the records that have changed since the last delta.
     dirty_bytes: usize,
-    /// Size of the deltas since the last snapshot.
+    /// Size of the deltas since the last snapshot. With `dirty_bytes`, it estimates how much the log has grown, so that
+    /// a disk that is low on space gets an earlier snapshot.
     delta_bytes: usize,
     /// Size of the applied entries since the last [`CheckpointReason::LargeLog`].
     entry_bytes: usize,
@@ -143,6 +144,8 @@ impl Checkpointer {
             return;
         }
         let delta = Box::new(state.write().take_delta());
+        // Only a `LargeLog` snapshot limits the log's size. Other snapshots usually keep `--snapshot-catchup-entries`
+        // entries, however large those are, so they must not restart the count.
         if reason == CheckpointReason::LargeLog {
             self.entry_bytes = 0;
         }
@@ -156,6 +159,7 @@ impl Checkpointer {
             self.snapshot_index = delta.head.applied_index;
             self.delta_bytes = 0;
         } else {
+            // This delta does not truncate the log, so `reason_now` keeps counting its changes as growth of the log.
             self.delta_bytes = self.delta_bytes.saturating_add(delta.dirty.records_bytes);
         }
         // The bytes move from the dirty changes to the delta, and count as unwritten until that is durable.

@@ -133,6 +133,9 @@ impl CheckpointThread {
             let _ = done.send(());
             return None;
         };
+        // The log thread signals `begun` when the new log has begun, which ends step 4. The task's field `done` means
+        // only that step, while the variable `done` reports the whole installation in the next call.
+        // `number` identifies the installation among raft's writes. The log thread reports it to raft as persisted.
         let (begun, wait) = sync_channel(1);
         let _ =
             self.log.send(LogTask::Install { start: snapshot_id, hard_state, number, done: begun });

@@ -352,17 +352,20 @@ impl CheckpointThread {
                 Ok(false)
             }
             Err(error) if error.is_damage() => {
+                // This call tries to replace the damaged store by a rewrite, and has three outcomes.
                 self.replace_damaged(&error)?;
-                // A small checkpoint is rewritten at once, and the new one then includes the delta.
+                // 1. The checkpoint is small and was rewritten at once. The new one includes the delta.
                 if self.durable_index >= delta.head.applied_index {
                     return Ok(true);
                 }
-                // The damaged store is closed, so the delta waits until a rewrite has replaced it.
+                // 2. The rewrite continues in later turns, or has no disk space. The damaged store is closed, so the
+                // delta waits until a rewrite has replaced it.
                 if self.storage.is_none() {
                     return Ok(false);
                 }
-                // A rewrite that was already in progress has completed without this delta, so retry. The recursion
-                // ends, because any new rewrite includes the delta.
+                // 3. A rewrite that began before this delta has completed, so the new checkpoint lacks the delta.
+                // `try_write_delta` retries it, and may call this function again. That call cannot get here, because
+                // any rewrite that begins from now on includes the delta.
                 let delta_bytes = records::new_bytes(delta, self.durable_revision);
                 self.try_write_delta(delta, delta_bytes)
             }

@@ -98,8 +98,10 @@ impl CheckpointThread {
     /// retired file.
     pub(super) fn send_new_locations(&self) -> Result<(), StorageError> {
         let Some(storage) = self.storage.as_deref() else { return Ok(()) };
+        // `kv_file` is the new checkpoint's version file, and that of the old checkpoint would be in `retired`.
         if self.retired.is_empty() && storage.kv_file().is_none() {
-            // All versions were in memory, and stay there.
+            // Both checkpoints have all versions in sled. Such versions always stay in memory too, so the state has no
+            // location to update.
             return Ok(());
         }
         // This counts the batches that the apply thread has yet to handle. Each batch holds a `Waiting` guard, which
@@ -131,8 +133,8 @@ impl CheckpointThread {
             }
             send(std::mem::take(&mut versions))
         });
-        // The last batch is not full. It is sent even if it is empty, because the first batch makes the apply thread
-        // forget the locations in the old checkpoint.
+        // The remaining versions are sent even if there are none, because this may be the only batch. The apply thread
+        // needs a batch with `is_first` to forget the locations in the old checkpoint.
         let _ = send(versions);
         match read {
             Ok(()) => Ok(()),

@@ -107,6 +107,8 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     // of this member ID, proposed by an interrupted join of this node. A member created now could help to commit that.
     let last_removed = answer.cluster.responder.as_ref().map(|responder| responder.last_removed);
     if last_removed == Some(founder.identity.member_id) {
+        // The removal is data of the other node's cluster. As after any objection, this node joins that cluster if it
+        // is established, and waits otherwise.
         return Some(Objection::HasData);
     }
     // If the other node still has its first state, and no member is used, the cluster has no data to lose.
@@ -116,6 +118,8 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     }
     // The others elect a leader as soon as they are a quorum, so the last node to start usually gets here.
     // That node may still create its member if the member is unused, because it then has no votes or entries to forget.
+    // The cluster must also be established. Otherwise its unused voters are a quorum, and if they all created their
+    // members, they could elect a leader that lacks the cluster's data.
     let own = members.iter().find(|member| member.id == founder.identity.member_id);
     let is_own_unused = own.is_some_and(|own| !answer.is_used(own));
     if is_own_unused && answer.is_established() { None } else { Some(Objection::HasData) }

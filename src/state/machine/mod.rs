@@ -306,6 +306,8 @@ impl StateMachine {
                 let response = LeaseRevokeResponse { header: header(self.store.revision()) };
                 Ok(Response::LeaseRevoke(response))
             }
+            // `is_decided_in` is the same comparison of terms. It is a function only so that the simulator can disable
+            // it for this command, and check that it detects the resulting bug.
             Request::LeaseExpire(request) if is_decided_in(request.term, entry) => {
                 for id in request.ids {
                     // A client may have revoked the lease in the meantime. That is not an error.
