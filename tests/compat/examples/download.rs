@@ -35,10 +35,10 @@ enum Mode {
     /// It stops after half of the file, until the mode changes.
     Slow,
     Missing,
-    /// Each request gets 401.
-    Unauthorized,
-    /// Each request is redirected to the same path at this address.
-    MovedTo(SocketAddr),
+    /// A request without the password of `user:secret` gets 401.
+    Private,
+    /// Like `Private`, and each file is redirected to an absolute URL with this address.
+    PrivateAndMovedTo(SocketAddr),
     /// The first request for a checksum gets 503, and a request for a whole program is cut short.
     Unreliable,
     /// The first request for each program is cut short, and `Range` is ignored.
@@ -128,13 +128,17 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
         stream.write_all(body)
     };
     let name = target.rsplit('/').next().unwrap();
-    match mode {
-        Mode::Missing => return send("404 Not Found", 0, b""),
-        Mode::Unauthorized => return send("401 Unauthorized", 0, b""),
-        Mode::MovedTo(address) => {
-            return send(&format!("302 Found\r\nLocation: http://{address}{target}"), 0, b"");
-        }
-        _ => {}
+    if mode == Mode::Missing {
+        return send("404 Not Found", 0, b"");
+    }
+    let has_password = head.iter().any(|line| line == "authorization: Basic dXNlcjpzZWNyZXQ=");
+    if matches!(mode, Mode::Private | Mode::PrivateAndMovedTo(_)) && !has_password {
+        return send("401 Unauthorized", 0, b"");
+    }
+    if let Mode::PrivateAndMovedTo(address) = mode
+        && !target.starts_with("/cdn/")
+    {
+        return send(&format!("302 Found\r\nLocation: http://{address}/cdn{target}"), 0, b"");
     }
     if target.ends_with("/release/stable-1.34.txt") {
         return send("200 OK", RELEASE.len(), RELEASE.as_bytes());
@@ -219,22 +223,29 @@ fn a_download_that_goes_wrong_leaves_nothing_and_says_why() {
 }
 
 #[test]
-fn the_password_of_the_mirror_is_blamed_only_if_the_mirror_refuses_it() {
-    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
-    let error = |mode| {
+fn the_password_of_a_mirror_follows_a_redirect_only_within_its_site() {
+    let mirror = Mirror::with_stand_ins();
+    let run = |password: &str, mode| {
         mirror.set(mode);
-        let (code, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
-        assert_eq!(code, Some(125), "{output}");
+        let cache = tempfile::tempdir().unwrap();
+        let mut command = mirror.command(cache.path(), "1.34");
+        let url = format!("http://user:{password}@{}", mirror.address);
+        let (_, output) = ended(command.env("KVORUM_KUBERNETES_MIRROR", url).spawn().unwrap());
         output
     };
-    let output = error(Mode::Unauthorized);
+    let output = run("wrong", Mode::Private);
     assert!(output.contains("401 Unauthorized; check the user and the password"), "{output}");
 
+    let output = run("secret", Mode::PrivateAndMovedTo(mirror.address));
+    assert!(output.contains(STAND_IN), "{output}");
+
+    // The other site would accept the password.
     let other = Mirror::with_stand_ins();
-    other.set(Mode::Unauthorized);
-    let output = error(Mode::MovedTo(other.address));
-    assert!(output.contains(&format!("redirected to http://{}", other.address)), "{output}");
-    assert!(!output.contains("password"), "{output}");
+    other.set(Mode::Private);
+    let output = run("secret", Mode::PrivateAndMovedTo(other.address));
+    let cause = format!("redirected to http://{}, where the answer is 401", other.address);
+    assert!(output.contains(&cause), "{output}");
+    assert!(!output.contains("password") && !output.contains("secret"), "{output}");
 }
 
 #[test]

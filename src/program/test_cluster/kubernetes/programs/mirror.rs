@@ -216,10 +216,16 @@ fn range_start(response: &Response<Body>) -> Option<u64> {
 
 fn redirected(from: &Url, response: &Response<Body>) -> Result<Url, &'static str> {
     let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-    let to = location.and_then(|to| from.join(to).ok()).ok_or("a redirect has no valid target")?;
+    let mut to =
+        location.and_then(|to| from.join(to).ok()).ok_or("a redirect has no valid target")?;
     // The checksums come from the same site, so only TLS protects the programs.
     if from.scheme() == "https" && to.scheme() != "https" {
         return Err("it is redirected to a URL without TLS");
+    }
+    // As with curl, the password follows a redirect within its site, and never goes to another one.
+    if to.origin() == from.origin() && to.username().is_empty() {
+        let copied = to.set_username(from.username()).and(to.set_password(from.password()));
+        copied.map_err(|()| "a redirect has no valid target")?;
     }
     Ok(to)
 }
