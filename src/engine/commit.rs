@@ -48,7 +48,7 @@ impl Engine {
         request: Request,
     ) -> Result<Response, Error> {
         let began = Instant::now();
-        // Permissions are checked again when the command is applied, and a denial there goes to the audit log.
+        // The command's permissions are checked when it is applied, and a denial there goes to the audit log.
         // For a change of users, errors such as `UserNotFound` can refer to the user that the request names, not to
         // the caller. Only `PermissionDenied` is certain to be a denial then.
         let names_user = matches!(request, Request::Auth(_));

@@ -65,15 +65,15 @@ impl Engine {
         }
         errors.extend(outline.alarms.iter().map(alarm_text));
         errors.extend(self.disk_shortage().map(|reason| format!("kvorum: {reason}")));
-        // `db_size` is the size of the checkpoint on disk, but never less than the data that is in use.
+        // `db_size` is the checkpoint's size without compression, but never less than the data that is in use.
         let in_use = i64::try_from(outline.size_in_use_bytes).unwrap_or(i64::MAX);
-        let on_disk = *self.parts.shared.published.checkpoint_bytes.borrow();
-        let on_disk = i64::try_from(on_disk).unwrap_or(i64::MAX);
+        let checkpoint_bytes = *self.parts.shared.published.checkpoint_bytes.borrow();
+        let checkpoint_bytes = i64::try_from(checkpoint_bytes).unwrap_or(i64::MAX);
         Ok(StatusResponse {
             header: Some(self.header()),
             version: self.parts.versions.server.to_owned(),
             // Never 0, because etcdctl divides by it.
-            db_size: on_disk.max(in_use).max(1),
+            db_size: checkpoint_bytes.max(in_use).max(1),
             leader: role.leader,
             raft_index: self.parts.shared.published.committed(),
             raft_term: role.term,

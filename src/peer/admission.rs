@@ -127,7 +127,7 @@ impl Peers {
         }
         // The closure selects the proofs that a full cache keeps: those of current members.
         self.shared.proofs.add(claims, |id| self.links.read().contains_key(&id));
-        // The file is read only after a restart, so the call does not wait for the write.
+        // Only the next start reads the file, so the call does not wait for the write.
         let shared = Arc::clone(&self.shared);
         let _detached = task::spawn_blocking(move || {
             if let Err(error) = shared.proofs.store() {

@@ -105,8 +105,8 @@ fn hashed(claims: &CallerClaims) -> Option<Hash> {
     claims.proof.map(|proof| sha256(&proof))
 }
 
-/// Encodes the file. Omits the members that run a kvorum without proofs. They may have been upgraded when this member
-/// next starts, and calls without a proof must then no longer be accepted in their name.
+/// Encodes the file. Omits the members that run a kvorum without proofs. They may have been upgraded by the time this
+/// member next starts, and calls without a proof must then no longer be accepted in their name.
 fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
     let mut bytes = key.to_vec();
     for (member, hash) in confirmed {

@@ -257,8 +257,8 @@ impl LogCache {
     /// - No member needs it, and the cache exceeds `REPLICATED_BYTES_MAX`. The entry is dropped.
     /// - The cache exceeds its limit for applied entries. The entry moves to `on_disk`, and can be sent from there.
     ///
-    /// No member needs an entry if all have it (`replicated`), unless it follows `needed_after`. The receiver of a
-    /// snapshot continues with the entries after that index.
+    /// An entry is unneeded if all members have it (`replicated`) and it is not after `needed_after`, where the
+    /// receiver of a snapshot continues.
     pub(super) fn evict_applied(&mut self, applied: u64, forget: u64, needed_after: Option<u64>) {
         let ConfState { voters, learners, .. } = &self.configuration;
         let members = voters.len() + learners.len();

@@ -88,7 +88,7 @@ impl Node {
                 .must("the cache has the committed entries")
                 .into_iter()
                 .map(cache::from_raft);
-            // A configuration change, and each entry after it, waits until it is on this member's disk.
+            // A configuration change is returned only once it is on this member's disk. Later entries wait behind it.
             entries.extend(unpersisted.take_while(|entry| !is_change(entry)));
             returned = entries.last().map_or(returned, |last| last.index);
         }

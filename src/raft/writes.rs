@@ -134,7 +134,8 @@ impl Node {
 
         // Update the cache at once. raft-rs reads it while the write to disk is in flight.
         let snapshot = self.cache_snapshot(&ready);
-        // Only the snapshot of such a `Ready` would be written, but its entries would be acknowledged too.
+        // If a `Ready` had both a snapshot and entries, only the snapshot would be written, but the entries would be
+        // acknowledged too.
         invariant!(
             snapshot.is_none() || entries.is_empty(),
             "no entries arrive between a snapshot and its installation"

@@ -296,7 +296,7 @@ fn header_source(shared: &MemberHandles) -> super::watch_hub::HeaderSource {
     })
 }
 
-/// Returns the entries at which later snapshots may truncate the log of a starting member, oldest first:
+/// Returns the entries at which later snapshots may truncate the log of a starting member, sorted by index. They are:
 ///
 /// - the entry that is `catch_up_entries` before `applied`, if the log has it;
 /// - `large_log`, which limits the log's size in bytes, and is `None` for a small log;

@@ -73,7 +73,8 @@ impl LeaseDuty {
             }
             self.expire(role.term).await;
             let leases = &self.shared.leases;
-            // The last condition commits a batch of lease checkpoints. The interval restarts only if any were due.
+            // `commit_due_checkpoints` commits one batch, and returns whether any were due.
+            // Only then does the interval restart.
             if leases.now() >= next_checkpoint
                 && self.proposer.policies.checkpoint_lease_ttls
                 && leases.commit_due_checkpoints(role.term, &self.proposer).await

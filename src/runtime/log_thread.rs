@@ -76,8 +76,8 @@ impl LogThread {
         let mut installed = None;
         let mut reads = Vec::new();
         let mut traced = Vec::new();
-        // Appends are written in this loop. Reads and the truncation are only noted, and run after the appends are
-        // synced and reported, so that they do not delay a commit.
+        // This loop buffers the appends, and one sync below writes them. Reads and the truncation run after that sync
+        // is reported, so that they do not delay a commit.
         let waiting = std::iter::once(first).chain(self.tasks.try_iter());
         for task in waiting.take(APPENDS_PER_SYNC) {
             match task {

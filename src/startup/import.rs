@@ -328,7 +328,8 @@ fn plan_member(
     if has_only_founders {
         return Ok(NewMember::restored(identity, members));
     }
-    // kvorum's log starts at etcd's applied index, but after `BOOTSTRAP`, because that start implies an empty store.
+    // kvorum's log starts at etcd's applied index, but at least one entry after `BOOTSTRAP`: a log that starts at
+    // `BOOTSTRAP` implies an empty store.
     let log_start = LogId {
         index: applied.max(BOOTSTRAP.index + 1),
         // Databases from before etcd 3.5 do not store the term.

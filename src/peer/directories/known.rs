@@ -239,8 +239,8 @@ impl KnownDirectories {
         if has_promised || !self.is_unused() {
             new.usage = Usage::Used;
         }
-        // This directory has no ID if its file was lost, or if an earlier kvorum wrote it. Choose a new ID only after
-        // all members have responded, because any of them may be the last that knows the old one.
+        // This directory has no ID if its file was lost, or if an earlier kvorum created the directory. Choose a new ID
+        // only after all members have responded, because any of them may be the last that knows the old one.
         if theirs.is_some() && new.ids.get(own).is_none() {
             self.responded.extend([own, peer]);
             if self.members.iter().chain(members).all(|member| self.responded.contains(&member.id))

@@ -223,7 +223,7 @@ fn a_second_snapshot_is_rejected_during_an_installation() {
     assert_eq!(three.installs.pop().unwrap().1.log_id.index, 200);
 }
 
-/// The member would acknowledge the entry without writing it.
+/// Without the invariant, the member would acknowledge the entry without writing it.
 #[test]
 fn a_caller_that_steps_an_append_before_the_effects_of_a_snapshot_stops_the_member() {
     use raft::eraftpb::{Entry as RaftEntry, Message};

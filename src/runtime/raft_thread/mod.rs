@@ -637,7 +637,7 @@ impl RaftThread {
         // The trace spans of this write end when the function returns.
         let _traced = self.traces.take_writing();
         let mut writer = self.parts.writer.lock();
-        // The log thread has a timer only while a write is not attested (see below). The append resets that state.
+        // The log thread has a timer only while the log is not attested, which the append will change (see below).
         let is_log_thread_idle = writer.is_attested();
         let is_durable = writer.append(append).and_then(|()| writer.sync()).is_ok();
         drop(writer);

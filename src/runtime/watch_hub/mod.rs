@@ -780,8 +780,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Delivers the changes published by the apply thread, and reads missing ones from the history. Returns whether
     /// there may be more work.
     fn drain_feed(&mut self, may_block: bool) -> bool {
-        // `latest` is read before the queue is drained. So a revision up to `latest` that is not in the queue will
-        // not arrive there later, and must be read from the history.
+        // `latest` is read before the queue is drained. A revision up to `latest` that is not in the queue then is
+        // read from the history.
         let latest = self.shared.latest.load(Ordering::SeqCst);
         let mut batch = Vec::new();
         let (mut changes, mut bytes) = (0, 0);

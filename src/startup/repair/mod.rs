@@ -1,7 +1,7 @@
 //! Replaces the damaged checkpoint of a member without breaking what raft requires of the member.
 //!
 //! ```text
-//! 1  read the log: its member, start and entries            only cuts off a torn last write
+//! 1  read the log: its member, start and entries            may cut off a torn last write
 //! 2  fetch a peer's snapshot that the log can continue      member/snap
 //! 3  fill a checkpoint with it, read it back, sync it       member/healing
 //! 4  rename the damaged checkpoint                          member/damaged-ckpt-3
@@ -9,7 +9,7 @@
 //! 6  open the member as after an installed snapshot         (`recover`)
 //! ```
 //!
-//! A crash or an error before step 4 leaves everything as it was, except that sled may change
+//! A crash or an error before step 4 loses nothing: the log is only tidied as at any start, and sled may change
 //! damaged files when it tries to open them. After a crash between steps 4 and 5, `CURRENT` names a
 //! missing checkpoint, or is still missing next to `member/healing`. The next start detects this as
 //! damage too, and begins with step 1. Nothing is deleted.

@@ -166,7 +166,7 @@ pub fn is_complete(data_dir: &Path) -> io::Result<bool> {
     DiskGenerations::current(&data_dir.join(STAGING)).try_exists()
 }
 
-/// Renames a complete staging directory that an earlier process has left to `member`. Returns whether a staging
+/// If an earlier process has left a complete staging directory, renames it to `member`. Returns whether a staging
 /// directory remains, because it is incomplete or because `member` exists.
 ///
 /// # Errors

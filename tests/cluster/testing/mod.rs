@@ -368,6 +368,7 @@ async fn a_restart_ends_the_fault_of_a_disk_that_has_not_failed_yet() {
     for is_killed in [false, true] {
         // The member must have nothing to sync. A follower applies entries before it syncs them, and the cluster
         // writes entries of its own. The restart finishes the pending syncs, and the partition prevents new ones.
+        // With pre-vote, the partitioned member does not write a new term either.
         cluster.isolate(member).await.unwrap();
         cluster.restart(member).await.unwrap();
         cluster.fail_disk(member).await.unwrap();
