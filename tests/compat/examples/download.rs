@@ -39,6 +39,8 @@ enum Mode {
     Private,
     /// Like `Private`, and each file is redirected to an absolute URL with this address.
     PrivateAndMovedTo(SocketAddr),
+    /// Each request is redirected to the same path at this address.
+    MovedTo(SocketAddr),
     /// The first request for a checksum gets 503, and a request for a whole program is cut short.
     Unreliable,
     /// The first request for each program is cut short, and `Range` is ignored.
@@ -130,6 +132,9 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
     let name = target.rsplit('/').next().unwrap();
     if mode == Mode::Missing {
         return send("404 Not Found", 0, b"");
+    }
+    if let Mode::MovedTo(address) = mode {
+        return send(&format!("302 Found\r\nLocation: http://{address}{target}"), 0, b"");
     }
     let has_password = head.iter().any(|line| line == "authorization: Basic dXNlcjpzZWNyZXQ=");
     if matches!(mode, Mode::Private | Mode::PrivateAndMovedTo(_)) && !has_password {
@@ -243,9 +248,13 @@ fn the_password_of_a_mirror_follows_a_redirect_only_within_its_site() {
     let other = Mirror::with_stand_ins();
     other.set(Mode::Private);
     let output = run("secret", Mode::PrivateAndMovedTo(other.address));
-    let cause = format!("redirected to http://{}, where the answer is 401", other.address);
+    let cause = format!("after a redirect to http://{}, the answer is 401", other.address);
     assert!(output.contains(&cause), "{output}");
     assert!(!output.contains("password") && !output.contains("secret"), "{output}");
+
+    other.set(Mode::MovedTo(mirror.address));
+    let output = run("secret", Mode::PrivateAndMovedTo(other.address));
+    assert!(output.contains("the answer is 401") && !output.contains("password"), "{output}");
 }
 
 #[test]

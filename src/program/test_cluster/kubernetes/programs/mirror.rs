@@ -6,7 +6,7 @@ use std::io::Read as _;
 use ureq::http::header::{CONTENT_RANGE, LOCATION, RANGE};
 use ureq::http::{Response, StatusCode};
 use ureq::{Agent, Body};
-use url::Url;
+use url::{Position, Url};
 
 use super::agent::{self, RefusedCertificate};
 use super::proxy::{self, variable};
@@ -103,13 +103,7 @@ impl Mirror {
                     "there is no {url}; check --kubernetes-version{mirror}"
                 )))
             }
-            // Another host does not get the mirror's password, so that password cannot be the cause.
-            StatusCode::UNAUTHORIZED if url.origin() != self.releases.origin() => {
-                let origin = url.origin().ascii_serialization();
-                let cause = format!("it is redirected to {origin}, where {answer}");
-                Err(self.permanent(path, &cause, &url))
-            }
-            StatusCode::UNAUTHORIZED if !self.is_official => {
+            StatusCode::UNAUTHORIZED if !self.is_official && self.has_mirrors_login(&url) => {
                 Err(DownloadError::Permanent(format!(
                     "{}; check the user and the password in ${VARIABLE}, as in https://user:password@host",
                     self.failure(path, &answer)
@@ -178,11 +172,29 @@ impl Mirror {
     }
 
     fn transient(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
-        DownloadError::Transient { cause: self.failure(path, cause), advice: self.advice(url) }
+        let cause = self.failure_at(path, cause, url);
+        DownloadError::Transient { cause, advice: self.advice(url) }
     }
 
     fn permanent(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
-        DownloadError::Permanent(format!("{}; {}", self.failure(path, cause), self.advice(url)))
+        let cause = self.failure_at(path, cause, url);
+        DownloadError::Permanent(format!("{cause}; {}", self.advice(url)))
+    }
+
+    /// Like `failure`, but also names the site of `url` if a redirect has led to another site.
+    fn failure_at(&self, path: &str, cause: &dyn Display, url: &Url) -> String {
+        if url.origin() == self.releases.origin() {
+            return self.failure(path, cause);
+        }
+        // This part of a URL has neither a password nor a signed query.
+        let site = &url[Position::BeforeHost..Position::AfterPort];
+        self.failure(path, &format!("after a redirect to {}://{site}, {cause}", url.scheme()))
+    }
+
+    /// Whether a request for `url` goes to the mirror with its user and password. A redirect through another site
+    /// drops them.
+    fn has_mirrors_login(&self, url: &Url) -> bool {
+        url.origin() == self.releases.origin() && url.username() == self.releases.username()
     }
 
     fn failure(&self, path: &str, cause: &dyn Display) -> String {
