@@ -13,6 +13,7 @@
 //! * [`ports`]: free ports for servers.
 //! * [`mask`]: removes the parts of an answer that two correct servers cannot have in common.
 //! * [`wait`]: waits for a condition, with a limit.
+//! * [`frozen_clock`]: keeps the timeouts of a runtime from ending.
 //! * [`scrape`]: reads `/metrics`.
 //! * [`scratch`]: a temporary directory in memory.
 //! * [`disk`], [`slow_link`]: a file system that can be filled or frozen, and a proxy with a limited rate.
@@ -35,6 +36,7 @@ pub(crate) mod balancer;
 pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod disk;
+pub(crate) mod frozen_clock;
 pub(crate) mod grpc;
 pub(crate) mod http;
 pub(crate) mod judge;
