@@ -2,6 +2,9 @@
 
 use std::process::Command;
 
+/// The environment variable that is set for a test in a process of its own.
+const ALONE: &str = "KVORUM_TEST_ALONE";
+
 /// The name of the running test. The test runner names the test's thread so.
 pub(crate) fn name() -> String {
     std::thread::current().name().expect("this is the thread of a test").to_owned()
@@ -19,4 +22,16 @@ pub(crate) fn passes(command: &mut Command) {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains(" 1 passed;"), "{}: {text}", output.status);
+}
+
+/// Whether this test runs in a process of its own. If not, runs it in one, and returns when it has passed.
+///
+/// A test needs this if it expects a port or a file lock to be free as soon as it is closed. Each process that another
+/// test starts has copies of all descriptors until its `exec`.
+pub(crate) fn in_own_process() -> bool {
+    if std::env::var_os(ALONE).is_some() {
+        return true;
+    }
+    passes(command().env(ALONE, "1"));
+    false
 }

@@ -7,7 +7,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
@@ -23,9 +23,23 @@ use tonic::transport::Channel;
 use super::ca::Ca;
 use super::member::initial_cluster;
 use super::ports::free_port;
+use super::scratch::scratch;
 use super::server::{self, TestServer};
 use super::wait::{PATIENCE, pause_since, until};
 use super::{http, judge};
+
+/// A flag with which a busy machine causes no election, for tests that need their leader or term to stay. The timeouts
+/// of requests and peer connections grow with it. After a kill of the leader, the election takes two seconds.
+pub(crate) const STEADY: &str = "--election-timeout=10000";
+/// The election timeout of [`STEADY`].
+const STEADY_ELECTION_MS: u64 = 10_000;
+
+/// A flag without which a cluster refuses to add or remove members for five seconds after each new connection.
+pub(crate) const QUICK_RECONFIG: &str = "--strict-reconfig-check=false";
+
+/// Flags of etcdctl and `kvorum snapshot save` for a call that must succeed. The defaults are too short for a busy
+/// machine.
+pub(crate) const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
 /// What etcdctl said.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +111,7 @@ pub(crate) trait Ask {
     async fn status(&self) -> Option<pb::StatusResponse> {
         let mut client = self.maintenance();
         let answer = client.status(pb::StatusRequest {});
-        let answer = tokio::time::timeout(Duration::from_secs(5), answer).await;
+        let answer = tokio::time::timeout(PATIENCE, answer).await;
         Some(answer.ok()?.ok()?.into_inner())
     }
 
@@ -158,6 +172,11 @@ pub(crate) async fn equal(members: &[Channel]) {
 /// Starts three processes of kvorum with etcd's timeouts. Returns them, and a channel to each.
 pub(crate) async fn three() -> (testing::Cluster, Vec<Channel>) {
     three_with(|_| {}).await
+}
+
+/// As [`three`], with the election timeout of [`STEADY`].
+pub(crate) async fn steady_three() -> (testing::Cluster, Vec<Channel>) {
+    three_with(|config| config.election_timeout = STEADY_ELECTION_MS).await
 }
 
 /// As [`three`], with a changed configuration.
@@ -227,7 +246,8 @@ impl Cluster {
 
     /// `size` members that are not started yet.
     pub(crate) fn new(program: &Path, size: usize, flags: &[&str], is_encrypted: bool) -> Cluster {
-        let directory = tempfile::Builder::new().prefix("kvorum-cluster-").tempdir().unwrap();
+        // On a disk that many tests share, a sync can take longer than an election timeout.
+        let directory = scratch();
         let mut flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         if is_encrypted {
             let ca = Ca::new("cluster");
@@ -333,6 +353,18 @@ impl Cluster {
         (0..running.len()).find(|index| *index != leader && running[*index]).unwrap()
     }
 
+    /// Makes the member `to` the leader. The request is repeated if an election interferes with it.
+    pub(crate) async fn move_leader(&mut self, to: usize) {
+        let request = pb::MoveLeaderRequest { target_id: self[to].id().await };
+        let began = Instant::now();
+        loop {
+            let leader = self.leader().await;
+            let Err(status) = self[leader].maintenance().move_leader(request).await else { return };
+            assert!(began.elapsed() < PATIENCE, "the leadership does not move: {status:?}");
+            tokio::time::sleep(pause_since(began)).await;
+        }
+    }
+
     /// Waits until all who run have the same data.
     pub(crate) async fn equal(&mut self) {
         let running = self
@@ -371,6 +403,14 @@ impl Cluster {
             assert!(began.elapsed() < PATIENCE, "{arguments:?}: {said:?}");
             tokio::time::sleep(pause_since(began)).await;
         }
+    }
+
+    /// Removes a member through member `at`, as soon as the cluster is willing.
+    pub(crate) async fn remove(&self, at: usize, id: u64) {
+        until("the cluster to remove a member", || async {
+            self[at].members().member_remove(pb::MemberRemoveRequest { id }).await.ok()
+        })
+        .await;
     }
 
     /// Adds a member through member `at`, as soon as the cluster is willing.
