@@ -27,12 +27,13 @@
 //! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
 //! --release --lib simulation`. For a longer campaign use a wider range, or
 //! `KVORUM_SIM_SECONDS=3600`. Deliberate bugs ([`Planted`]) show that the judge finds what it
-//! should.
+//! should ([`planted_tests`]).
 
 mod disk;
 mod judge;
 mod member;
 mod operator;
+mod planted_tests;
 mod random;
 mod roll;
 mod world;
@@ -339,86 +340,6 @@ fn replay(seeds: Range<u64>) {
     }
 }
 
-/// Finds a seed that fails with the bug, and checks that it passes without it. The search begins at
-/// `likely`, which only saves time.
-fn finds(planted: Planted, likely: u64) {
-    const SEEDS_MAX: u64 = 2000;
-    let focus = if let Planted::Lease(_) = planted { Focus::Leases } else { Focus::Everything };
-    for seed in (likely..SEEDS_MAX).chain(0..likely) {
-        let Err(violation) = live(seed, focus, planted) else { continue };
-        eprintln!("{planted:?}: seed {seed}: {violation}");
-        assert!(
-            live(seed, focus, Planted::Nothing).is_ok(),
-            "seed {seed} also fails without the bug"
-        );
-        return;
-    }
-    panic!("{planted:?} is not found within {SEEDS_MAX} seeds");
-}
-
-#[test]
-fn finds_promises_that_are_sent_before_they_are_on_disk() {
-    finds(Planted::SendsBeforeFsync, 0);
-}
-
-// etcd #20418: stale reads after a process was stopped and resumed.
-// etcd #21378, etcd #21399: a ReadIndex answer from before a leader change is accepted.
-#[test]
-fn finds_read_indexes_that_are_accepted_across_a_change_of_term() {
-    finds(Planted::ReusesReadContexts, 357);
-}
-
-// etcd #15220: a progress notification overtakes events on the same stream.
-#[test]
-fn finds_progress_that_is_ahead_of_events() {
-    finds(Planted::ProgressAheadOfEvents, 5);
-}
-
-// etcd #13514: members have different data after a rollback and an upgrade.
-// etcd #13766: a crash between writing the index and its data skips entries; the check at the start
-// then passed although no peer had answered.
-// etcd #13922: another way to lose the applied index, found while fixing that.
-#[test]
-fn finds_an_applied_index_outside_its_batch() {
-    finds(Planted::AppliedIndexApart, 8);
-}
-
-// etcd #15247: a leader that was paused and replaced revokes leases when it resumes.
-#[test]
-fn finds_leases_that_are_ended_by_stale_leaders() {
-    finds(Planted::LeasesOfStaleLeaders, 65);
-}
-
-#[test]
-fn finds_renewals_from_the_deadlines_of_an_earlier_term() {
-    finds(Planted::Lease(Bug::StaleDeadlines), 24);
-}
-
-#[test]
-fn finds_renewals_without_a_confirmation_of_leadership() {
-    finds(Planted::Lease(Bug::NoConfirmation), 10);
-}
-
-#[test]
-fn finds_renewals_that_are_confirmed_in_a_later_term() {
-    finds(Planted::Lease(Bug::ConfirmationOfLaterTerm), 5);
-}
-
-#[test]
-fn finds_version_records_that_count_although_their_batch_was_lost() {
-    finds(Planted::VersionsWithoutBatch, 144);
-}
-
-#[test]
-fn finds_version_records_that_are_put_behind_what_does_not_count() {
-    finds(Planted::VersionsAfterLeftovers, 44);
-}
-
-#[test]
-fn finds_a_file_that_is_emptied_while_it_is_read() {
-    finds(Planted::TwoOwnersOfAFile, 115);
-}
-
 #[test]
 fn the_cluster_works_again_after_any_steps_of_an_operator() {
     let (seeds, limit) = campaign(OPERATOR_SEEDS);
@@ -440,78 +361,4 @@ fn operate(seeds: Range<u64>, limit: Option<Duration>) {
             live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
         }
     }
-}
-
-#[test]
-fn an_operator_finds_wrong_rules_for_data_directories() {
-    // Each search begins at a likely seed, which only saves time.
-    for (planted, likely, rule) in [
-        (Planted::AcceptsOtherDirectories, 0, "no message passes between two clusters"),
-        (Planted::ServesSecondCluster, 50, "only one of two clusters"),
-        (Planted::ServesBesideForced, 0, "only one of two clusters"),
-        (Planted::NoReverseConnections, 7, "all members serve"),
-        (Planted::UsedAtFirstContact, 1, "a member joins if"),
-        (Planted::PublishesWithoutData, 2, "a member joins if"),
-    ] {
-        let finds =
-            |seed: &u64| operator::live(*seed, planted).is_err_and(|text| text.contains(rule));
-        let Some(seed) = (likely..MORE_OPERATOR_SEEDS.end).chain(0..likely).find(finds) else {
-            panic!("{planted:?} is not found");
-        };
-        eprintln!("{planted:?}: seed {seed}");
-    }
-}
-
-#[test]
-fn finds_nodes_that_create_a_cluster_without_all_answers() {
-    finds_a_second_cluster(Planted::CreatesBesideSilentNodes, 0);
-}
-
-#[test]
-fn finds_an_empty_node_that_answers_for_the_one_with_the_data() {
-    finds_a_second_cluster(Planted::TakesAnswersByAddress, 1);
-}
-
-#[test]
-fn finds_a_restored_member_that_serves_while_the_others_are_silent() {
-    finds_a_second_cluster(Planted::ServesRestoredBesideSilentNodes, 0);
-}
-
-#[test]
-fn finds_a_forced_start_that_splits_a_working_cluster() {
-    finds_a_second_cluster(Planted::ForcesBesideLeader, 3);
-}
-
-/// Like [`finds`], for the starts of nodes with `auto`.
-fn finds_a_second_cluster(planted: Planted, likely: u64) {
-    let finds = |seed: &u64| {
-        operator::live_with_auto(*seed, planted)
-            .is_err_and(|text| text.contains("no second cluster begins"))
-    };
-    let seed = (likely..MORE_OPERATOR_SEEDS.end)
-        .chain(0..likely)
-        .find(finds)
-        .expect("a seed finds the bug");
-    assert_eq!(operator::live_with_auto(seed, Planted::Nothing), Ok(()), "without the bug");
-    eprintln!("{planted:?}: seed {seed}");
-}
-
-#[test]
-fn finds_quick_turns_that_overtake_waiting_inputs() {
-    finds(Planted::QuickTurnsOvertake, 26);
-}
-
-#[test]
-fn finds_learners_that_vote() {
-    finds(Planted::LearnersVote, 0);
-}
-
-#[test]
-fn finds_changes_that_raft_makes_though_the_state_has_refused_them() {
-    finds(Planted::RefusedChangesCount, 13);
-}
-
-#[test]
-fn finds_commands_of_earlier_runs_that_are_taken_for_new_ones() {
-    finds(Planted::CommandsOfEarlierRuns, 33);
 }
