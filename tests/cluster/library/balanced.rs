@@ -9,15 +9,16 @@ use kvorum::{Client, Config};
 
 use crate::common::balancer::Balancer;
 use crate::common::cluster::address;
-use crate::common::wait::{soon, until};
+use crate::common::frozen_clock::with_frozen_clock;
+use crate::common::wait::{PATIENCE, soon, until};
 
 /// A client whose first connections go to these members, and whose later ones go to the leader.
-async fn connect(cluster: &Cluster, first: &[usize]) -> (Client, Balancer) {
+async fn connect(cluster: &Cluster, first: &[usize], timeout: Duration) -> (Client, Balancer) {
     let leader = cluster.leader().await.unwrap();
     let first = first.iter().map(|member| address(cluster, *member)).collect();
     let balancer = Balancer::start(first, vec![address(cluster, leader)]).await;
-    let client = Client::connect(&balancer.address).timeout(Duration::from_secs(5)).await;
-    (client.unwrap(), balancer)
+    let connect = Client::connect(&balancer.address).timeout(timeout);
+    (with_frozen_clock("the connection", connect.into_future()).await.unwrap(), balancer)
 }
 
 async fn three() -> (Cluster, usize, usize) {
@@ -29,7 +30,7 @@ async fn three() -> (Cluster, usize, usize) {
 #[tokio::test]
 async fn a_watch_and_renewals_leave_a_partitioned_member_while_calls_work() {
     let (cluster, leader, follower) = three().await;
-    let (client, _balancer) = connect(&cluster, &[leader, follower, follower]).await;
+    let (client, _balancer) = connect(&cluster, &[leader, follower, follower], PATIENCE).await;
     let lease = client.lease_grant(600).await.unwrap();
     let mut watcher = client.watch("key").await.unwrap();
     lease.keep_alive().await.unwrap();
@@ -42,7 +43,8 @@ async fn a_watch_and_renewals_leave_a_partitioned_member_while_calls_work() {
 #[tokio::test]
 async fn calls_leave_a_partitioned_member() {
     let (cluster, _, follower) = three().await;
-    let (client, _balancer) = connect(&cluster, &[follower]).await;
+    // The client leaves the member when a call has timed out there.
+    let (client, _balancer) = connect(&cluster, &[follower], Duration::from_secs(3)).await;
     cluster.isolate(follower).await.unwrap();
     until("a write", || async { client.put("key", "").await.ok() }).await;
 }
@@ -61,7 +63,8 @@ async fn a_watch_leaves_a_member_that_has_a_leader_but_applies_nothing() {
     let cluster = Cluster::builder().members(2).config(patient).start().await.unwrap();
     is_started.store(true, Ordering::Relaxed);
     let behind = cluster.add_member().await.unwrap();
-    let (client, _balancer) = connect(&cluster, &[cluster.leader().await.unwrap(), behind]).await;
+    let (client, _balancer) =
+        connect(&cluster, &[cluster.leader().await.unwrap(), behind], PATIENCE).await;
     let mut watcher = client.watch("key").await.unwrap();
     cluster.isolate(behind).await.unwrap();
     let put = client.put("key", "").await.unwrap();

@@ -7,8 +7,26 @@ use std::time::Duration;
 use kvorum::pb::etcdserverpb::MemberListRequest;
 use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
+use tokio::time::advance;
 
+use crate::common::frozen_clock::with_frozen_clock;
 use crate::common::wait::{soon, until};
+use crate::testing::steady;
+
+/// The timeout of a client whose calls must time out. Those that must succeed have a frozen clock.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Puts a key, holds the response, and lets the client's timeout end when the write is applied. It needs a frozen clock.
+async fn put_until_timeout(cluster: &Cluster, client: &Client) -> Error {
+    let mut watcher = cluster.client(0).watch("held").await.unwrap();
+    cluster.apply(&"hold-response".parse().unwrap()).await.unwrap();
+    let time_out = async {
+        watcher.recv().await.unwrap();
+        advance(2 * SHORT_TIMEOUT).await;
+    };
+    let (put, ()) = tokio::join!(client.put("held", "").into_future(), time_out);
+    put.unwrap_err()
+}
 
 #[tokio::test]
 async fn a_watch_and_a_session_continue_on_another_member() {
@@ -31,12 +49,16 @@ async fn a_watch_and_a_session_continue_on_another_member() {
 async fn a_write_is_sent_once_and_its_error_tells_whether_it_may_have_happened() {
     let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
     let twice = [cluster.endpoints(), cluster.endpoints()].concat();
-    let client = Client::connect(twice).timeout(Duration::from_secs(2)).await.unwrap();
-    for (version, fault) in (1..).zip(["lose-response", "hold-response"]) {
-        cluster.apply(&fault.parse().unwrap()).await.unwrap();
-        assert!(client.put("key", fault).await.unwrap_err().is_ambiguous());
-        assert_eq!(client.get("key").await.unwrap().unwrap().version, version);
-    }
+    let client = with_frozen_clock("the ambiguous writes", async {
+        let client = Client::connect(twice).timeout(SHORT_TIMEOUT).await.unwrap();
+        cluster.apply(&"lose-response".parse().unwrap()).await.unwrap();
+        assert!(client.put("lost", "").await.unwrap_err().is_ambiguous());
+        assert_eq!(client.get("lost").await.unwrap().unwrap().version, 1);
+        assert!(put_until_timeout(&cluster, &client).await.is_ambiguous());
+        assert_eq!(client.get("held").await.unwrap().unwrap().version, 1);
+        client
+    })
+    .await;
     cluster.kill(0).await.unwrap();
     client.get("key").await.unwrap_err();
     let unsent = client.put("key", "").await.unwrap_err();
@@ -128,14 +150,16 @@ async fn errors_are_those_of_a_server_in_this_process() {
 
 #[tokio::test]
 async fn after_a_write_has_timed_out_the_next_call_goes_elsewhere() {
-    let cluster = Cluster::builder().kvorum_errors().start().await.unwrap();
-    let client =
-        Client::connect(cluster.endpoints()).timeout(Duration::from_secs(2)).await.unwrap();
-    client.put("key", "").await.unwrap();
-    let before = client.status().await.unwrap().member_id;
-    cluster.apply(&"hold-response".parse().unwrap()).await.unwrap();
-    assert_eq!(client.put("key", "").await.unwrap_err(), Error::Timeout);
-    assert_ne!(client.status().await.unwrap().member_id, before);
+    let cluster = steady(3).await;
+    // No health check is overdue either, so nothing else moves the client to another endpoint.
+    with_frozen_clock("the calls", async {
+        let client = Client::connect(cluster.endpoints()).timeout(SHORT_TIMEOUT).await.unwrap();
+        client.put("key", "").await.unwrap();
+        let before = client.status().await.unwrap().member_id;
+        assert_eq!(put_until_timeout(&cluster, &client).await, Error::Timeout);
+        assert_ne!(client.status().await.unwrap().member_id, before);
+    })
+    .await;
 }
 
 #[tokio::test]

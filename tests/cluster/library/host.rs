@@ -18,17 +18,22 @@ fn runtime() -> Runtime {
 
 #[test]
 fn a_leader_serves_its_cluster_while_its_program_blocks_and_stops_with_its_runtime() {
+    /// A busy machine causes no election within this timeout.
+    const ELECTION_MS: u64 = 3_000;
+    /// Longer than a follower waits for its leader, which is up to two election timeouts.
+    const TTL_SECS: i64 = 7;
     let (directory, program, other) = (tempfile::tempdir().unwrap(), runtime(), runtime());
-    let a = program.block_on(Server::start(node(directory.path(), "a"))).unwrap();
+    let config = |name| Config { election_timeout: ELECTION_MS, ..node(directory.path(), name) };
+    let a = program.block_on(Server::start(config("a"))).unwrap();
     let blocked = Arc::new(Barrier::new(2));
     let handler = Arc::clone(&blocked);
     program.spawn(async move { (handler.wait(), handler.wait()) });
     blocked.wait();
-    let b = node(directory.path(), "b").join(&a.peer_urls()[0]).unwrap();
+    let b = config("b").join(&a.peer_urls()[0]).unwrap();
     let served = other.block_on(other.spawn(soon("the second member", async {
         let b = Server::start(b).await.unwrap();
         let (client, term) = (b.client(), b.status().term);
-        let lease = client.lease_grant(3).await.unwrap();
+        let lease = client.lease_grant(TTL_SECS).await.unwrap();
         client.put("key", "").lease(lease.id()).await.unwrap();
         lease.keep_alive().await.unwrap();
         while client.get("key").await.unwrap().is_some() {

@@ -23,37 +23,59 @@ async fn holds(client: &Client, guard: &Guard) -> bool {
     client.txn().when(guard.is_held()).then(client.put("work", "")).await.unwrap().succeeded
 }
 
+/// With authentication, followers forward renewals for a program that has no user.
+async fn cluster_with_authentication() -> Cluster {
+    Cluster::builder().root_password("secret").start().await.unwrap()
+}
+
 #[tokio::test]
-async fn an_isolated_holder_knows_of_its_loss_before_the_next_one_has_the_lock() {
-    // With authentication, followers forward renewals for a program that has no user.
-    let cluster = Cluster::builder().root_password("secret").start().await.unwrap();
-    for isolates_leader in [true, false] {
-        let leader = cluster.leader().await.unwrap();
-        let member = if isolates_leader { leader } else { (leader + 1) % 3 };
-        let (first, second) = (cluster.client(member), cluster.client((leader + 2) % 3));
-        let guard = first.mutex("jobs").lock(&first.session(5).await.unwrap()).await.unwrap();
-        if !isolates_leader {
-            let lost = timeout(Duration::from_secs(6), guard.lost()).await;
-            assert!(lost.is_err(), "the session was not renewed");
-        }
-        let (mutex, session) = (second.mutex("jobs"), second.session(60).await.unwrap());
-        let mut next = pin!(mutex.lock(&session));
-        cluster.isolate(member).await.unwrap();
-        tokio::select! {
-            biased;
-            () = soon("the loss", guard.lost()) => {}
-            // No later renewal has arrived, and the margin is a tenth of the TTL.
-            () = sleep(Duration::from_millis(4500)) => assert!(guard.is_lost()),
-            next = &mut next => panic!("before the loss: {next:?}"),
-        }
-        let next = soon("the lock", next).await.unwrap();
-        assert!(next.revision() > guard.revision());
-        assert!(!holds(&second, &guard).await);
-        assert!(holds(&second, &next).await);
-        cluster.heal().await.unwrap();
-        assert!(guard.is_lost());
-        next.release().await.unwrap();
+async fn a_session_on_a_follower_keeps_its_lock_beyond_its_ttl() {
+    const TTL: Duration = Duration::from_secs(8);
+    let cluster = cluster_with_authentication().await;
+    let client = cluster.client((cluster.leader().await.unwrap() + 1) % 3);
+    let session = client.session(TTL.as_secs().cast_signed()).await.unwrap();
+    let guard = client.mutex("jobs").lock(&session).await.unwrap();
+    let lost = timeout(TTL + Duration::from_secs(1), guard.lost()).await;
+    assert!(lost.is_err(), "the session was not renewed");
+    assert!(holds(&client, &guard).await);
+}
+
+#[tokio::test]
+async fn a_holder_on_an_isolated_leader_knows_of_its_loss_before_the_next_one_has_the_lock() {
+    check_isolated_holder(0, Duration::ZERO).await;
+}
+
+#[tokio::test]
+async fn a_holder_on_an_isolated_follower_knows_of_its_loss_before_the_next_one_has_the_lock() {
+    // The session is renewed after a third of its TTL, so its deadline is that of a renewal.
+    check_isolated_holder(1, Duration::from_secs(2)).await;
+}
+
+/// The holder's member has the index of the leader plus `offset`. It is isolated after `held_for`.
+async fn check_isolated_holder(offset: usize, held_for: Duration) {
+    let cluster = cluster_with_authentication().await;
+    let leader = cluster.leader().await.unwrap();
+    let member = (leader + offset) % 3;
+    let (first, second) = (cluster.client(member), cluster.client((leader + 2) % 3));
+    let guard = first.mutex("jobs").lock(&first.session(5).await.unwrap()).await.unwrap();
+    sleep(held_for).await;
+    let (mutex, session) = (second.mutex("jobs"), second.session(60).await.unwrap());
+    let mut next = pin!(mutex.lock(&session));
+    cluster.isolate(member).await.unwrap();
+    tokio::select! {
+        biased;
+        () = soon("the loss", guard.lost()) => {}
+        // No later renewal has arrived, and the margin is a tenth of the TTL.
+        () = sleep(Duration::from_millis(4500)) => assert!(guard.is_lost()),
+        next = &mut next => panic!("before the loss: {next:?}"),
     }
+    let next = soon("the lock", next).await.unwrap();
+    assert!(next.revision() > guard.revision());
+    assert!(!holds(&second, &guard).await);
+    assert!(holds(&second, &next).await);
+    cluster.heal().await.unwrap();
+    assert!(guard.is_lost());
+    next.release().await.unwrap();
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ use kvorum::{Config, Server};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use crate::common::frozen_clock::with_frozen_clock;
 use crate::common::ports::free_port;
 use crate::common::wait::soon;
 
@@ -97,7 +98,8 @@ async fn a_member_without_client_urls_that_has_lost_its_data_is_refused() {
     assert!(members.unwrap().members.iter().all(|member| member.client_ur_ls.is_empty()));
     lost.shutdown().await.unwrap();
     std::fs::remove_dir_all(&a.data_dir).unwrap();
-    let error = Server::start_early(a).await.err().unwrap();
+    // The member waits only a second for the answer of the other one.
+    let error = with_frozen_clock("the refusal", Server::start_early(a)).await.err().unwrap();
     assert!(error.to_string().contains("has already been bootstrapped"), "{error}");
     other.shutdown().await.unwrap();
 }

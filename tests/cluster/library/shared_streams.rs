@@ -222,13 +222,13 @@ async fn a_watch_that_is_too_large_ends_no_other() {
 async fn a_slow_link_is_no_failure_and_delays_no_renewal() {
     let server = Server::start(Config::in_memory()).await.unwrap();
     let put = server.client().put("key", vec![b'x'; 1_000_000]).await.unwrap();
-    let mut link = SlowLink::new(250_000);
+    let mut link = SlowLink::new(150_000);
     let mut endpoints = Vec::new();
     for _ in 0..3 {
         endpoints.push(link.to(server.client_urls()[0].authority().to_owned()).await);
     }
-    // The event takes four seconds.
-    let client = Client::connect(endpoints).timeout(Duration::from_secs(3)).await.unwrap();
+    // The event takes almost seven seconds, which is longer than the timeout.
+    let client = Client::connect(endpoints).timeout(Duration::from_secs(5)).await.unwrap();
     let lease = client.lease_grant(60).await.unwrap();
     let mut watcher =
         client.watch("key").start_revision(put.revision).require_leader().await.unwrap();

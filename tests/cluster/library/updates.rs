@@ -5,6 +5,8 @@ use kvorum::client::KeyValue;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 
+use crate::testing::steady;
+
 fn number(kv: Option<&KeyValue>) -> i64 {
     kv.map_or(0, |kv| std::str::from_utf8(&kv.value).unwrap().parse().unwrap())
 }
@@ -49,7 +51,7 @@ async fn an_update_is_not_repeated_after_an_ambiguous_error() {
 
 #[tokio::test]
 async fn members_and_status_are_the_same_for_each_kind_of_client() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = steady(3).await;
     let leader = cluster.leader().await.unwrap();
     let put = cluster.client(0).put("key", "").await.unwrap();
     let remote = Client::connect(&cluster.endpoints()[0]).await.unwrap();

@@ -2,7 +2,7 @@
 
 use kvorum::Error;
 use kvorum::client::{Event, View};
-use kvorum::testing::Cluster;
+use kvorum::testing::{Builder, Cluster};
 use tokio_stream::StreamExt as _;
 
 use super::single;
@@ -48,26 +48,35 @@ async fn a_view_reports_the_differences_after_a_compaction() {
 
 #[tokio::test]
 async fn a_view_that_requires_a_leader_reports_its_loss_once_and_resumes() {
-    for builder in [Cluster::builder(), Cluster::builder().program(kvorum())] {
-        let cluster = builder.start().await.unwrap();
-        let follower = (cluster.leader().await.unwrap() + 1) % 3;
-        let other = cluster.client((follower + 1) % 3);
-        let watch = || cluster.client(follower).watch_prefix("v/").require_leader();
-        let watcher = until("a watch", || async { watch().await.ok() }).await;
-        let mut view = until("a view", || async { watch().view().await.ok() }).await;
-        until("a put", || async { other.put("v/key", "1").await.ok() }).await;
-        while view.get("v/key").is_none() {
-            let _ = soon("the put", view.recv()).await;
-        }
-        cluster.isolate(follower).await.unwrap();
-        let mut end = watcher.filter_map(Result::err);
-        assert_eq!(soon("the end", end.next()).await, Some(Error::NoLeader));
-        assert_eq!(soon("the error", view.recv()).await, Err(Error::NoLeader));
-        assert_eq!(watch().await.unwrap_err(), Error::NoLeader);
+    check_loss_of_leader(Cluster::builder()).await;
+}
 
-        until("a put", || async { other.put("v/key", "2").await.ok() }).await;
-        let (events, healed) = tokio::join!(biased; next(&mut view), cluster.heal());
-        healed.unwrap();
-        assert_eq!(events, ["v/key 1>2"]);
+#[tokio::test]
+async fn a_view_of_a_process_reports_the_loss_of_its_leader_once_and_resumes() {
+    // The cluster cannot tell processes to keep their leader on a busy machine.
+    let builder = Cluster::builder().program(kvorum()).flags(["--election-timeout=1500"]);
+    check_loss_of_leader(builder).await;
+}
+
+async fn check_loss_of_leader(builder: Builder) {
+    let cluster = builder.start().await.unwrap();
+    let follower = (cluster.leader().await.unwrap() + 1) % 3;
+    let other = cluster.client((follower + 1) % 3);
+    let watch = || cluster.client(follower).watch_prefix("v/").require_leader();
+    let watcher = until("a watch", || async { watch().await.ok() }).await;
+    let mut view = until("a view", || async { watch().view().await.ok() }).await;
+    until("a put", || async { other.put("v/key", "1").await.ok() }).await;
+    while view.get("v/key").is_none() {
+        let _ = soon("the put", view.recv()).await;
     }
+    cluster.isolate(follower).await.unwrap();
+    let mut end = watcher.filter_map(Result::err);
+    assert_eq!(soon("the end", end.next()).await, Some(Error::NoLeader));
+    assert_eq!(soon("the error", view.recv()).await, Err(Error::NoLeader));
+    assert_eq!(watch().await.unwrap_err(), Error::NoLeader);
+
+    until("a put", || async { other.put("v/key", "2").await.ok() }).await;
+    let (events, healed) = tokio::join!(biased; next(&mut view), cluster.heal());
+    healed.unwrap();
+    assert_eq!(events, ["v/key 1>2"]);
 }

@@ -1,16 +1,13 @@
 //! Who the leader of a test cluster is, and what happens if there can be none.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum::testing::{Action, Cluster, Error};
 use tokio::time::timeout;
 
 use super::wait::soon;
 use super::{SILENCE, followers, steady};
-
-/// Far less than a wait for an election may take, and more than an answer takes on a busy machine.
-const AT_ONCE: Duration = Duration::from_secs(10);
 
 async fn apply(cluster: &Cluster, action: &str) -> Result<(), Error> {
     cluster.apply(&action.parse::<Action>().unwrap()).await
@@ -67,9 +64,10 @@ async fn an_action_on_a_leader_fails_at_once_if_there_can_be_none() {
             apply(&cluster, fault).await.unwrap();
         }
         for action in ["kill leader", "stop follower"] {
-            let began = Instant::now();
-            let error = apply(&cluster, action).await.unwrap_err().to_string();
-            assert!(began.elapsed() < AT_ONCE, "{faults:?}, {action}: {:?}", began.elapsed());
+            let error = apply(&cluster, action).await.unwrap_err();
+            // A wait for an election would end with `NoLeader`.
+            assert!(matches!(error, Error::NoMajority { .. }), "{faults:?}, {action}: {error}");
+            let error = error.to_string();
             for part in parts {
                 assert!(error.contains(part), "{faults:?}, {action}: {error}");
             }
@@ -93,14 +91,13 @@ async fn a_wait_for_a_leader_lasts_until_another_task_restarts_members() {
     soon("the leader", waiting).await.unwrap().unwrap();
 }
 
-/// It would otherwise wait for the leader, whom it cannot hear.
+/// The leader stays and the member never hears it, so a restart that waited for the leader would fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_does_not_wait_for_a_leader_that_is_out_of_reach() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = steady(3).await;
     let leader = cluster.leader().await.unwrap();
     let [member, _] = followers(&cluster, leader);
     cluster.cut(leader, member).await.unwrap();
-    let began = Instant::now();
     cluster.restart(member).await.unwrap();
-    assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    assert_eq!(cluster.client(member).status().await.unwrap().leader, None);
 }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use kvorum::client::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
@@ -21,8 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use super::steady;
 use crate::common::cluster::address;
-use crate::common::wait::soon;
+use crate::common::wait::{soon, until};
 use crate::common::{http, judge};
 
 const SILENCE: Duration = Duration::from_millis(200);
@@ -50,6 +52,18 @@ async fn watch(
     channel: &Channel,
     keys: &[&'static str],
 ) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
+    let (sender, mut responses) = ask_for_watchers(channel, keys).await;
+    for _ in keys {
+        assert!(next(&mut responses).await.created);
+    }
+    (sender, responses)
+}
+
+/// Like [`watch`], but does not wait for the confirmations.
+async fn ask_for_watchers(
+    channel: &Channel,
+    keys: &[&'static str],
+) -> (mpsc::Sender<WatchRequest>, Streaming<WatchResponse>) {
     let (sender, requests) = mpsc::channel(8 + keys.len());
     for key in keys {
         let create = WatchCreateRequest { key: (*key).into(), ..Default::default() };
@@ -59,11 +73,7 @@ async fn watch(
             .unwrap();
     }
     let call = WatchClient::new(channel.clone()).watch(ReceiverStream::new(requests)).await;
-    let mut responses = call.unwrap().into_inner();
-    for _ in keys {
-        assert!(next(&mut responses).await.created);
-    }
-    (sender, responses)
+    (sender, call.unwrap().into_inner())
 }
 
 async fn next(responses: &mut Streaming<WatchResponse>) -> WatchResponse {
@@ -119,16 +129,28 @@ async fn faults_meet_only_their_client(builder: Builder) {
     assert!(http::get(address, "/version").unwrap().text().contains("etcdserver"));
     assert!(!has(&one, "refused").await.unwrap());
 
-    apply(&cluster, "delay-request 3s").await;
-    let mut late = tonic::Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
-    late.set_timeout(SILENCE * 5);
-    KvClient::new(one.clone()).put(late).await.unwrap_err();
-    soon("the late write", async {
-        while !has(&one, "late").await.unwrap() {
-            sleep(SILENCE / 10).await;
-        }
+    apply(&cluster, "delay-request 200ms").await;
+    let began = Instant::now();
+    put(&one, "delayed").await.unwrap();
+    assert!(began.elapsed() >= Duration::from_millis(200));
+
+    // A delayed write has its effect although its deadline has passed.
+    apply(&cluster, "delay-request 1h").await;
+    let mut request =
+        tonic::Request::new(PutRequest { key: "late".into(), ..PutRequest::default() });
+    request.set_timeout(SILENCE);
+    let mut kv = KvClient::new(one.clone());
+    let mut late = Box::pin(kv.put(request));
+    // The first poll sends the request. Its timeout cannot cancel it before the next poll.
+    assert!((&mut late).now_or_never().is_none());
+    until("the delayed request", async || {
+        cluster.report().actions().last().unwrap().met.as_ref().map(drop)
     })
     .await;
+    late.await.unwrap_err();
+    assert!(!has(&one, "late").await.unwrap());
+    cluster.quiet().await.unwrap();
+    assert!(has(&one, "late").await.unwrap());
 
     cluster.isolate_client("one").await.unwrap();
     let mut silent = Box::pin(put(&one, "isolated"));
@@ -237,6 +259,8 @@ async fn one_lease_expires_and_its_holder_is_noticed() {
 
 #[tokio::test]
 async fn held_renewals_let_one_lease_expire_after_its_time() {
+    /// Long enough for a busy machine to renew the lease in time.
+    const TTL_SECS: i64 = 6;
     let cluster = Cluster::start(1).await.unwrap();
     let (client, channel) = (cluster.client(0), cluster.channel(0));
     let renew = async |id| {
@@ -245,17 +269,20 @@ async fn held_renewals_let_one_lease_expire_after_its_time() {
             .await;
         call.unwrap().into_inner().message().await.unwrap().unwrap().ttl
     };
-    let (long, short) =
-        (client.lease_grant(600).await.unwrap().id(), client.lease_grant(3).await.unwrap().id());
+    let (long, short) = (
+        client.lease_grant(600).await.unwrap().id(),
+        client.lease_grant(TTL_SECS).await.unwrap().id(),
+    );
     let began = Instant::now();
-    assert_eq!((renew(short).await, renew(long).await), (3, 600));
+    assert_eq!((renew(short).await, renew(long).await), (TTL_SECS, 600));
     apply(&cluster, "hold-renewals one").await;
     assert_eq!(
         soon("the renewals", async { tokio::join!(renew(short), renew(long)) }).await,
         (0, 600)
     );
     // The client has time to notice that its TTL is over.
-    assert!(began.elapsed() > Duration::from_secs(4), "{:?}", began.elapsed());
+    let noticed = Duration::from_secs(TTL_SECS.unsigned_abs() + 1);
+    assert!(began.elapsed() > noticed, "{:?}", began.elapsed());
     assert!(cluster.report().has_met_clients());
 }
 
@@ -297,8 +324,11 @@ async fn a_watch_is_cancelled_again_when_it_is_back() {
     let (_requests, mut first) = watch(&channel, &["a"]).await;
     let client = async {
         first.message().await.unwrap_err();
-        let (_requests, mut second) = watch(&channel, &["a"]).await;
-        second.message().await.unwrap_err();
+        let (_requests, mut second) = ask_for_watchers(&channel, &["a"]).await;
+        // On a busy machine, the stream can end before the confirmation.
+        while let Ok(response) = second.message().await {
+            assert!(response.unwrap().created);
+        }
     };
     soon("both ends", async { tokio::join!(client, apply(&cluster, "cancel-watch count=2")) })
         .await;
@@ -306,11 +336,13 @@ async fn a_watch_is_cancelled_again_when_it_is_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_snapshot_lets_the_revision_go_back() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = steady(3).await;
     assert!(cluster.restore_snapshot().await.unwrap_err().to_string().contains("save-snapshot"));
     let channel = cluster.channel(1);
     for _ in 0..2 {
         put(&channel, "saved").await.unwrap();
+        // The snapshot is that of the leader, which can apply the write later than a follower.
+        assert!(has(&cluster.channel(cluster.leader().await.unwrap()), "saved").await.unwrap());
         cluster.save_snapshot().await.unwrap();
         put(&channel, "lost").await.unwrap();
         cluster.restore_snapshot().await.unwrap();
@@ -391,8 +423,9 @@ async fn the_history_of_a_long_run_is_limited() {
 
 #[tokio::test]
 async fn a_leader_drops_writes_during_a_transfer_as_in_etcd_and_a_failed_transfer_is_repeated() {
+    // The transfer lasts for an election timeout, in which a write must arrive.
     let cluster =
-        Cluster::builder().etcd_errors().flags(["--election-timeout=2000"]).start().await.unwrap();
+        Cluster::builder().etcd_errors().flags(["--election-timeout=3000"]).start().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let (next, channel) = ((leader + 1) % 3, cluster.channel(leader));
     // It cannot take over, so the transfer lasts.
