@@ -270,9 +270,11 @@ async fn blobs_are_as_etcd_sends_them() {
     assert_eq!((answer.status, lines.len()), (200, blobs.len() + 1));
     assert_eq!(lines[0]["result"]["remaining_bytes"], blobs[0].1.to_string());
     assert!(lines[0]["result"]["blob"].as_str().unwrap().len() > 32 * 1024);
-    let metrics = common::http::get(&server.client_address(), "/metrics").unwrap().text();
+    // The server may count a snapshot after the client has received its end.
     let count = "etcd_disk_backend_snapshot_duration_seconds_count 2";
-    assert!(metrics.contains(count), "{metrics}");
+    common::wait::until_blocking(count, || {
+        common::http::get(&address, "/metrics").unwrap().text().contains(count).then_some(())
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

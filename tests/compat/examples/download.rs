@@ -14,6 +14,7 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use super::envtest::assets;
+use crate::common::ports::free_port;
 use crate::common::server::kvorum;
 use crate::common::wait::until_blocking;
 
@@ -209,22 +210,31 @@ fn cached(cache: &Path) -> Vec<String> {
     names
 }
 
+fn assert_download_fails(mode: Mode, version: &str, part: &str) {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    mirror.set(mode);
+    let (code, output) = ended(mirror.command(cache.path(), version).spawn().unwrap());
+    assert!(code == Some(125) && output.contains(part), "{mode:?}: {output}");
+    assert_eq!(cached(cache.path()), [""; 0], "{mode:?}");
+    assert!(!output.contains("name a mirror") && !output.contains("proxy"), "{output}");
+}
+
 #[test]
 fn a_download_that_goes_wrong_leaves_nothing_and_says_why() {
-    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
     for (mode, version, part) in [
-        (Mode::CutShort, "1.34", "cannot download http://127.0.0.1"),
         (Mode::Changed, "1.34.3", "its checksum is"),
         (Mode::RedirectedForEver, "1.34", "redirected more than 10 times"),
         (Mode::Whole, "1.99", "stable-1.99.txt; check --kubernetes-version"),
         (Mode::Whole, "1.34.99", "kube-apiserver.sha256; check --kubernetes-version"),
     ] {
-        mirror.set(mode);
-        let (code, output) = ended(mirror.command(cache.path(), version).spawn().unwrap());
-        assert!(code == Some(125) && output.contains(part), "{mode:?}: {output}");
-        assert_eq!(cached(cache.path()), [""; 0], "{mode:?}");
-        assert!(!output.contains("name a mirror") && !output.contains("proxy"), "{output}");
+        assert_download_fails(mode, version, part);
     }
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn a_download_that_always_breaks_is_given_up_and_leaves_nothing() {
+    assert_download_fails(Mode::CutShort, "1.34", "cannot download http://127.0.0.1");
 }
 
 #[test]
@@ -259,18 +269,34 @@ fn the_password_of_a_mirror_follows_a_redirect_only_within_its_site() {
 
 #[test]
 fn the_proxy_is_used_unless_no_proxy_has_the_host() {
-    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
-    // The mirror also acts as the proxy of a mirror on a port without a server.
-    let through_proxy = |no_proxy: &str| {
+    let (mirror, proxy) = (Mirror::with_stand_ins(), Mirror::with_stand_ins());
+    let cache = tempfile::tempdir().unwrap();
+    let requests_of_proxy_and_mirror = |no_proxy: &str| {
         mirror.set(Mode::Missing);
+        proxy.set(Mode::Missing);
         let mut command = mirror.command(cache.path(), "1.34");
-        command.env("KVORUM_KUBERNETES_MIRROR", "http://user:secret@127.0.0.1:1/release");
-        command.env("http_proxy", format!("http://{}", mirror.address)).env("NO_PROXY", no_proxy);
+        command.env(
+            "KVORUM_KUBERNETES_MIRROR",
+            format!("http://user:secret@{}/release", mirror.address),
+        );
+        command.env("http_proxy", format!("http://{}", proxy.address)).env("NO_PROXY", no_proxy);
         let (code, output) = ended(command.spawn().unwrap());
         assert!(code == Some(125) && !output.contains("secret"), "{output}");
-        mirror.count("127.0.0.1:1/release/stable-1.34.txt")
+        let path = "/release/stable-1.34.txt";
+        [proxy.count(&format!("{}{path}", mirror.address)), mirror.count(path)]
     };
-    assert_eq!([through_proxy("example.com"), through_proxy("127.0.0.1")], [1, 0]);
+    assert_eq!(requests_of_proxy_and_mirror("example.com"), [1, 0]);
+    assert_eq!(requests_of_proxy_and_mirror("127.0.0.1"), [0, 1]);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn a_mirror_that_is_down_is_given_up_without_showing_its_password() {
+    let cache = tempfile::tempdir().unwrap();
+    let mut command = Mirror::with_stand_ins().command(cache.path(), "1.34");
+    let url = format!("http://user:secret@127.0.0.1:{}/release", free_port());
+    let (code, output) = ended(command.env("KVORUM_KUBERNETES_MIRROR", url).spawn().unwrap());
+    assert!(code == Some(125) && !output.contains("secret"), "{output}");
 }
 
 #[test]
@@ -330,13 +356,17 @@ fn parallel_runs_download_once_after_a_killed_one_and_then_need_no_mirror() {
 
 #[test]
 fn a_failed_request_is_retried_and_a_broken_download_is_resumed() {
-    for mode in [Mode::Unreliable, Mode::CutOnce] {
+    let check = |mode| {
         let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
         mirror.set(mode);
         let (_, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
         assert!(output.contains(STAND_IN), "{mode:?}: {output}");
         assert_eq!(mirror.count("/kubectl"), 2, "{mode:?}: {output}");
-    }
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| check(Mode::Unreliable));
+        check(Mode::CutOnce);
+    });
 }
 
 #[test]
@@ -365,27 +395,38 @@ fn only_a_program_with_other_content_is_downloaded_again() {
     assert_eq!(requests_of_a_run(), 2);
 }
 
-#[test]
-fn the_download_is_no_part_of_the_start_of_a_service() {
-    const TIMEOUT: Duration = Duration::from_secs(10);
-    let check = |tool: &str| {
-        let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
-        let inner = mirror.command(cache.path(), "1.34");
-        let mut command = Command::new(kvorum());
-        command.env_clear().envs(inner.get_envs().map(|(name, value)| (name, value.unwrap())));
-        command
-            .args([tool, &format!("--timeout={TIMEOUT:?}"), "--"])
-            .arg(kvorum())
-            .args(inner.get_args());
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+/// `kvorum run` or `kvorum failover` with these arguments, around the command of a mirror.
+fn inside(tool: &[&str], inner: &Command) -> Command {
+    let mut command = Command::new(kvorum());
+    command.env_clear().envs(inner.get_envs().map(|(name, value)| (name, value.unwrap())));
+    command.args(tool).arg("--").arg(kvorum()).args(inner.get_args());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
 
-        mirror.set(Mode::Missing);
+#[test]
+fn the_test_commands_name_a_failed_download_as_the_cause() {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    mirror.set(Mode::Missing);
+    for tool in ["run", "failover"] {
+        let mut command = inside(&[tool], &mirror.command(cache.path(), "1.34"));
         let (_, output) = ended(command.spawn().unwrap());
         assert!(
             output.contains("download of Kubernetes") && !output.contains("ENDPOINTS"),
             "{output}"
         );
+    }
+}
 
+#[test]
+#[ignore = "takes long: just test-long"]
+fn the_download_is_no_part_of_the_start_of_a_service() {
+    /// The rest of the start must fit into it, also on a busy machine.
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    let check = |tool: &str| {
+        let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+        let timeout = format!("--timeout={TIMEOUT:?}");
+        let mut command = inside(&[tool, &timeout], &mirror.command(cache.path(), "1.34"));
         mirror.set(Mode::Slow);
         let child = command.spawn().unwrap();
         until_blocking("a request for a program", || {
@@ -417,7 +458,7 @@ fn ssl_cert_file_can_have_the_self_signed_certificate_of_the_mirror() {
         ));
         assert!(command.output().unwrap().status.success());
     }
-    let address = format!("127.0.0.1:{}", crate::common::ports::free_port());
+    let address = format!("127.0.0.1:{}", free_port());
     let mut server =
         openssl(format!("s_server -quiet -www -accept {address} -cert site.crt -key site.key"))
             .spawn()
