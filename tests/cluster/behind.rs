@@ -1,9 +1,12 @@
 //! Members that missed more than the log still holds, that were removed, or that start with the
 //! wrong data or flags.
 
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, put};
+use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG, put};
 use crate::common::last_used;
 use crate::common::scrape::Scrape;
 use crate::common::server;
@@ -16,7 +19,7 @@ const SHORT_LOG: [&str; 2] = ["--snapshot-count=100", "--snapshot-catchup-entrie
 async fn write(cluster: &Cluster, at: usize, round: usize, count: usize) -> i64 {
     let mut revision = 0;
     let client = cluster[at].kv();
-    let value = "v".repeat(1000);
+    let value = "v".repeat(3000);
     for first in (0..count).step_by(100) {
         let mut writes = tokio::task::JoinSet::new();
         for key in first..first + 100 {
@@ -33,29 +36,34 @@ async fn write(cluster: &Cluster, at: usize, round: usize, count: usize) -> i64 
     revision
 }
 
+fn restart_the_first_two(cluster: &mut Cluster) {
+    let members = &mut cluster.members[..2];
+    members.iter_mut().for_each(|member| member.kill());
+    members.iter_mut().for_each(|member| member.spawn());
+    members.iter_mut().for_each(|member| member.wait_until_healthy());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_fell_behind_is_sent_the_state_again_and_again() {
     let mut cluster = Cluster::start(&SHORT_LOG).await;
+    let behind = 2;
     for round in 0..2 {
-        let behind = cluster.follower().await;
         cluster[behind].kill();
+        cluster[behind].forget_log();
+        // A leader keeps its log for a while for a member that it has sent a snapshot. A restart ends that, so that
+        // the member cannot catch up from the log.
+        restart_the_first_two(&mut cluster);
         let leader = cluster.leader().await;
-        let revision = write(&cluster, leader, round, 1000).await;
-        // Killed while it takes the state in; the more often, the more places.
-        for after in ["following leader", "receiving a snapshot", "received a snapshot"] {
-            let seen = cluster[behind].log().matches(after).count();
+        let revision = write(&cluster, leader, round, 300).await;
+        // Killed while it takes the state in; the more often, the more places. A start can get further than its step
+        // before the kill, so the line of a step may be that of an earlier start.
+        for step in ["following leader", "receiving a snapshot", "received a snapshot"] {
             cluster[behind].spawn();
-            until(after, || async {
-                (cluster[behind].log().matches(after).count() > seen).then_some(())
-            })
-            .await;
+            cluster[behind].wait_for_log(step);
             cluster[behind].kill();
         }
-        let installed = cluster[behind].log().matches("installed snapshot").count();
         cluster[behind].serve();
         cluster.equal().await;
-        assert!(cluster[behind].log().contains("received a snapshot"));
-        assert!(cluster[behind].log().matches("installed snapshot").count() >= installed);
         // It takes part: what is written there is there.
         let mut watch = Watch::open(&cluster[behind], "after", revision + 1).await;
         let revision = cluster[behind].put("after", "v").await.unwrap();
@@ -127,47 +135,40 @@ async fn a_member_gets_large_entries_from_the_log_also_after_a_restart_of_the_ot
     assert!(!cluster[2].log().contains("receiving a snapshot"), "{}", cluster[2].log());
 }
 
-/// A watch at a member that stood still goes on where it was, whether the member catches up
-/// from the log or, as mostly, is sent the state.
+/// A watch at a member that stood still goes on where it was.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_goes_on_across_a_state_that_was_sent() {
     use rustix::process::Signal;
 
     let mut cluster = Cluster::start(&SHORT_LOG).await;
-    let behind = cluster.follower().await;
-    let leader = cluster.leader().await;
+    let behind = 2;
     let mut watch = Watch::open(&cluster[behind], "watched", 0).await;
-    cluster[leader].put("watched", "before").await.unwrap();
+    cluster[0].put("watched", "before").await.unwrap();
     assert_eq!(watch.next().await.2, "before");
-    cluster[behind].signal(Signal::STOP);
+    cluster[behind].freeze();
+    // Otherwise the entries would wait for the member in its connections.
+    restart_the_first_two(&mut cluster);
     // Not compacted: the watch is told everything.
-    let mut kv = cluster[leader].kv();
-    for write in 0..1000 {
-        let key = if write % 100 == 50 { "watched" } else { "other" };
-        kv.put(put(key, &write.to_string())).await.unwrap();
+    for write in 0..10 {
+        try_join_all((0..20).map(|_| cluster[0].put("other", "v"))).await.unwrap();
+        cluster[0].put("watched", &write.to_string()).await.unwrap();
     }
-    // The leader gives up the connection that stands still, and then the entries.
-    cluster[leader].wait_for_log("compacted Raft logs");
     cluster[behind].signal(Signal::CONT);
     for write in 0..10 {
-        assert_eq!(watch.next().await.2, (write * 100 + 50).to_string());
+        assert_eq!(watch.next().await.2, write.to_string());
     }
+    assert!(cluster[behind].log().contains("received a snapshot"));
     cluster.equal().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_ends_and_comes_back_only_as_a_new_one() {
-    let mut cluster = Cluster::start(&[]).await;
+    let mut cluster = Cluster::start(&[QUICK_RECONFIG]).await;
     cluster[0].put("k", "v").await.unwrap();
-    let gone = cluster.follower().await;
-    let id = cluster[gone].id().await;
     let leader = cluster.leader().await;
-    // The cluster agrees once the members have been connected for a while.
-    until("the member to be removed", || async {
-        let mut members = cluster[leader].members();
-        members.member_remove(pb::MemberRemoveRequest { id }).await.ok()
-    })
-    .await;
+    let [gone, other] = [(leader + 1) % 3, (leader + 2) % 3];
+    let id = cluster[gone].id().await;
+    cluster.remove(leader, id).await;
     let said = "the member has been permanently removed from the cluster";
     assert_eq!(cluster[gone].ended().code(), Some(0));
     assert!(cluster[gone].log().contains(said));
@@ -178,7 +179,8 @@ async fn a_removed_member_ends_and_comes_back_only_as_a_new_one() {
     })
     .await;
 
-    // With its data it ends again, and nobody's term grows.
+    // With its data it ends again, and nobody's term grows. Without a majority, no election can raise the term.
+    cluster[other].kill();
     let term = cluster[leader].status().await.unwrap().raft_term;
     for _ in 0..2 {
         let seen = cluster[gone].log().matches(said).count();
@@ -191,17 +193,14 @@ async fn a_removed_member_ends_and_comes_back_only_as_a_new_one() {
     assert_eq!(cluster[leader].status().await.unwrap().raft_term, term);
 
     // Nor does it go on alone, when nobody is left who could tell it.
-    let others: Vec<usize> = (0..3).filter(|at| *at != gone).collect();
-    for at in &others {
-        cluster[*at].kill();
-    }
+    cluster[leader].kill();
     cluster[gone].spawn_with(&["--force-new-cluster"]);
     assert_eq!(cluster[gone].ended().code(), Some(1));
     assert!(cluster[gone].log().contains("was removed from its cluster, so its data may be old"));
-    for at in &others {
-        cluster[*at].spawn();
+    for at in [leader, other] {
+        cluster[at].spawn();
     }
-    for at in others {
+    for at in [leader, other] {
         cluster[at].wait_until_healthy();
     }
 
@@ -234,10 +233,11 @@ async fn a_member_that_lost_its_data_is_refused() {
 /// It does not know any more what it voted and promised: its data is of no use to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_damaged_log_comes_back_as_a_new_one() {
-    let mut cluster = Cluster::start(&[]).await;
+    let mut cluster = Cluster::start(&[QUICK_RECONFIG]).await;
     for number in 0..50 {
         cluster[0].put(&format!("key {number}"), "v").await.unwrap();
     }
+    cluster.equal().await;
     let forgotten = cluster.follower().await;
     let id = cluster[forgotten].id().await;
     cluster[forgotten].kill();
@@ -257,11 +257,7 @@ async fn a_member_with_a_damaged_log_comes_back_as_a_new_one() {
     }
 
     let leader = cluster.leader().await;
-    until("the member to be removed", || async {
-        let mut members = cluster[leader].members();
-        members.member_remove(pb::MemberRemoveRequest { id }).await.ok()
-    })
-    .await;
+    cluster.remove(leader, id).await;
     std::fs::remove_dir_all(cluster[forgotten].data_dir()).unwrap();
     cluster.add(leader, cluster[forgotten].peer_url(), false).await;
     cluster[forgotten].flags.push("--initial-cluster-state=existing".to_owned());
@@ -286,15 +282,19 @@ async fn a_member_of_another_cluster_is_refused() {
     cluster[1].wait_until_healthy();
     cluster[0].put("k", "v").await.unwrap();
     cluster[2].wait_for_log("cluster ID mismatch");
-    assert!(cluster[2].status().await.is_none(), "it does not serve");
+    let answer = tokio::time::timeout(Duration::from_secs(1), cluster[2].status()).await;
+    assert_eq!(answer.unwrap_or_default(), None, "it does not serve");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_three_goes_on_alone_and_gets_new_members() {
-    let mut cluster = Cluster::start(&[]).await;
+    let mut cluster = Cluster::start(&[QUICK_RECONFIG]).await;
     for write in 0..50 {
         cluster[write % 3].put(&format!("k{write}"), "v").await.unwrap();
     }
+    // A member can apply an entry before it has it on disk, unless the majority needs that member.
+    cluster[2].kill();
+    cluster[1].put("last", "v").await.unwrap();
     cluster.equal().await;
     let before = cluster[1].hash().await;
     for member in &mut cluster.members {

@@ -13,7 +13,7 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::common::cluster::{Ask, equal, get, put, three, three_with};
+use crate::common::cluster::{Ask, equal, get, put, steady_three, three, three_with};
 use crate::common::wait::{soon, until};
 
 /// A watch of everything that begins with `prefix`, at one member.
@@ -61,9 +61,16 @@ impl Watch {
     }
 }
 
+/// Renews a lease once.
+pub(crate) async fn keep_alive(member: &impl Ask, id: i64) -> pb::LeaseKeepAliveResponse {
+    let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
+    let mut answers = member.leases().lease_keep_alive(request).await.unwrap().into_inner();
+    soon("a keepalive", answers.next()).await.unwrap().unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_takes_every_request_and_answers_in_its_own_name() {
-    let (cluster, members) = three().await;
+    let (cluster, members) = steady_three().await;
     cluster.leader().await.unwrap();
     let mut revision = members[0].status().await.unwrap().header.unwrap().revision;
     let mut clusters = std::collections::BTreeSet::new();
@@ -109,7 +116,7 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         }
 
         let mut leases = members[at].leases();
-        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 }).await;
+        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 }).await;
         let granted = granted.unwrap().into_inner();
         check(granted.header, revision);
         let lease = granted.id;
@@ -119,10 +126,9 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         for other in &members {
             let mut leases = other.leases();
             let id = other.id().await;
-            let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-            let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
-            let kept = soon("a keepalive", kept.next()).await.unwrap().unwrap();
-            assert_eq!((kept.id, kept.ttl), (lease, 60));
+            let began = Instant::now();
+            let kept = keep_alive(other, lease).await;
+            assert_eq!((kept.id, kept.ttl), (lease, 600));
             assert_eq!(kept.header.unwrap().member_id, id);
             let ask = pb::LeaseTimeToLiveRequest { id: lease, keys: true };
             let left = until("the lease to be known", || async {
@@ -131,8 +137,11 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
                 (left.keys.len() == 1).then_some(left)
             })
             .await;
-            assert!((55..=60).contains(&left.ttl) && left.granted_ttl == 60, "{left:?}");
+            let ttl_min = 599 - began.elapsed().as_secs() as i64;
+            assert!((ttl_min..=600).contains(&left.ttl) && left.granted_ttl == 600, "{left:?}");
             assert_eq!(left.header.unwrap().member_id, id);
+            // A member lists the leases that it has applied, so it must catch up first.
+            other.read("leased").await.unwrap();
             let all = leases.lease_leases(pb::LeaseLeasesRequest {}).await.unwrap().into_inner();
             assert_eq!(all.leases.iter().map(|lease| lease.id).collect::<Vec<_>>(), [lease]);
         }
@@ -150,10 +159,7 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
         );
         // A keepalive of a lease that is gone says so by a TTL of 0, wherever it is asked.
         for other in &members {
-            let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: lease }]);
-            let mut leases = other.leases();
-            let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
-            assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, 0);
+            assert_eq!(keep_alive(other, lease).await.ttl, 0);
         }
     }
     assert_eq!(clusters.len(), 1);
@@ -163,7 +169,7 @@ async fn every_member_takes_every_request_and_answers_in_its_own_name() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_s_watches_see_all_writes_in_order() {
     const WRITES: usize = 50;
-    let (_cluster, members) = three().await;
+    let (_cluster, members) = steady_three().await;
     let mut watches = Vec::new();
     for member in &members {
         watches.push(Watch::open(member, "w/", 0).await);
@@ -192,7 +198,7 @@ async fn every_member_s_watches_see_all_writes_in_order() {
 /// A read at any member sees what was acknowledged by any other before it began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_see_what_other_members_have_acknowledged() {
-    let (_cluster, members) = three().await;
+    let (_cluster, members) = steady_three().await;
     let clients: Vec<_> = members.iter().map(Ask::kv).collect();
     for round in 0..60 {
         let value = round.to_string();
@@ -209,12 +215,12 @@ async fn reads_see_what_other_members_have_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_is_one_lock_whichever_member_is_asked() {
-    let (_cluster, members) = three().await;
+    let (_cluster, members) = steady_three().await;
     let mut held = Vec::new();
     let mut waiting = Vec::new();
     for at in 0..3 {
         let mut leases = members[at].leases();
-        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 });
+        let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 0 });
         let lease = granted.await.unwrap().into_inner().id;
         let mut locks = LockClient::new(members[at].channel());
         let lock = LockRequest { name: "lock".into(), lease };
@@ -241,34 +247,42 @@ async fn a_lock_is_one_lock_whichever_member_is_asked() {
     }
 }
 
-/// A lease lives as long as keepalives come through any member, and ends in time after.
+/// A lease lives as long as keepalives come through any member, and ends in time after. The test advances the clock of
+/// the leases, so that a busy machine cannot make a keepalive late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalives_through_any_member_keep_a_lease() {
-    const TTL: i64 = 2;
-    let (cluster, members) = three().await;
-    let follower = (cluster.leader().await.unwrap() + 1) % 3;
-    let lease = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
-    members[follower].leases().lease_grant(lease).await.unwrap();
-    let leased = pb::PutRequest { lease: 7, ..put("leased", "v") };
-    members[follower].kv().put(leased).await.unwrap();
-    let began = Instant::now();
-    let mut last = began;
-    let mut at = 0;
-    while began.elapsed() < Duration::from_secs(3 * TTL as u64) {
-        let mut leases = members[at % 3].leases();
-        let before = Instant::now();
-        let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 7 }]);
-        let mut kept = leases.lease_keep_alive(asked).await.unwrap().into_inner();
-        assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, TTL);
-        last = before;
-        at += 1;
-        tokio::time::sleep(Duration::from_millis(200)).await;
+    const TTL_SECS: i64 = 3000;
+    /// Two of these exceed the TTL, so each keepalive is needed.
+    const STEP: Duration = Duration::from_secs(2000);
+    let cluster = kvorum::testing::Cluster::start(3).await.unwrap();
+    let follower = cluster.channel((cluster.leader().await.unwrap() + 1) % 3);
+    follower.leases().lease_grant(pb::LeaseGrantRequest { ttl: TTL_SECS, id: 7 }).await.unwrap();
+    follower.kv().put(pb::PutRequest { lease: 7, ..put("leased", "v") }).await.unwrap();
+    cluster.advance_clock(STEP).await.unwrap();
+    for at in 0..3 {
+        assert_eq!(keep_alive(&cluster.channel(at), 7).await.ttl, TTL_SECS);
+        cluster.advance_clock(STEP).await.unwrap();
+        assert!(follower.read("leased").await.unwrap().is_some(), "too early");
     }
+    cluster.advance_clock(STEP).await.unwrap();
+    assert_eq!(follower.read("leased").await.unwrap(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_ends_by_the_real_clock_after_a_kill_of_the_leader_and_not_early() {
+    const TTL_SECS: i64 = 2;
+    let (cluster, members) = three().await;
+    let leader = cluster.leader().await.unwrap();
+    let follower = &members[(leader + 1) % 3];
+    let began = Instant::now();
+    follower.leases().lease_grant(pb::LeaseGrantRequest { ttl: TTL_SECS, id: 7 }).await.unwrap();
+    cluster.kill(leader).await.unwrap();
     until("the lease to end", || async {
-        members[0].read("leased").await.unwrap().is_none().then_some(())
+        let all = follower.leases().lease_leases(pb::LeaseLeasesRequest {}).await.unwrap();
+        all.into_inner().leases.is_empty().then_some(())
     })
     .await;
-    assert!(last.elapsed() >= Duration::from_secs(TTL as u64), "too early: {:?}", last.elapsed());
+    assert!(began.elapsed().as_secs() as i64 >= TTL_SECS, "too early: {:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

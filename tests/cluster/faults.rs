@@ -15,11 +15,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::common::cluster::{
-    Ask as _, Cluster, address, equal, get, get_page, put, three, three_of,
+    Ask as _, Cluster, address, equal, get, get_page, put, three, three_of, three_with,
 };
-use crate::common::wait::{soon, until};
+use crate::common::wait::{PATIENCE, soon, until};
 use crate::common::{judge, server};
-use crate::every_member::Watch;
+use crate::every_member::{Watch, keep_alive};
 
 /// The members other than `at`.
 fn others(at: usize) -> [usize; 2] {
@@ -80,53 +80,40 @@ async fn what_was_acknowledged_outlives_the_leader() {
     }
 }
 
+/// The test advances the clock of the leases, so that a busy machine cannot make a keepalive late.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_outlives_the_leader_and_ends_in_time() {
-    const TTL: Duration = Duration::from_secs(4);
-    let (cluster, members) = three().await;
+    const TTL_SECS: i64 = 3000;
+    /// Two of these exceed the TTL.
+    const STEP: Duration = Duration::from_secs(2000);
+    let cluster = kvorum::testing::Cluster::start(3).await.unwrap();
+    let members = [0, 1, 2].map(|member| cluster.channel(member));
     let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
     let mut revision = 0;
     for id in [1, 2] {
-        let lease = pb::LeaseGrantRequest { ttl: TTL.as_secs() as i64, id };
+        let lease = pb::LeaseGrantRequest { ttl: TTL_SECS, id };
         members[leader].leases().lease_grant(lease).await.unwrap();
         let leased = pb::PutRequest { lease: id, ..put(&format!("lease{id}"), "v") };
         let answer = members[leader].kv().put(leased).await.unwrap().into_inner();
         revision = answer.header.unwrap().revision;
     }
-    let granted = Instant::now();
     let mut watch = Watch::open(&members[one], "lease", revision + 1).await;
     cluster.kill(leader).await.unwrap();
+    let exists = async |key: &str| members[one].read(key).await.unwrap().is_some();
+    cluster.advance_clock(STEP).await.unwrap();
+    assert!(exists("lease1").await && exists("lease2").await, "too early");
     // One is kept through both of the others, the other is not.
-    let mut last = granted;
-    let kept_until = granted + 2 * TTL;
-    let mut at = 0;
-    while Instant::now() < kept_until {
-        let mut leases = members[[one, two][at % 2]].leases();
-        at += 1;
-        let before = Instant::now();
-        let asked = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
-        let kept = leases.lease_keep_alive(asked).await;
-        let kept = match kept {
-            Ok(mut stream) => stream.get_mut().next().await.unwrap(),
-            Err(status) => Err(status),
-        };
-        match kept {
-            Ok(kept) => {
-                assert_eq!(kept.ttl, TTL.as_secs() as i64);
-                last = before;
-            }
-            Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    for at in [one, two] {
+        assert_eq!(keep_alive(&members[at], 1).await.ttl, TTL_SECS);
+        cluster.advance_clock(STEP).await.unwrap();
+        assert!(exists("lease1").await, "too early");
+        assert!(!exists("lease2").await, "too late");
     }
-    let (_, key, _) = watch.next().await;
-    assert_eq!(key, "lease2");
-    assert!(granted.elapsed() >= TTL);
-    let (_, key, _) = watch.next().await;
-    assert_eq!(key, "lease1");
-    assert!(last.elapsed() >= TTL, "too early: {:?}", last.elapsed());
-    assert!(last.elapsed() < 3 * TTL, "too late: {:?}", last.elapsed());
+    cluster.advance_clock(STEP).await.unwrap();
+    assert!(!exists("lease1").await, "too late");
+    assert_eq!(watch.next().await.1, "lease2");
+    assert_eq!(watch.next().await.1, "lease1");
 }
 
 /// What a member answers that sees no majority.
@@ -289,10 +276,12 @@ async fn a_member_without_a_majority_answers_as_etcd() {
     assert_eq!(usual(etcd), kvorum);
 }
 
-/// Other calls with a token of a later entry wait for a leader, for seven seconds.
+/// Other calls with a token of a later entry wait for a leader until they time out, after two election timeouts and
+/// five seconds. Here that is longer than the test waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_health_check_with_a_token_does_not_wait_for_a_leader() {
-    let (cluster, members) = three().await;
+    let (cluster, members) =
+        three_with(|config| config.election_timeout = PATIENCE.as_millis() as u64 / 2).await;
     for other in others(0) {
         cluster.kill(other).await.unwrap();
     }
@@ -302,11 +291,10 @@ async fn a_health_check_with_a_token_does_not_wait_for_a_leader() {
         request
     };
     let mut health = HealthClient::new(members[0].clone());
-    let began = Instant::now();
-    let checked = health.check(request()).await.unwrap().into_inner();
-    let watched = health.watch(request()).await.unwrap().into_inner().next().await.unwrap();
+    let checked = soon("the check", health.check(request())).await.unwrap().into_inner();
+    let mut watch = soon("the watch", health.watch(request())).await.unwrap().into_inner();
+    let watched = soon("the status", watch.next()).await.unwrap();
     assert_eq!([checked.status(), watched.unwrap().status()], [ServingStatus::Serving; 2]);
-    assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
 }
 
 /// What a follower says of a write that was on its way when all others stood still.
@@ -338,10 +326,11 @@ async fn a_write_whose_leader_is_lost_times_out_as_on_etcd(judges: Option<judge:
 /// answers with what it knew nor disturbs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stood_still_serves_nothing_old() {
-    let (cluster, members) = three().await;
+    // Only the pause may cause an election.
+    let (cluster, members) = three_with(|config| config.election_timeout = 4000).await;
     let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
-    let lease = pb::LeaseGrantRequest { ttl: 2, id: 7 };
+    let lease = pb::LeaseGrantRequest { ttl: 600, id: 7 };
     members[leader].leases().lease_grant(lease).await.unwrap();
     members[leader].put("k", "old").await.unwrap();
     // Connections that are there already, so that requests wait inside.
@@ -352,10 +341,10 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
     keepalives.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     let kept = leases.lease_keep_alive(ReceiverStream::new(receiver)).await;
     let mut kept = kept.unwrap().into_inner();
-    assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, 2);
+    assert_eq!(soon("a keepalive", kept.next()).await.unwrap().unwrap().ttl, 600);
 
     cluster.pause(leader).await.unwrap();
-    let stopped = Instant::now();
+    cluster.wait_for_leader_other_than(leader).await.unwrap();
     soon("a put at the others", members[one].put("k", "new")).await.unwrap();
     // What is asked from here on must not be answered by what was. (A read that was on its
     // way before the put was begun may be.)
@@ -366,13 +355,8 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
         })
         .collect();
     let term = members[two].status().await.unwrap().raft_term;
-    tokio::time::sleep(Duration::from_secs(3).saturating_sub(stopped.elapsed())).await;
-    until("the lease to end", || async {
-        let ask = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
-        let left = members[one].leases().lease_time_to_live(ask).await.ok()?.into_inner();
-        (left.ttl < 0).then_some(())
-    })
-    .await;
+    // For the old leader, the lease still has most of its time.
+    members[one].leases().lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
     for _ in 0..3 {
         keepalives.send(pb::LeaseKeepAliveRequest { id: 7 }).await.unwrap();
     }
@@ -410,7 +394,10 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
 async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
     const TTL: i64 = 600;
     const LEAST: usize = 10;
-    let (cluster, members) = three().await;
+    /// A new leader adds its election timeout to each lease. This one is so long that only the test changes the leader.
+    const ELECTION_SECS: i64 = 10;
+    let (cluster, members) =
+        three_with(|config| config.election_timeout = ELECTION_SECS as u64 * 1000).await;
     let lease = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
     members[0].leases().lease_grant(lease).await.unwrap();
     let told: [_; 3] = std::array::from_fn(|_| Arc::new(AtomicUsize::new(0)));
@@ -422,7 +409,7 @@ async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
                 let asked = pb::LeaseTimeToLiveRequest { id: 7, keys: false };
                 let answer = soon("the time left", leases.lease_time_to_live(asked)).await;
                 let left = answer.unwrap().into_inner().ttl;
-                assert!((1..=TTL).contains(&left), "{left}");
+                assert!((1..TTL + ELECTION_SECS).contains(&left), "{left}");
                 told.fetch_add(1, Ordering::Relaxed);
             }
         });
@@ -470,14 +457,20 @@ async fn raft_timeouts_keep_the_connection_to_a_silent_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_errors_of_etcd_a_paused_leader_passes_a_write_on_late() {
     let builder = kvorum::testing::Cluster::builder().etcd_errors();
-    // The first put must be sent before the follower gives up its leader.
-    let cluster = builder.flags(["--election-timeout=2000"]).start().await.unwrap();
+    // The first put must be sent before the follower gives up its leader, and its connection must outlast the pause.
+    let flags = ["--election-timeout=4000", "--raft-read-timeout=5m"];
+    let cluster = builder.flags(flags).start().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let client = cluster.client(others(leader)[0]);
     client.put("k", "none").await.unwrap();
     cluster.pause(leader).await.unwrap();
-    tokio::time::timeout(Duration::from_millis(100), client.put("k", "old")).await.unwrap_err();
-    let new = cluster.wait_for_leader_other_than(leader).await.unwrap();
+    let new = tokio::select! {
+        new = cluster.wait_for_leader_other_than(leader) => new.unwrap(),
+        answer = client.put("k", "old") => {
+            answer.unwrap_err();
+            cluster.wait_for_leader_other_than(leader).await.unwrap()
+        }
+    };
     cluster.client(new).put("k", "new").await.unwrap();
     cluster.resume(leader).await.unwrap();
     let late = || async { client.get("k").await.ok()?.filter(|found| found.value == "old") };

@@ -4,16 +4,21 @@ use std::fs;
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
 use crate::common::server;
-use crate::common::wait::until;
 
 /// The member reaches its peers, and they do not reach it.
 pub(crate) const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
 
 /// A cluster with the key `old` that has grown from one member, as with kubeadm.
 pub(crate) async fn grown_to(size: usize) -> Cluster {
-    let mut cluster = Cluster::new(&server::kvorum(), 1, &["--strict-reconfig-check=false"], false);
+    grown_with(size, &[]).await
+}
+
+/// As [`grown_to`], with further flags for all members.
+pub(crate) async fn grown_with(size: usize, flags: &[&str]) -> Cluster {
+    let flags = [&[QUICK_RECONFIG], flags].concat();
+    let mut cluster = Cluster::new(&server::kvorum(), 1, &flags, false);
     cluster.start_all().await;
     cluster[0].put("old", "v").await.unwrap();
     for _ in 1..size {
@@ -94,14 +99,7 @@ async fn a_member_catches_up_with_a_leader_that_has_joined_while_it_was_down() {
     cluster[2].terminate();
     let new = add(&mut cluster, false).await;
     cluster[new].serve();
-    let request = pb::MoveLeaderRequest { target_id: cluster[new].id().await };
-    until("the new member to lead", || async {
-        for at in [0, 1] {
-            let _ = cluster[at].maintenance().move_leader(request).await;
-        }
-        cluster[new].status().await.filter(|status| status.leader == request.target_id)
-    })
-    .await;
+    cluster.move_leader(new).await;
     cluster[new].put("new", "v").await.unwrap();
     cluster[2].serve();
     assert!(cluster[2].read("new").await.unwrap().is_some());

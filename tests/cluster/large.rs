@@ -4,7 +4,7 @@ use kvorum::pb::etcdserverpb as pb;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::common::cluster::{Ask as _, Cluster, get, put, three};
+use crate::common::cluster::{Ask as _, Cluster, STEADY, get, put, steady_three};
 use crate::common::wait::soon;
 
 const MIB: usize = 1 << 20;
@@ -12,17 +12,14 @@ const MIB: usize = 1 << 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_put_reaches_members_with_a_smaller_limit() {
     // On a busy machine, a debug build needs more than a second to pass such a message on.
-    let flags = ["--election-timeout=5000"];
+    let flags = [STEADY];
     let mut cluster = Cluster::new(&crate::common::server::kvorum(), 3, &flags, false);
     cluster[0].flags.push(format!("--max-request-bytes={}", 30 * MIB));
     cluster.start_all().await;
     let large = "x".repeat(20 * MIB);
     // Once it leads, and once it sends the command to the leader.
     for leader in [0, 1] {
-        let target_id = cluster[leader].id().await;
-        let from = cluster.leader().await;
-        let request = pb::MoveLeaderRequest { target_id };
-        cluster[from].maintenance().move_leader(request).await.unwrap();
+        cluster.move_leader(leader).await;
         soon("a large put", cluster[0].kv().put(put("large", &large))).await.unwrap();
         for member in &cluster.members {
             soon("a put after it", member.put("small", "value")).await.unwrap();
@@ -46,7 +43,7 @@ async fn keys_of_a_lease(member: &Channel) -> Result<usize, Status> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_member_tells_the_keys_of_a_lease_however_many_there_are() {
-    let (_cluster, members) = three().await;
+    let (_cluster, members) = steady_three().await;
     members[0].leases().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.unwrap();
     for number in 0..6 {
         let key = format!("{number}{}", "k".repeat(MIB));

@@ -1,19 +1,19 @@
 //! A leader that is shut down transfers leadership first.
 
-use std::time::{Duration, Instant};
-
 use rustix::process::Signal;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, STEADY};
 use crate::common::wait::until;
 
-/// Long enough to tell a hand-over from an election.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The leader only asks a member that has answered one of the last three heartbeats. With these timeouts, a busy
+/// machine neither prevents that nor causes an election.
+const FLAGS: [&str; 2] = ["--heartbeat-interval=1000", STEADY];
 
+/// Only a hand-over lets the survivor lead: the old leader ends within an election timeout, and then no majority is
+/// left.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_stops_hands_over_to_a_member_that_lives() {
-    let flag = format!("--election-timeout={}", ELECTION_TIMEOUT.as_millis());
-    let mut cluster = Cluster::start(&[&flag]).await;
+    let mut cluster = Cluster::start(&FLAGS).await;
     let ids = [cluster[0].id().await, cluster[1].id().await, cluster[2].id().await];
     for round in 0..4 {
         let leader = cluster.leader().await;
@@ -24,18 +24,16 @@ async fn a_leader_that_stops_hands_over_to_a_member_that_lives() {
         others.rotate_left(round % 2);
         let [survives, dies] = others;
         cluster[dies].kill();
-        let (began, logged) = (Instant::now(), cluster[leader].log().len());
+        let logged = cluster[leader].log().len();
         cluster[leader].signal(Signal::TERM);
         until("the other member to lead", || async {
             let status = cluster[survives].status().await?;
             (status.leader == ids[survives]).then_some(())
         })
         .await;
-        let gap = began.elapsed();
-        eprintln!("round {round}: led by another member after {gap:?}");
-        assert!(gap < ELECTION_TIMEOUT / 2, "{gap:?}");
         cluster[leader].ended();
         let log = cluster[leader].log().split_off(logged);
+        assert!(log.contains(r#""moved":true"#), "{log}");
         assert!(!log.contains("lost leader"), "{log}");
         cluster.start_all().await;
     }

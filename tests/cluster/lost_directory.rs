@@ -6,10 +6,11 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, get};
+use crate::common::cluster::{Ask as _, Cluster, PATIENT, STEADY, get};
 use crate::common::server;
 use crate::common::wait::until;
-use crate::joining::grown_to;
+use crate::joining::{grown_to, grown_with};
+use crate::peer_urls::introduced;
 
 const FORCE: &str = "--force-new-cluster";
 const SECOND: &str = "created a second cluster";
@@ -25,9 +26,12 @@ async fn has(cluster: &Cluster, at: usize, key: &str) -> bool {
 async fn created_again() -> Cluster {
     let mut cluster =
         Cluster::start(&["--snapshot-count=10", "--snapshot-catchup-entries=5"]).await;
+    introduced(&cluster).await;
     cluster[0].put("old", "v").await.unwrap();
     cluster.equal().await;
-    (0..3).for_each(|at| cluster[at].kill());
+    // A member can apply an entry before it has it on disk, so a kill could take the key from the first member.
+    cluster[0].terminate();
+    (1..3).for_each(|at| cluster[at].kill());
     for at in [1, 2] {
         fs::remove_dir_all(cluster[at].data_dir()).unwrap();
         cluster[at].spawn();
@@ -42,6 +46,7 @@ async fn created_again() -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_member_does_not_elect_one_that_is_behind() {
     let mut cluster = Cluster::start(&[]).await;
+    introduced(&cluster).await;
     cluster[0].put("early", "v").await.unwrap();
     cluster.equal().await;
     cluster[2].terminate();
@@ -117,10 +122,7 @@ async fn replace(cluster: &mut Cluster, at: usize, id: u64) {
         cluster[other].spawn_with(&[FORCE]);
         cluster[other].wait_until_healthy();
     } else {
-        until("the member to be removed", || async {
-            cluster[other].members().member_remove(pb::MemberRemoveRequest { id }).await.ok()
-        })
-        .await;
+        cluster.remove(other, id).await;
     }
     cluster.add(other, cluster[at].peer_url(), false).await;
     let (new, initial) = (cluster[at].data_dir().with_extension("new"), cluster.initial());
@@ -153,9 +155,7 @@ async fn the_first_member_serves_no_second_cluster_and_is_replaced_as_it_advises
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leftover_member_stops_no_server_even_while_it_believes_that_it_leads() {
     let mut cluster = grown_to(2).await;
-    let request = pb::MoveLeaderRequest { target_id: cluster[1].id().await };
-    let leader = cluster.leader().await;
-    cluster[leader].maintenance().move_leader(request).await.unwrap();
+    cluster.move_leader(1).await;
     cluster[0].kill();
     fs::remove_dir_all(cluster[0].data_dir()).unwrap();
     for _ in 0..2 {
@@ -207,7 +207,9 @@ async fn an_earlier_member_does_not_stop_a_restored_cluster() {
     let mut cluster = grown_to(3).await;
     let file = cluster.directory.path().join("backup.db");
     let mut save = Command::new(server::kvorum());
-    save.args(["snapshot", "save", "--endpoints", &cluster[0].client_url()]).arg(&file);
+    save.args(["snapshot", "save", "--endpoints", &cluster[0].client_url()])
+        .args(PATIENT)
+        .arg(&file);
     assert!(save.output().unwrap().status.success());
     begin_again(&mut cluster, &["--initial-snapshot", file.to_str().unwrap()]).await;
     assert_survives_the_earlier_cluster(&mut cluster);
@@ -216,12 +218,13 @@ async fn an_earlier_member_does_not_stop_a_restored_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_caller_without_a_certificate_does_not_stop_a_member_with_authentication() {
-    let mut cluster = grown_to(3).await;
+    let mut cluster = grown_with(3, &["--bcrypt-cost=4"]).await;
     begin_again(&mut cluster, &[]).await;
     for command in ["user add root:word", "user grant-role root root", "auth enable"] {
         let mut etcdctl = Command::new(server::kvorum());
-        etcdctl.args(["etcdctl", "--endpoints", &cluster[0].client_url()]).args(command.split(' '));
-        assert!(etcdctl.output().unwrap().status.success(), "{command}");
+        etcdctl.args(["etcdctl", "--endpoints", &cluster[0].client_url()]).args(PATIENT);
+        let output = etcdctl.args(command.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{command}: {output:?}");
     }
     assert_survives_the_earlier_cluster(&mut cluster);
 }
@@ -289,7 +292,7 @@ async fn a_good_member_can_be_forced_after_a_stale_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_copy_of_a_write_survives_automatic_restarts() {
     let mut cluster =
-        Cluster::start(&["--snapshot-count=30", "--snapshot-catchup-entries=30"]).await;
+        Cluster::start(&["--snapshot-count=30", "--snapshot-catchup-entries=30", STEADY]).await;
     let (directory, copy) = (cluster[1].data_dir(), cluster.directory.path().join("copy"));
     let disarm = pb::AlarmRequest {
         action: pb::alarm_request::AlarmAction::Deactivate.into(),
@@ -300,10 +303,7 @@ async fn the_only_copy_of_a_write_survives_automatic_restarts() {
     assert!(Command::new("cp").arg("-a").args([&directory, &copy]).status().unwrap().success());
     cluster[1].serve();
     // Without an election here, the next term of the other two is new to the first member.
-    while cluster.leader().await == 2 {
-        cluster[2].terminate();
-        cluster[2].serve();
-    }
+    cluster.move_leader(0).await;
     cluster[2].terminate();
     for key in ["only", "a", "b"] {
         cluster[0].put(key, "v").await.unwrap();
@@ -328,7 +328,8 @@ async fn the_only_copy_of_a_write_survives_automatic_restarts() {
         assert_stops(&mut cluster, 0, 1, "Keep this data directory");
     }
     (1..3).for_each(|at| cluster[at].kill());
-    cluster[0].spawn_with(&[FORCE]);
+    // A forced member elects itself only after an election timeout.
+    cluster[0].spawn_with(&[FORCE, "--election-timeout=1000"]);
     cluster[0].wait_until_healthy();
     cluster[0].restart();
     assert!(has(&cluster, 0, "only").await);

@@ -1,10 +1,9 @@
 //! What the log of a member says when it has no leader.
 
 use futures_util::future::join_all;
-use kvorum::pb::etcdserverpb::MoveLeaderRequest;
 use serde_json::Value;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, STEADY};
 use crate::common::wait::until;
 
 fn warnings(log: &str, beginning: &str) -> Vec<Value> {
@@ -29,9 +28,10 @@ async fn a_member_without_a_quorum_repeats_the_cause_and_summarizes_its_slow_req
     let logged = cluster[2].log().len();
     let written = join_all((0..WRITES).map(|_| cluster[2].put("key", "value"))).await;
     assert!(written.iter().all(Result::is_err));
-    let log = until("the summary", || async {
+    let log = until("the summary and the cause", || async {
         let log = cluster[2].log().split_off(logged);
-        log.contains("more requests took too long").then_some(log)
+        let has_both = log.contains("more requests took too long") && log.contains("no leader: ");
+        has_both.then_some(log)
     })
     .await;
 
@@ -46,12 +46,11 @@ async fn a_member_without_a_quorum_repeats_the_cause_and_summarizes_its_slow_req
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_causes_no_warning_and_a_crash_does() {
-    let mut cluster = Cluster::start(&["--election-timeout=5000"]).await;
+    let mut cluster = Cluster::start(&[STEADY]).await;
     let old = cluster.leader().await;
     let [new, third] = [(old + 1) % 3, (old + 2) % 3];
     let logged = [0, 1, 2].map(|at| cluster[at].log().len());
-    let request = MoveLeaderRequest { target_id: cluster[new].id().await };
-    cluster[old].maintenance().move_leader(request).await.unwrap();
+    cluster.move_leader(new).await;
     for at in 0..3 {
         let log = until("the new leader", || async {
             let log = cluster[at].log().split_off(logged[at]);

@@ -3,7 +3,7 @@
 use kvorum::pb::etcdserverpb as pb;
 use serde_json::Value;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
 use crate::common::server::{self, TestServer};
 use crate::common::wait::until;
 
@@ -18,7 +18,7 @@ async fn logged(member: &TestServer, message: &str, field: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_and_changes_of_members_are_logged_as_in_etcd() {
-    let mut cluster = Cluster::start(&["--strict-reconfig-check=false"]).await;
+    let mut cluster = Cluster::start(&[QUICK_RECONFIG]).await;
     let gone = cluster.follower().await;
     let (stays, id) = ((gone + 1) % 3, cluster[gone].id().await);
     let hex = format!("{id:x}");

@@ -2,7 +2,7 @@
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster};
+use crate::common::cluster::{Ask as _, Cluster, STEADY};
 use crate::common::wait::until;
 use crate::joining::{WRONG_ADDRESS, grown_to};
 
@@ -12,7 +12,7 @@ async fn update(cluster: &Cluster, at: usize, url: String) {
 }
 
 /// Waits until each member has stored the proofs of all others.
-async fn introduced(cluster: &Cluster) {
+pub(crate) async fn introduced(cluster: &Cluster) {
     let size = 36 + 40 * (cluster.members.len() as u64 - 1);
     for member in &cluster.members {
         let file = member.data_dir().join("member/peer-proofs");
@@ -23,7 +23,7 @@ async fn introduced(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_urls_move_to_tls_before_the_members_restart_in_turn() {
-    let mut cluster = Cluster::start(&["--peer-auto-tls"]).await;
+    let mut cluster = Cluster::start(&["--peer-auto-tls", STEADY]).await;
     introduced(&cluster).await;
     let urls = [0, 1, 2].map(|at| cluster[at].peer_url().replace("http:", "https:"));
     for (at, url) in urls.iter().enumerate() {
@@ -60,7 +60,6 @@ async fn a_member_that_nobody_can_connect_to_gets_a_snapshot_and_leads() {
     let mut cluster =
         Cluster::start(&["--snapshot-count=10", "--snapshot-catchup-entries=5"]).await;
     introduced(&cluster).await;
-    let target_id = cluster[2].id().await;
     cluster[2].terminate();
     let mut random = kvorum::random::Rng::new(1);
     for key in 0..60 {
@@ -71,8 +70,7 @@ async fn a_member_that_nobody_can_connect_to_gets_a_snapshot_and_leads() {
     cluster[2].wait_for_log("receiving a snapshot");
     cluster[2].wait_until_healthy();
     cluster.equal().await;
-    let leader = cluster.leader().await;
-    cluster[leader].maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await.unwrap();
+    cluster.move_leader(2).await;
     cluster[1].kill();
     cluster[0].leases().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
     let request = pb::LeaseTimeToLiveRequest { id: 7, keys: false };

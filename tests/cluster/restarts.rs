@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::ports::free_port;
 use crate::common::wait::{PATIENCE, soon, until};
-use crate::common::{judge, server};
+use crate::common::{again, judge, server};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_is_there_after_all_members_were_stopped_or_killed() {
@@ -106,7 +106,7 @@ async fn a_member_that_was_killed_answers_nothing_older_than_before() {
 async fn load(channels: Vec<Channel>, key: String, stop: Arc<AtomicBool>) -> i64 {
     let mut clients: Vec<_> = channels.into_iter().map(KvClient::new).collect();
     let (mut acknowledged, mut at) = (0, 0);
-    while !stop.load(Ordering::Relaxed) {
+    loop {
         let next = acknowledged + 1;
         // Only if it was not carried out before: then an answer that was lost does no harm.
         let compare = pb::Compare {
@@ -124,9 +124,11 @@ async fn load(channels: Vec<Channel>, key: String, stop: Arc<AtomicBool>) -> i64
         };
         let count = clients.len();
         let asked = clients[at % count].txn(txn);
-        match tokio::time::timeout(Duration::from_secs(10), asked).await {
-            Ok(Ok(_)) => acknowledged = next,
-            Ok(Err(status)) => {
+        match soon("an answer", asked).await {
+            // A request that has failed may have been carried out, so the client stops only after a success.
+            Ok(_) if stop.load(Ordering::Relaxed) => return next,
+            Ok(_) => acknowledged = next,
+            Err(status) => {
                 // The last is the client's own, of a connection that ended before the request
                 // was sent.
                 let expected = [Code::Unavailable, Code::Unknown, Code::Cancelled];
@@ -135,10 +137,8 @@ async fn load(channels: Vec<Channel>, key: String, stop: Arc<AtomicBool>) -> i64
                 at += 1;
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            Err(_) => panic!("no answer for ten seconds"),
         }
     }
-    acknowledged
 }
 
 /// Whether the client took a connection for its request just when the server said that it takes
@@ -171,6 +171,12 @@ async fn a_rolling_restart_fails_no_patient_client() {
         assert_eq!(cluster[at].terminate().code(), Some(0));
         cluster[at].serve();
         cluster.leader().await;
+        for client in 0..loads.len() {
+            let key = format!("k{client}");
+            let version = async || cluster[at].read(&key).await.unwrap().map_or(0, |kv| kv.version);
+            let wanted = version().await + 4;
+            until("more writes", || async { (version().await >= wanted).then_some(()) }).await;
+        }
     }
     stop.store(true, Ordering::Relaxed);
     for (client, load) in loads.into_iter().enumerate() {
@@ -206,6 +212,10 @@ fn configurations(directory: &std::path::Path) -> Vec<Config> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_in_one_process_are_a_cluster() {
+    // A server is started as soon as the last one has freed its port and its directory.
+    if !again::in_own_process() {
+        return;
+    }
     let directory = tempfile::TempDir::new().unwrap();
     let configs = configurations(directory.path());
     let start = async |config: &Config| {

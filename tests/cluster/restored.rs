@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, get, put};
+use crate::common::cluster::{Ask as _, Cluster, PATIENT, get, put};
+use crate::common::process::strings;
 use crate::common::server::{self, TestServer};
 use crate::common::wait::until;
 
@@ -19,6 +20,13 @@ async fn snapshot(cluster: &Cluster, arguments: Vec<String>) {
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {errors}");
+}
+
+/// Saves a snapshot of the first member in the cluster's directory.
+async fn save(cluster: &Cluster, file: &str) {
+    let mut arguments = strings(&["save", file, "--endpoints", &cluster[0].client_url()]);
+    arguments.extend(strings(&PATIENT));
+    snapshot(cluster, arguments).await;
 }
 
 /// Makes the data directory of a member that was not started yet.
@@ -53,8 +61,7 @@ async fn members_that_were_restored_from_different_files_do_not_serve() {
     let mut files = Vec::new();
     for value in ["older", "newer"] {
         source[0].put("k", value).await.unwrap();
-        let endpoints = format!("--endpoints={}", source[0].client_url());
-        snapshot(&source, vec!["save".to_owned(), value.to_owned(), endpoints]).await;
+        save(&source, value).await;
         files.push(source.directory.path().join(value));
     }
     let [older, newer] = &files[..] else { panic!("{files:?}") };
@@ -188,8 +195,7 @@ async fn a_restored_member_that_is_copied_over_the_old_one_has_the_data_of_the_b
     let mut cluster = Cluster::new(&server::kvorum(), 1, &[], false);
     cluster.start_all().await;
     cluster[0].put("k", "right").await.unwrap();
-    let endpoints = format!("--endpoints={}", cluster[0].client_url());
-    snapshot(&cluster, vec!["save".to_owned(), "backup".to_owned(), endpoints]).await;
+    save(&cluster, "backup").await;
     cluster[0].put("k", "wrong").await.unwrap();
     cluster[0].restart();
     cluster[0].terminate();

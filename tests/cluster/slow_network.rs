@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::common::cluster::{Ask as _, get_page, three_with};
+use crate::common::cluster::{Ask as _, STEADY, get_page, three_with};
 use crate::common::wait::until;
-use crate::joining::grown_to;
+use crate::joining::grown_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tuned_member_connects_although_that_takes_longer_than_the_default_limits() {
@@ -21,7 +21,8 @@ async fn a_tuned_member_connects_although_that_takes_longer_than_the_default_lim
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_whose_client_gives_up_is_a_failed_proposal() {
-    let mut cluster = grown_to(2).await;
+    // The write must not time out before the test has seen it.
+    let mut cluster = grown_with(2, &[STEADY]).await;
     cluster[1].kill();
     let address = cluster[0].client_url().replace("http://", "");
     let is = async |line: &str| {

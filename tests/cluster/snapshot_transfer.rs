@@ -23,6 +23,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
+use crate::common::wait::until;
+
 const VALUE_BYTES: u64 = 1024;
 const BYTES_PER_SEC: u64 = 256 << 20;
 
@@ -133,6 +135,10 @@ async fn a_state_arrives_as_it_was_though_interrupted_twice() {
             written
         }
     });
+    until("the first write", || async {
+        (state.blocking_read().store().revision() > revision).then_some(())
+    })
+    .await;
 
     let dir = tempfile::tempdir().unwrap();
     let (sender, mut arrived) = mpsc::unbounded_channel();

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, address, three};
+use crate::common::cluster::{Ask as _, Cluster, address, steady_three};
 use crate::common::process::{Process, strings};
 use crate::common::scrape::Scrape;
 use crate::common::wait::until;
@@ -90,7 +90,7 @@ async fn metrics_tell_who_leads_and_who_is_connected_as_on_etcd() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_gateway_of_every_member_speaks_for_the_cluster() {
-    let (cluster, members) = three().await;
+    let (cluster, members) = steady_three().await;
     let post = async |at: usize, path: &str, body: &str| {
         let address = address(&cluster, at);
         let (path, body) = (path.to_owned(), body.to_owned());

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use super::nodes::{Node, assert_one_cluster, create, lists, nodes, roll, template, template_with};
-use crate::common::http;
+use crate::common::cluster::get_page;
 use crate::common::ports::free_port;
-use crate::common::wait::until_blocking;
+use crate::common::wait::{until, until_blocking};
+use crate::common::{again, http};
 
 #[test]
 fn the_stateful_set_waits_for_all_nodes_and_replaces_a_lost_volume() {
@@ -59,7 +60,7 @@ fn a_waiting_node_answers_livez_and_lets_other_clients_wait() {
         let mut stream = TcpStream::connect(nodes[0].address(2379)).unwrap();
         stream.write_all(request).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-        assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert_eq!(stream.read_exact(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
         stream
     });
     nodes[1..].iter_mut().for_each(|node| node.start(&template()));
@@ -193,6 +194,9 @@ fn a_host_name_in_the_list_is_not_replaced_by_the_advertised_address() {
 
 #[tokio::test]
 async fn a_start_that_is_given_up_frees_its_ports_at_once() {
+    if !again::in_own_process() {
+        return;
+    }
     let members = format!("a=http://127.0.0.1:{},b=http://127.0.0.1:{}", free_port(), free_port());
     let directory = tempfile::tempdir().unwrap();
     let mut config =
@@ -200,8 +204,9 @@ async fn a_start_that_is_given_up_frees_its_ports_at_once() {
     let address = format!("127.0.0.1:{}", free_port());
     config.listen_client_urls = vec![format!("http://{address}").parse().unwrap()];
     config.advertise_client_urls = config.listen_client_urls.clone();
-    let started =
-        tokio::time::timeout(Duration::from_millis(500), kvorum::Server::start(config)).await;
-    assert!(started.is_err(), "it has not waited for b");
+    tokio::select! {
+        _ = kvorum::Server::start(config) => panic!("it has not waited for b"),
+        _ = until("an answer at the client port", || get_page(address.clone(), "/livez")) => {}
+    }
     std::net::TcpListener::bind(address).unwrap();
 }
