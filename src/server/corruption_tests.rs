@@ -18,10 +18,17 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::pb::mvccpb::KeyValue;
+use crate::runtime::fatal::Fatal;
 use crate::state::Effects;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// So long that a busy machine causes no election. The timeouts of requests and of calls between members grow with it.
+/// A start and a closed connection to the leader do not wait for it.
+const ELECTION_TIMEOUT_MS: u64 = 10_000;
+/// With this election timeout, a starting member waits for answers about its alarm for longer than [`PATIENCE`].
+const LONGEST_ELECTION_TIMEOUT_MS: u64 = 50_000;
 
 /// Configurations for the members of a new cluster, in memory unless directories are set.
 pub(super) fn configs(count: usize) -> Vec<Config> {
@@ -37,6 +44,7 @@ pub(super) fn configs(count: usize) -> Vec<Config> {
         listen_peer_urls: vec![peer.clone()],
         initial_advertise_peer_urls: vec![peer.clone()],
         initial_cluster: cluster.clone().into_iter().collect(),
+        election_timeout: ELECTION_TIMEOUT_MS,
         ..Config::in_memory()
     };
     peers.iter().enumerate().map(config).collect()
@@ -46,6 +54,12 @@ pub(super) async fn start(configs: &[Config]) -> Vec<Server> {
     // The others may wait for a member that failed, so report its error at once.
     let starting = try_join_all(configs.iter().map(|config| Server::start(config.clone())));
     timeout(PATIENCE, starting).await.expect("in time").expect("started")
+}
+
+/// [`Server::shutdown`] without the wait for a new leader, which takes an election timeout if there is no successor.
+pub(super) async fn shut_down(server: Server) -> Result<(), Fatal> {
+    server.engine().shared().published.set_stopped();
+    server.shutdown().await
 }
 
 pub(super) async fn put(server: &Server, key: &str) -> Result<(), Error> {
@@ -107,8 +121,8 @@ pub(super) fn leader(servers: &[Server]) -> usize {
 
 /// Makes one of three members differ. The alarm must name it, it must stop, and the others must
 /// continue.
-async fn one_of_three(pick: impl Fn(usize) -> usize) {
-    let servers = start(&configs(3)).await;
+async fn one_of_three(configs: &[Config], pick: impl Fn(usize) -> usize) {
+    let servers = start(configs).await;
     put(&servers[0], "before").await.unwrap();
     let bad = pick(leader(&servers));
     plant(&servers[bad]).await;
@@ -124,22 +138,31 @@ async fn one_of_three(pick: impl Fn(usize) -> usize) {
     let fatal = fatal.to_string();
     assert!(fatal.starts_with("self-check: ") && fatal.contains(&format!("{id:x}")), "{fatal}");
     assert_eq!(servers[bad].engine().serializable_check(), Err(Error::Stopped));
+    // An election counts ticks, so on a busy machine it can take longer than a request may.
+    let mut role = servers[good].engine().shared().published.role.subscribe();
+    let has_good_leader = role.wait_for(|role| role.leader != 0 && role.leader != id);
+    timeout(PATIENCE, has_good_leader).await.expect("the others have a leader").unwrap();
     assert_eq!(put(&servers[good], "refused").await, Err(Error::Corrupt));
     for server in servers {
         let is_bad = server.engine().member_id() == id;
-        assert_eq!(server.shutdown().await.is_err(), is_bad);
+        assert_eq!(shut_down(server).await.is_err(), is_bad);
     }
 }
 
 // etcd #13839: proposals carry no hash of the state.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_differs_is_named_and_stops() {
-    one_of_three(|leader| (leader + 1) % 3).await;
+    one_of_three(&configs(3), |leader| (leader + 1) % 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_differs_is_named_and_stops() {
-    one_of_three(|leader| leader).await;
+    let mut configs = configs(3);
+    for config in &mut configs {
+        // The leader's connections stay open after it has stopped, so the others wait for this timeout.
+        config.election_timeout = 3_000;
+    }
+    one_of_three(&configs, |leader| leader).await;
 }
 
 /// Configurations with one data directory each.
@@ -180,7 +203,7 @@ async fn an_alarm_alone_stops_nobody_also_after_a_restart() {
     }
     put(&servers[2], "after").await.expect("the alarms are disarmed");
     for server in servers {
-        server.shutdown().await.expect("it did not stop by itself");
+        shut_down(server).await.expect("it did not stop by itself");
     }
 }
 
@@ -196,14 +219,15 @@ async fn a_member_that_differs_on_disk_does_not_serve_again() {
     wait_for_alarm(&servers[0], bad.engine().member_id()).await;
     timeout(PATIENCE, bad.wait_for_failure()).await.expect("it stops");
     bad.shutdown().await.expect_err("it says why it stopped");
+    let config = Config { election_timeout: LONGEST_ELECTION_TIMEOUT_MS, ..configs[2].clone() };
     for _ in 0..2 {
-        // It does not wait for further answers, which would take 30 seconds.
-        let started = timeout(Duration::from_secs(25), Server::start(configs[2].clone())).await;
+        // It does not wait for further answers.
+        let started = timeout(PATIENCE, Server::start(config.clone())).await;
         let refused = started.expect("in time").expect_err("it does not serve").to_string();
         assert!(refused.starts_with("self-check: "), "{refused}");
     }
     for server in servers {
-        server.shutdown().await.expect("the others go on");
+        shut_down(server).await.expect("the others go on");
     }
 }
 
@@ -217,7 +241,7 @@ async fn of_two_that_differ_none_is_named() {
     }
     assert_eq!(put(&servers[0], "refused").await, Err(Error::Corrupt));
     for server in servers {
-        server.shutdown().await.expect("it goes on");
+        shut_down(server).await.expect("it goes on");
     }
 }
 
@@ -235,7 +259,7 @@ async fn data_that_changed_in_memory_is_found_by_the_periodic_check() {
     wait_for_alarm(&servers[(bad + 1) % 3], id).await;
     timeout(PATIENCE, servers[bad].wait_for_failure()).await.expect("it stops");
     for server in servers {
-        let _ = server.shutdown().await;
+        let _ = shut_down(server).await;
     }
 }
 
@@ -256,7 +280,7 @@ async fn compactions_are_compared() {
     servers[good].engine().compact(compaction).await.unwrap();
     wait_for_alarm(&servers[good], servers[bad].engine().member_id()).await;
     for server in servers {
-        let _ = server.shutdown().await;
+        let _ = shut_down(server).await;
     }
 }
 
@@ -299,10 +323,10 @@ async fn who_does_not_answer_is_not_counted_as_compared() {
     };
     timeout(PATIENCE, all).await.expect("both answer");
     for server in servers {
-        server.shutdown().await.expect("stopped");
+        shut_down(server).await.expect("stopped");
     }
     assert_eq!(compared().await, 0);
-    last.shutdown().await.expect("stopped");
+    shut_down(last).await.expect("stopped");
 }
 
 /// Each member checks requests against its own quota, but the alarm applies to all members.
@@ -320,7 +344,7 @@ async fn a_quota_that_one_member_has_reached_refuses_writes_at_all() {
         assert_eq!(put(server, "refused").await, Err(Error::NoSpace));
     }
     for server in servers {
-        server.shutdown().await.expect("stopped");
+        shut_down(server).await.expect("stopped");
     }
 }
 
@@ -369,12 +393,12 @@ async fn the_rolling_hash_survives_a_snapshot_and_restarts() {
     }
     let second = Server::start(configs[1].clone()).await.expect("started again");
     assert_alike(&first, &second).await;
-    first.shutdown().await.unwrap();
+    shut_down(first).await.unwrap();
     let first = Server::start(configs[0].clone()).await.expect("started again");
     put(&first, "after").await.unwrap();
     assert_alike(&first, &second).await;
     assert!(first.engine().alarms().is_empty());
     for server in [first, second] {
-        server.shutdown().await.expect("nobody was accused");
+        shut_down(server).await.expect("nobody was accused");
     }
 }

@@ -209,7 +209,7 @@ mod tests {
     use crate::pb::etcdserverpb::RangeRequest;
 
     /// Time limit for steps that hang. It is far longer than a shutdown takes.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_thread_that_panics_is_a_fatal_error_and_one_that_ends_is_not() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Server;
-use super::corruption_tests::{configs, leader, put, start};
+use super::corruption_tests::{configs, leader, put, shut_down, start};
 use crate::config::Config;
 use crate::error::Error;
 use crate::pb::etcdserverpb::DowngradeRequest;
@@ -87,7 +87,7 @@ async fn members_that_missed_a_downgrade_learn_of_it() {
         }
     }
     for server in servers {
-        server.shutdown().await.expect("stopped");
+        shut_down(server).await.expect("stopped");
     }
 }
 
@@ -102,7 +102,7 @@ async fn a_cancel_reaches_members_that_know_more_than_the_one_that_is_asked() {
     downgrade(&servers[asked], DowngradeAction::Cancel).await.expect("cancelled");
     reaches(other, "the cancel", |state| state.downgrade_target().is_none()).await;
     for server in servers {
-        server.shutdown().await.expect("stopped");
+        shut_down(server).await.expect("stopped");
     }
 }
 
@@ -113,6 +113,6 @@ async fn a_downgrade_is_enabled_while_a_member_is_down() {
     down.shutdown().await.expect("stopped");
     downgrade(&servers[0], DowngradeAction::Enable).await.expect("enabled, as in etcd");
     for server in servers {
-        server.shutdown().await.expect("stopped");
+        shut_down(server).await.expect("stopped");
     }
 }

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::Body;
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
@@ -22,7 +23,7 @@ use crate::server::Server;
 use crate::server::corruption_tests::{configs, start};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Holds the lock of a state as a large write does, for at most [`PATIENCE`].
 struct LongWrite(mpsc::Sender<()>, JoinHandle<bool>);
@@ -79,10 +80,23 @@ async fn lease_with(server: &Server, keys: impl IntoIterator<Item = String>) -> 
     id
 }
 
+/// Waits until the raft thread has ticked for longer than a confirmation of the leader is valid, which is half of the
+/// election timeout. A leader sends its heartbeats with these ticks.
+async fn tick_until_confirmation_expires(server: &Server, config: &Config) {
+    // The first tick can come at once, and the second one early if the first was late.
+    let ticks = config.election_timeout / 2 / config.heartbeat_interval + 2;
+    // Each tick publishes the progress, also on a follower.
+    let mut progress = server.engine().shared().published.progress.subscribe();
+    for _ in 0..ticks {
+        timeout(PATIENCE, progress.changed()).await.expect("raft ticks").unwrap();
+    }
+}
+
 #[tokio::test]
 async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
     let cheap = |config| Config { bcrypt_cost: 4, ..config };
-    let servers = start(&configs(3).into_iter().map(cheap).collect::<Vec<_>>()).await;
+    let configs: Vec<Config> = configs(3).into_iter().map(cheap).collect();
+    let servers = start(&configs).await;
     let few = lease_with(&servers[0], ["a", "c"].map(str::to_owned)).await;
     enable_auth(servers[0].engine()).await;
     let many = lease_with(&servers[0], (0..20).map(|number| format!("a{number}"))).await;
@@ -104,8 +118,7 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
         let engine = server.engine().clone();
         waiting.spawn(async move { engine.begin_snapshot().await.map(drop) });
     }
-    let began = Instant::now();
-    while began.elapsed() < servers[0].engine().limits().election_timeout * 5 / 2 {
+    let renew_and_probe = async || {
         for (server, app) in servers.iter().zip(&apps) {
             for lease in [few, many] {
                 assert_eq!(app.lease_keep_alive(lease).await.unwrap().ttl, 600);
@@ -119,9 +132,12 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
                 assert_eq!(router.clone().oneshot(request).await.unwrap().status(), 200, "{path}");
             }
         }
-        // Longer than a confirmation of the leader is valid.
-        sleep(Duration::from_millis(600)).await;
-    }
+    };
+    renew_and_probe().await;
+    let members = servers.iter().zip(&configs);
+    join_all(members.map(|(server, config)| tick_until_confirmation_expires(server, config))).await;
+    // The first renewal now needs a round of heartbeats.
+    renew_and_probe().await;
     assert!(waiting.try_join_next().is_none(), "these calls need the state");
     writes.into_iter().for_each(LongWrite::end);
     for result in timeout(PATIENCE, waiting.join_all()).await.unwrap() {

@@ -22,7 +22,7 @@ use crate::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers, Timeouts}
 use crate::tls::client::ClientTls;
 use crate::tls::tests::TestCa;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings};
-use crate::transport::connector::connector;
+use crate::transport::connector::{Dial, connector, connector_with};
 use crate::transport::listener::{self, Listener, ServeOptions, SocketOptions};
 
 /// Longer than any operation in these tests takes on a busy machine.
@@ -221,6 +221,11 @@ async fn raised(mut stopped: watch::Receiver<bool>) {
     let _ = stopped.wait_for(|stopped| *stopped).await;
 }
 
+/// A connector that gives up no connection because the machine is busy.
+fn patient_connector(tls: Option<ClientTls>) -> Connector {
+    connector_with(Dial { timeout: PATIENCE, ping_timeout: PATIENCE, ..Dial::default() }, tls)
+}
+
 /// The sending member `B`.
 struct Sender {
     peers: Peers,
@@ -230,17 +235,27 @@ struct Sender {
 
 impl Sender {
     fn to(url: &Url) -> Sender {
-        Sender::with(CLUSTER, connector(None), &[url.as_str()])
+        Sender::with(CLUSTER, patient_connector(None), &[url.as_str()])
     }
 
+    /// A sender without short timeouts, after which it would drop the queued messages.
     fn with(cluster_id: u64, connector: Connector, urls: &[&str]) -> Sender {
+        Sender::new(cluster_id, connector, Timeouts::of(PATIENCE), urls)
+    }
+
+    /// For tests that wait for a timeout.
+    fn with_default_timeouts(urls: &[&str]) -> Sender {
+        Sender::new(CLUSTER, connector(None), Timeouts::default(), urls)
+    }
+
+    fn new(cluster_id: u64, connector: Connector, timeouts: Timeouts, urls: &[&str]) -> Sender {
         let (sender, events) = mpsc::unbounded_channel();
         let metrics = Metrics::new().unwrap();
         let peers = Peers::new(
             Identity { cluster_id, member_id: B },
             Directories::open(None, false, B, Age::New(Usage::Unused), 77),
             Proofs::open(None, true),
-            Timeouts::default(),
+            timeouts,
             connector,
             Arc::new(move |event| {
                 let _ = sender.send(event);
@@ -368,8 +383,9 @@ async fn commands_arrive_and_refusals_come_back() {
 /// address is given up.
 #[tokio::test]
 async fn commands_that_never_left_are_told() {
-    for urls in [&["http://127.0.0.1:1"][..], &[]] {
-        let mut sender = Sender::with(CLUSTER, connector(None), urls);
+    let nobody = format!("http://127.0.0.1:{}", free_port());
+    for urls in [&[nobody.as_str()][..], &[]] {
+        let mut sender = Sender::with_default_timeouts(urls);
         let proposal =
             Proposal { command: "one".into(), sequence: 3, term: 7, ..Proposal::default() };
         assert!(sender.peers.propose(A, proposal));
@@ -435,7 +451,7 @@ async fn calls_leave_a_connection_that_does_not_lead_to_the_peer() {
     stranger.fake.directories.receive(&other_directory).await.unwrap();
     let own_directory = crate::peer::directories::DirectoryIds::parse("f=2").unwrap();
     let (right, wrong, connect) =
-        (server.url.to_string(), stranger.url.to_string(), connector(None));
+        (server.url.to_string(), stranger.url.to_string(), patient_connector(None));
     // The first channel is for calls, the second for messages, and the third for calls beside these messages.
     let channels = std::sync::atomic::AtomicUsize::new(0);
     let connector: Connector =
@@ -461,7 +477,7 @@ async fn all_urls_are_tried_and_calls_follow() {
     let mut server = Server::start();
     let url = server.url.to_string();
     let urls = ["no url", &format!("http://{nobody}"), &url];
-    let sender = Sender::with(CLUSTER, connector(None), &urls);
+    let sender = Sender::with(CLUSTER, patient_connector(None), &urls);
     sender.get_through(&mut server).await;
     sender.active(true).await;
     let request = LeaseKeepAliveRequest { id: 5 };
@@ -516,7 +532,7 @@ async fn a_unix_socket_will_do() {
     let dir = tempfile::tempdir().unwrap();
     let url = format!("unix://{}", dir.path().join("peer.sock").display());
     let mut server = Server::at(&url, None);
-    let sender = Sender::with(CLUSTER, connector(None), &[&url]);
+    let sender = Sender::with(CLUSTER, patient_connector(None), &[&url]);
     sender.get_through(&mut server).await;
 }
 
@@ -537,7 +553,7 @@ fn fill(sender: &Sender) -> usize {
 async fn a_peer_that_accepts_and_is_silent_is_given_up() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
-    let mut sender = Sender::to(&url);
+    let mut sender = Sender::with_default_timeouts(&[url.as_str()]);
     fill(&sender);
     assert_eq!(sender.event().await, PeerEvent::Unreachable(A));
     assert!(sender.peers.active_since(A).is_none());
@@ -622,9 +638,11 @@ impl Proxy {
 async fn a_connection_does_not_outlive_a_partition() {
     let mut server = Server::start();
     let proxy = Proxy::to(&server.url).await;
-    let mut sender = Sender::to(&proxy.url);
+    let mut sender = Sender::with_default_timeouts(&[proxy.url.as_str()]);
     sender.get_through(&mut server).await;
     sender.active(true).await;
+    // On a busy machine, an earlier connection may have timed out.
+    while sender.events.try_recv().is_ok() {}
     proxy.frozen.send(true).unwrap();
     assert_eq!(sender.event().await, PeerEvent::Broken(A), "pings go unanswered");
     assert!(sender.peers.active_since(A).is_none());
@@ -644,7 +662,7 @@ async fn refusal_of(status: Result<Response<LeaseKeepAliveResponse>, Status>) ->
 #[tokio::test]
 async fn members_of_other_clusters_are_refused() {
     let mut server = Server::start();
-    let mut sender = Sender::with(0xc2, connector(None), &[server.url.as_str()]);
+    let mut sender = Sender::with(0xc2, patient_connector(None), &[server.url.as_str()]);
     sender.send("a vote");
     assert_eq!(sender.event().await, PeerEvent::Unreachable(A));
     assert!(sender.peers.active_since(A).is_none());
@@ -691,7 +709,7 @@ async fn a_removed_member_hears_of_it() {
 #[tokio::test]
 async fn anybody_is_told_the_members_and_nothing_else() {
     let server = Server::start();
-    let channel = connector(None)(server.url.as_str()).unwrap();
+    let channel = patient_connector(None)(server.url.as_str()).unwrap();
     let mut client = PeerClient::new(channel);
     let members = client.members(MembersRequest::default()).await.unwrap().into_inner();
     assert_eq!((members.cluster_id, members.members.len()), (CLUSTER, 2));
@@ -794,7 +812,7 @@ fn client_settings(ca: &TestCa, name: &str) -> TlsSettings {
 
 fn secure(settings: TlsSettings, url: &Url) -> Sender {
     let tls = ClientTls::load(settings).unwrap();
-    Sender::with(CLUSTER, connector(Some(tls)), &[url.as_str()])
+    Sender::with(CLUSTER, patient_connector(Some(tls)), &[url.as_str()])
 }
 
 /// Checks that no message arrives at the server.

@@ -1,6 +1,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
+use crate::testing::wait::until;
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -18,13 +21,32 @@ fn the_requests_of_long_runs_fit_into_a_timeline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timeline_shows_what_a_leader_failure_does() {
     let cluster = Cluster::start(3).await.unwrap();
-    let schedule = "at 500ms: kill leader, after 1s restart all".parse().unwrap();
+    // A put of the test triggers the restart, so that a slow election cannot come too late.
+    let schedule = "at 500ms: kill leader; at the 1st put below restart: restart all";
+    let schedule = schedule.parse().unwrap();
     let count = AtomicUsize::new(0);
     let own = || async {
         let number = count.fetch_add(1, Ordering::Relaxed);
         if number == 3 { Err("sold out") } else { Ok(()) }
     };
-    let timeline = cluster.run(&schedule).requests("orders", own).await.unwrap();
+    // The run sends the program's request and its own ones in the same round.
+    let some_rounds = async || {
+        let enough = count.load(Ordering::Relaxed) + 5;
+        until(PATIENCE, || (count.load(Ordering::Relaxed) >= enough).then_some(())).await.unwrap();
+    };
+    let trigger_restart = async {
+        let down = || cluster.members().iter().position(|member| member.state == State::Down);
+        let killed = until(PATIENCE, down).await.unwrap();
+        let client = cluster.connect(cluster.wait_for_leader_other_than(killed).await.unwrap());
+        client.put("elected", "").await.unwrap();
+        some_rounds().await;
+        tokio::time::sleep(ms(900)).await;
+        some_rounds().await;
+        client.put("restart", "").await.unwrap();
+    };
+    let run = cluster.run(&schedule).requests("orders", own).into_future();
+    let (timeline, ()) = tokio::join!(run, trigger_restart);
+    let timeline = timeline.unwrap();
 
     let actions = timeline.actions();
     assert_eq!(actions.len(), 2, "{timeline}");
