@@ -91,9 +91,8 @@ mod tests {
         let lock = FileLock::acquire(&path).unwrap().unwrap();
         let inherited = lock.file.try_clone().unwrap();
         drop(lock);
-        let begun = Instant::now();
+        // The child keeps the file open, so waiting for it would end without the lock.
         assert!(FileLock::acquire(&path).unwrap().is_some());
-        assert!(begun.elapsed() < LOCK_TIMEOUT / 2, "waited for the child");
         drop(inherited);
     }
 

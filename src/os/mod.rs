@@ -12,5 +12,7 @@ pub(crate) mod paused_clock;
 pub(crate) mod runtime;
 pub(crate) mod task;
 #[cfg(test)]
+pub(crate) mod test_log;
+#[cfg(test)]
 pub(crate) mod test_ports;
 pub(crate) mod time_slice;

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::record::{PIECE_BYTES, stored_key};
 use super::*;
+use crate::os::file_lock::{self, FileLock};
 
 const LAYOUTS: [Layout; 2] = [Layout::Sled, Layout::File];
 
@@ -454,10 +455,15 @@ fn only_one_at_a_time_has_a_checkpoint_open() {
     let error = SledStorage::open(&checkpoint(&dir)).unwrap_err();
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     assert!(error.to_string().contains("ckpt-1"), "{error}");
-    // A waiting open succeeds when the checkpoint is released.
-    let path = checkpoint(&dir);
-    let waiting = std::thread::spawn(move || SledStorage::open(&path).map(|_| ()));
     drop(first);
+    // A waiting open succeeds when the checkpoint is released. Closing sled syncs, which can take longer than an open
+    // waits. So the test holds the lock of sled's file itself.
+    let path = checkpoint(&dir);
+    let lock = FileLock::acquire(&path.join("db")).unwrap().unwrap();
+    let waiting = std::thread::spawn(move || SledStorage::open(&path).map(|_| ()));
+    std::thread::sleep(2 * file_lock::RETRY);
+    assert!(!waiting.is_finished(), "the open must wait for the lock");
+    drop(lock);
     waiting.join().unwrap().unwrap();
 }
 
@@ -497,7 +503,7 @@ fn a_newer_format_is_refused() {
 
 /// Changes the sled database of a closed checkpoint directly.
 fn with_sled(path: &Path, change: impl FnOnce(&sled::Db)) {
-    let patience = Instant::now() + Duration::from_secs(5);
+    let patience = Instant::now() + Duration::from_secs(60);
     let db = loop {
         let config = sled::Config::new().path(path).segment_size(4 << 20);
         match config.open() {
@@ -505,6 +511,7 @@ fn with_sled(path: &Path, change: impl FnOnce(&sled::Db)) {
             // The previous owner may not have released the lock yet.
             Err(error) => assert!(Instant::now() < patience, "{error}"),
         }
+        std::thread::sleep(file_lock::RETRY);
     };
     change(&db);
     db.flush().unwrap();

@@ -156,19 +156,27 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn wake_ups_from_another_thread_are_not_lost() {
         const MESSAGES: usize = 20_000;
+        const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
         let thread = std::thread::spawn(move || {
             (0..MESSAGES).for_each(|_| sender.blocking_send(()).unwrap());
         });
-        let mut received = 0;
-        let receive = absorb_self_wakes(None, |cx| {
+        let received = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&received);
+        let mut receiving = tokio::spawn(absorb_self_wakes(None, move |cx| {
             while std::task::ready!(receiver.poll_recv(cx)).is_some() {
-                received += 1;
+                counter.fetch_add(1, Ordering::Relaxed);
             }
             Poll::Ready(())
-        });
-        tokio::time::timeout(std::time::Duration::from_secs(60), receive).await.unwrap();
+        }));
+        // A busy machine delays each wake-up, so only a time without any progress is a failure.
+        let mut received_before = 0;
+        while tokio::time::timeout(PATIENCE, &mut receiving).await.is_err() {
+            let received_now = received.load(Ordering::Relaxed);
+            assert!(received_now > received_before, "no wake-up after {received_now} messages");
+            received_before = received_now;
+        }
         thread.join().unwrap();
-        assert_eq!(received, MESSAGES);
+        assert_eq!(received.load(Ordering::Relaxed), MESSAGES);
     }
 }

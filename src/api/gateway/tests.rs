@@ -441,7 +441,7 @@ async fn a_large_answer_arrives_whole() {
     assert_eq!(text.len(), 4 * OFFLOAD_BYTES);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_timeout_of_the_client_is_kept() {
     let mut request = post_to("/v3/kv/range", key("slow"));
     request.headers_mut().insert(GRPC_TIMEOUT, HeaderValue::from_static("30m"));

@@ -14,6 +14,7 @@ use super::messages::Passed;
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
 use crate::os::task;
+use crate::os::test_log::TestLog;
 use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
 use crate::pb::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::pb::etcdserverpb::{
@@ -285,28 +286,10 @@ async fn a_call_its_client_gives_up_is_counted_as_cancelled() {
     assert_eq!(rig.handled("Canceled", "etcdserverpb.KV", "Range", "unary"), 1);
 }
 
-/// A buffer for the log of a test.
-#[derive(Clone, Default)]
-struct Log(Arc<parking_lot::Mutex<Vec<u8>>>);
-
-impl std::io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().extend(bytes);
-        Ok(bytes.len())
-    }
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn a_slow_unary_call_is_worth_a_warning_that_names_it_and_its_client() {
     for (threshold, warns) in [(Duration::ZERO, true), (Duration::from_secs(3600), false)] {
-        let log = Log::default();
-        let writer = log.clone();
-        let subscriber =
-            tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
-        let _here = tracing::subscriber::set_default(subscriber);
+        let log = TestLog::capture();
         let rig = rig_with(threshold);
         let mut request = put(100).0;
         let connection = Connection {
@@ -317,7 +300,7 @@ async fn a_slow_unary_call_is_worth_a_warning_that_names_it_and_its_client() {
         };
         request.extensions_mut().insert(Arc::new(connection));
         assert_eq!(rig.status(request).await.0, Code::Ok);
-        let text = String::from_utf8(log.0.lock().clone()).unwrap();
+        let text = log.text();
         for part in ["WARN", "request took too long", "/etcdserverpb.KV/Put", "192.0.2.1:4711"] {
             assert_eq!(text.contains(part), warns, "{part} in {text:?}");
         }
@@ -439,7 +422,7 @@ async fn a_stream_does_not_end_within_a_message() {
     assert_eq!(Status::from_header_map(&trailers).unwrap().code(), Code::DeadlineExceeded);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_running_stream_that_needs_a_leader_ends_after_three_leaderless_checks() {
     let rig = rig();
     let (watch, feed) = open_watch();
@@ -489,7 +472,7 @@ async fn a_leader_that_comes_back_in_time_saves_the_stream() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_deadline_ends_calls_and_running_streams() {
     let rig = rig();
     let late = (Code::DeadlineExceeded, "context deadline exceeded".to_owned());

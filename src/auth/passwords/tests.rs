@@ -165,11 +165,10 @@ async fn the_threads_have_a_low_priority_and_end_with_the_pool() {
     let path = std::path::Path::new("/proc").join(path);
     assert!(path.exists());
     drop(pool);
-    for _ in 0..1000 {
-        if !path.exists() {
-            return;
+    let ended = async {
+        while path.exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("the thread did not end");
+    };
+    tokio::time::timeout(Duration::from_secs(60), ended).await.expect("the thread ends");
 }

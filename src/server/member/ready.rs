@@ -134,21 +134,14 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
+    use crate::os::test_log::TestLog;
     use crate::server::first_start::PeerListeners;
     use crate::server::start;
 
     #[tokio::test]
     async fn a_member_that_cannot_publish_its_urls_says_so_every_ten_seconds() {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let file = log.reopen().unwrap();
-        let subscriber = tracing_subscriber::fmt()
-            .with_ansi(false)
-            .with_writer(move || file.try_clone().unwrap())
-            .finish();
-        let _here = tracing::subscriber::set_default(subscriber);
+        let log = TestLog::capture();
         // Every request is too large, so publishing fails at once.
         let config = Config { max_request_bytes: 1, ..Config::in_memory() };
         let mut peers = PeerListeners::new(&config);
@@ -159,8 +152,7 @@ mod tests {
         tokio::time::timeout(6 * TELL_EVERY, ready).await.unwrap_err();
         tokio::time::resume();
         member.stop.finish().await;
-        let log = fs::read_to_string(log.path()).unwrap();
-        let told = log.matches("failed to publish the member's name").count();
+        let told = log.text().matches("failed to publish the member's name").count();
         assert!((1..=6).contains(&told), "{told} times");
     }
 }

@@ -163,8 +163,8 @@ async fn a_client_that_goes_releases_its_pin() {
     task::spawn_blocking(move || {
         let began = Instant::now();
         while pins.readers() > 0 {
-            assert!(began.elapsed() < Duration::from_secs(20), "the pin is not released");
-            std::thread::yield_now();
+            assert!(began.elapsed() < Duration::from_secs(60), "the pin is not released");
+            std::thread::sleep(Duration::from_millis(1));
         }
     })
     .await

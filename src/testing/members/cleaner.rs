@@ -134,7 +134,12 @@ fn lock_abandoned(directory: &Path) -> Option<File> {
 mod tests {
     use std::time::{Duration, Instant};
 
+    use rustix::io::Errno;
+    use rustix::process::{Pid, test_kill_process};
+
     use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
     fn the_shell_removes_a_directory_with_any_name() {
@@ -173,10 +178,12 @@ mod tests {
     #[test]
     fn a_dismissed_shell_ends_at_once() {
         let parent = tempfile::tempdir().unwrap();
-        let cleaner = Cleaner::start(parent.path()).unwrap();
-        let began = Instant::now();
+        let mut cleaner = Cleaner::start(parent.path()).unwrap();
+        let shell = Pid::from_child(cleaner.shell.as_ref().unwrap());
+        // With its input open, the shell would never end by itself.
+        let _input = cleaner.shell.as_mut().unwrap().stdin.take();
         cleaner.dismiss();
-        assert!(began.elapsed() < Duration::from_secs(5));
+        assert_eq!(test_kill_process(shell), Err(Errno::SRCH));
         assert!(parent.path().exists());
     }
 
@@ -195,9 +202,10 @@ mod tests {
         drop(lock(&abandoned).unwrap());
         drop(lock(&other).unwrap());
         // A process that another test starts can inherit the lock for a moment.
-        let began = std::time::Instant::now();
-        while abandoned.exists() && began.elapsed().as_secs() < 10 {
+        let began = Instant::now();
+        while abandoned.exists() && began.elapsed() < PATIENCE {
             remove_abandoned(parent.path());
+            std::thread::sleep(Duration::from_millis(1));
         }
         assert!(used.exists() && without_lock.exists() && other.exists());
         assert!(!abandoned.exists());

@@ -186,9 +186,29 @@ fn shell(script: &str, name: &Path, argument: &Path) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use std::fs;
 
     use super::*;
+    use crate::testing::wait::until;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// The state of a process, such as `T` for a stopped one; `None` if it has ended.
+    fn state_of(process: Pid) -> Option<char> {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", process.as_raw_nonzero())).ok()?;
+        let state = stat.rsplit_once(") ")?.1.chars().next()?;
+        if matches!(state, 'Z' | 'X') { None } else { Some(state) }
+    }
+
+    /// Waits until a script has written the ID of a process to this file.
+    async fn process_in(file: &Path) -> Pid {
+        let read = || fs::read_to_string(file).ok()?.strip_suffix('\n')?.parse().ok();
+        until(PATIENCE, read).await.and_then(Pid::from_raw).unwrap()
+    }
+
+    async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+        until(PATIENCE, || condition().then_some(())).await.expect(what);
+    }
 
     fn run(script: &str) -> Child {
         let arguments = ["-c", script].map(str::to_owned);
@@ -209,35 +229,30 @@ mod tests {
 
     #[tokio::test]
     async fn signals_reach_what_the_program_has_started() {
-        let child = run("sleep 600 & wait");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let child = run(&format!("sleep 600 & echo $! >'{}'; wait", file.path().display()));
+        let other = process_in(file.path()).await;
         assert!(!child.has_stopped() && !child.has_ended());
         child.signal(Signal::STOP);
-        crate::testing::wait::until(std::time::Duration::from_secs(20), || {
-            child.has_stopped().then_some(())
-        })
-        .await
-        .unwrap();
+        wait_until("both stop", || child.has_stopped() && state_of(other) == Some('T')).await;
         child.signal(Signal::CONT);
         assert!(!child.has_stopped());
-        let killed = Instant::now();
         child.signal(Signal::KILL);
         child.join();
-        // The log stays open as long as any of them runs.
-        assert!(killed.elapsed() < LOG_MAX);
+        wait_until("the other process ends", || state_of(other).is_none()).await;
         assert!(child.end().unwrap().how.contains("signal: 9"), "{:?}", child.end());
     }
 
     #[test]
     fn a_process_that_keeps_the_log_open_does_not_delay_the_end() {
-        let began = Instant::now();
-        let child = run("setsid sh -c 'echo $$ >&2; kill $PPID; exec sleep 60' & wait");
+        let child = run("setsid sh -c 'echo $$ >&2; kill $PPID; exec sleep 600' & wait");
         child.join();
         let end = child.end().unwrap();
         // The log has the ID of the other process.
         let other = end.log.parse().ok().and_then(Pid::from_raw).unwrap();
+        assert!(state_of(other).is_some(), "the end has waited for the other process");
         rustix::process::kill_process(other, Signal::KILL).unwrap();
         assert!(end.how.contains("signal: 15"), "{end:?}");
-        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
     }
 
     #[test]

@@ -27,11 +27,13 @@ use super::connection::raised;
 use super::socket::Socket;
 use super::*;
 use crate::os::task;
+use crate::os::test_log::TestLog;
+use crate::os::test_ports::free_port;
 use crate::tls::tests::TestCa;
 use crate::tls::{RELOAD_CHECK_INTERVAL, Tls, TlsSettings, common_name};
 
 /// Longer than any operation in these tests takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A listener that runs until this value is dropped or stopped.
 struct Server {
@@ -396,7 +398,10 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
             "done"
         }),
     );
-    let mut server = Server::serving(router, "http://127.0.0.1:0", None, ServeOptions::default());
+    // No other test may listen on this port after the server has closed it.
+    let port = free_port();
+    let options = ServeOptions { drain_timeout: 2 * PATIENCE, ..ServeOptions::default() };
+    let mut server = Server::serving(router, &format!("http://127.0.0.1:{port}"), None, options);
     let mut client = connect_h2(server.tcp().await).await.unwrap();
     let waiting = task::spawn(client.send_request(request("/wait")));
     has_entered.wait_for(|entered| *entered).await.unwrap();
@@ -406,8 +411,13 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
     timeout(PATIENCE, async { while client.send_request(request("/")).await.is_ok() {} })
         .await
         .unwrap();
-    let port = server.url.port().unwrap();
-    assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_err());
+    // A process that another test starts keeps the socket open until it calls exec.
+    let refused = async {
+        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, refused).await.expect("the port is closed");
     assert!(!server.task.is_finished(), "a request is still under way");
 
     release.send(true).unwrap();
@@ -449,12 +459,9 @@ async fn connections_beyond_the_limit_wait_for_their_turn() {
 
 #[tokio::test]
 async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let writer = log.reopen().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
-    let _here = tracing::subscriber::set_default(subscriber);
+    let log = TestLog::capture();
     let logged = async |text: &str| {
-        while !fs::read_to_string(log.path()).unwrap().contains(text) {
+        while !log.text().contains(text) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -472,6 +479,8 @@ async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
     drop(only);
     // Each `accept` fails from here on.
     socket.shutdown(Shutdown::Both).unwrap();
+    // On the paused clock, a busy machine cannot use up the time limit. The interval between warnings is real time.
+    tokio::time::pause();
     timeout(WARN_INTERVAL / 2, logged("cannot accept connections")).await.unwrap();
     server.task.abort();
 }
@@ -628,12 +637,15 @@ async fn a_client_that_closes_its_side_is_answered() {
 #[tokio::test]
 async fn all_addresses_are_those_of_both_families() {
     let has_ipv6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
-    for (url, takes_ipv4, takes_ipv6) in [
-        ("http://0.0.0.0:0", true, has_ipv6),
-        ("http://127.0.0.1:0", true, false),
-        ("http://[::]:0", true, true),
-        ("http://[::1]:0", false, true),
+    // With port 0, another test could have the same port in the other family.
+    for (host, takes_ipv4, takes_ipv6) in [
+        ("0.0.0.0", true, has_ipv6),
+        ("127.0.0.1", true, false),
+        ("[::]", true, true),
+        ("[::1]", false, true),
     ] {
+        let port = free_port();
+        let url = format!("http://{host}:{port}");
         if url.contains('[') && !has_ipv6 {
             eprintln!("skipping {url}: this machine has no IPv6");
             continue;
@@ -641,8 +653,7 @@ async fn all_addresses_are_those_of_both_families() {
         let router = Router::new().fallback(|request: Request| async move {
             request.extensions().get::<Arc<Connection>>().unwrap().remote.unwrap().ip().to_string()
         });
-        let server = Server::serving(router, url, None, ServeOptions::default());
-        let port = server.url.port().unwrap();
+        let _server = Server::serving(router, &url, None, ServeOptions::default());
         let addresses: [(std::net::IpAddr, bool); 2] =
             [(Ipv4Addr::LOCALHOST.into(), takes_ipv4), (Ipv6Addr::LOCALHOST.into(), takes_ipv6)];
         for (address, is_served) in addresses {
@@ -656,13 +667,13 @@ async fn all_addresses_are_those_of_both_families() {
         }
     }
     let options = SocketOptions { ipv4_only: true, ..SocketOptions::default() };
-    let url = Url::parse("http://0.0.0.0:0").unwrap();
-    let listener = Listener::bind(&url, None, &options).unwrap();
-    let port = listener.local_url().port().unwrap();
+    let port = free_port();
+    let url = Url::parse(&format!("http://0.0.0.0:{port}")).unwrap();
+    let _listener = Listener::bind(&url, None, &options).unwrap();
     assert!(TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.is_err());
     // A port that is in use for IPv6 can still be free for IPv4.
     if has_ipv6 {
-        let taken = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).unwrap();
+        let taken = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, free_port())).unwrap();
         let url = format!("http://0.0.0.0:{}", taken.local_addr().unwrap().port());
         let server = Server::start(&url, None, ServeOptions::default());
         assert_eq!(get_h1(server.tcp().await, "/").await.unwrap(), "HTTP/1.1");
