@@ -73,7 +73,13 @@ fn exit_codes_tell_the_mistake() {
             "cannot read the configuration file /no/such/file.yml",
         ),
         (
-            &["--initial-cluster-state=existing", "--data-dir=/no/such/directory"],
+            &[
+                "--initial-cluster-state=existing",
+                "--data-dir=/no/such/directory",
+                "--listen-client-urls=http://127.0.0.1:0",
+                "--advertise-client-urls=http://127.0.0.1:0",
+                "--listen-peer-urls=http://127.0.0.1:0",
+            ],
             1,
             "could not retrieve cluster information from the given URLs",
         ),

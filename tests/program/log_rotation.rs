@@ -19,10 +19,10 @@ fn cause_a_line(server: &TestServer) {
     assert_eq!(http::get(&address, "/health").unwrap().status, 503);
 }
 
-const LINE: &str = "/health is false";
-
+/// Counts the lines of [`cause_a_line`]. A health check can also fail because the server is still starting.
 fn lines(path: &Path) -> usize {
-    fs::read_to_string(path).unwrap_or_default().matches(LINE).count()
+    let log = fs::read_to_string(path).unwrap_or_default();
+    log.lines().filter(|line| line.contains("/health is false") && line.contains("NOSPACE")).count()
 }
 
 fn server_with_log(path: &Path) -> TestServer {

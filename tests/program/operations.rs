@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::common::cluster::Cluster;
+use crate::common::cluster::{Cluster, STEADY};
 use crate::common::judge;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
@@ -25,8 +25,8 @@ fn single(flags: &[&str]) -> (TestServer, Shell) {
     (server, shell)
 }
 
-async fn three() -> (Cluster, Shell) {
-    let cluster = Cluster::start(&["--bcrypt-cost=4"]).await;
+async fn three(flags: &[&str]) -> (Cluster, Shell) {
+    let cluster = Cluster::start(flags).await;
     let urls: Vec<String> = cluster.members.iter().map(TestServer::client_url).collect();
     (cluster, Shell::new(&urls.join(",")))
 }
@@ -72,26 +72,24 @@ fn a_growing_disk_is_explained_and_freed() {
         found.lines().any(|line| line.starts_with("/job/state ") && line.contains("8.0 MB")),
         "{found}"
     );
+    // `du` fails if the server removes a file meanwhile.
     let du = |path: &str| {
-        shell
-            .ok(&format!("du -csB1 $DATA_DIR/{path} | tail -1 | cut -f1"))
-            .trim()
-            .parse::<f64>()
-            .unwrap()
+        let (_, bytes) = shell.run(&format!("du -csB1 $DATA_DIR/{path} | tail -1 | cut -f1"));
+        bytes.trim().parse::<f64>().ok()
     };
+    until_blocking("the values in the checkpoint", || (du("member/ckpt-*")? > 8e6).then_some(()));
     until_blocking("the size in the metric", || {
         let bytes = Scrape::of(&server.client_address()).sum("kvorum_disk_used_bytes");
-        ((bytes / du("") - 1.0).abs() < 0.01).then_some(())
+        ((bytes / du("")? - 1.0).abs() < 0.01).then_some(())
     });
-    assert!(du("member/ckpt-*") > 8e6);
     shell.ok(free);
-    until_blocking("a smaller checkpoint", || (du("member/ckpt-*") < 3e6).then_some(()));
+    until_blocking("a smaller checkpoint", || (du("member/ckpt-*")? < 3e6).then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_member_is_named() {
     let [find, move_leader] = scripts("A member is slow");
-    let (mut cluster, mut shell) = three().await;
+    let (mut cluster, mut shell) = three(&[STEADY]).await;
     let leader = cluster.leader().await;
     let [slow, other] = [1, 2].map(|step| &cluster.members[(leader + step) % 3]);
     let before = top(&shell, "--interval=100ms");
@@ -99,7 +97,7 @@ async fn a_slow_member_is_named() {
         row(&before, "members", "name", &member.name)["id"].as_str().unwrap().to_owned()
     };
     slow.freeze();
-    shell.ok("etcdctl --command-timeout=20s put k v");
+    shell.ok("etcdctl put k v");
     let leader = &cluster.members[leader];
     leader.wait_for_log("a follower is behind the leader");
     shell.set("LOG", format!("{}.log", leader.data_dir().display()));
@@ -110,7 +108,9 @@ async fn a_slow_member_is_named() {
     );
     let lag = format!("kvorum_follower_lag_seconds{{To=\"{}\"}}", id(slow));
     assert!(Scrape::of(&leader.client_address()).value(&lag) >= 0.5);
-    assert!(row(&top(&shell, ""), "members", "name", &slow.name)["lag_ms"].as_u64() >= Some(500));
+    // Only the leader knows the lag, and `top` gives other members than its endpoint little time to answer.
+    let after = top(&shell, &format!("--interval=100ms --endpoints={}", leader.client_url()));
+    assert!(row(&after, "members", "name", &slow.name)["lag_ms"].as_u64() >= Some(500), "{after}");
     shell.set("MEMBER_ID", id(other)).expect(move_leader, 0, "Leadership transferred");
     slow.signal(Signal::CONT);
 }
@@ -118,7 +118,7 @@ async fn a_slow_member_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_continues_after_the_majority_is_lost() {
     let [save, check] = scripts("The majority is lost");
-    let (mut cluster, mut shell) = three().await;
+    let (mut cluster, mut shell) = three(&["--bcrypt-cost=4"]).await;
     shell.ok("etcdctl put k v; etcdctl user add root:secret; etcdctl user add bob:other; etcdctl auth enable");
     shell.set("SURVIVOR", cluster.members[0].client_url()).set("ETCDCTL_USER", "root:secret");
     shell.ok("etcdctl --endpoints=$SURVIVOR get k");
@@ -137,7 +137,7 @@ async fn one_member_continues_after_the_majority_is_lost() {
         );
     }
     shell.expect(
-        "etcdctl --endpoints=$SURVIVOR --command-timeout=1s endpoint status",
+        "etcdctl --endpoints=$SURVIVOR --command-timeout=5s endpoint status",
         2,
         "needs a leader",
     );
@@ -157,7 +157,7 @@ const DAMAGE: &str = "dd if=/dev/urandom of=$(ls $DATA_DIR/member/wal/*.segment 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_is_replaced() {
     let [replace, _] = scripts("A member is damaged");
-    let (mut cluster, mut shell) = three().await;
+    let (mut cluster, mut shell) = three(&[]).await;
     let at = cluster.follower().await;
     let member = &mut cluster.members[at];
     let id = row(&top(&shell, "--interval=100ms"), "members", "name", &member.name)["id"].clone();
@@ -258,13 +258,16 @@ fn root_sees_the_clients_and_the_log_names_their_requests() {
     let own = top(&shell, "--prefix=/app/");
     assert_eq!((&own["clients"], &own["prefixes"][0]["keys"]), (&json!([]), &json!(1)));
 
-    let log = server.log();
-    let line = log.lines().find(|line| line.contains("KV/Put") && line.contains("/app/")).unwrap();
-    let line: Value = serde_json::from_str(line).unwrap();
+    let line: Value = until_blocking("the put in the log", || {
+        let log = server.log();
+        let line = log.lines().find(|line| line.contains("KV/Put") && line.contains("/app/"))?;
+        serde_json::from_str(line).ok()
+    });
     assert_eq!(
         [&line["user"], &line["key"], &line["request_size_bytes"]],
         [&json!("bob"), &json!(r"/app/\n\xc2\x9b"), &json!(22)]
     );
     assert!(line["remote"].as_str().unwrap().starts_with("127.0.0.1:"));
+    let log = server.log();
     assert!(!log.contains("classified") && !log.contains("secret"));
 }

@@ -5,6 +5,10 @@ use std::path::Path;
 use crate::common::process::{Process, strings};
 use crate::common::server::kvorum;
 
+/// A variable for etcdctl and `kvorum`. The default of five seconds is too short for a busy machine. A command that
+/// must time out replaces it with `--command-timeout`.
+pub(crate) const LONG_TIMEOUT: (&str, &str) = ("ETCDCTL_COMMAND_TIMEOUT", "60s");
+
 /// A working directory and variables.
 pub(crate) struct Shell {
     pub(crate) directory: tempfile::TempDir,
@@ -20,6 +24,7 @@ impl Shell {
         let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
         let mut shell = Shell { directory, variables: Vec::new() };
         shell.set("PATH", path).set("ETCDCTL_ENDPOINTS", endpoints);
+        shell.set(LONG_TIMEOUT.0, LONG_TIMEOUT.1);
         shell
     }
 
@@ -49,11 +54,18 @@ impl Shell {
 
     #[track_caller]
     pub(crate) fn expect(&self, script: &str, code: i32, text: &str) -> String {
-        let (found, output) = self.run(script);
-        assert!(
-            found == Some(code) && output.contains(text),
-            "{script}\nexit code {found:?}\n{output}"
-        );
-        output
+        expect_end(self.start(script), script, code, text)
     }
+}
+
+/// Waits for a script that was started. Returns both outputs.
+#[track_caller]
+pub(crate) fn expect_end(mut process: Process, script: &str, code: i32, text: &str) -> String {
+    let found = process.ended().code();
+    let output = process.log();
+    assert!(
+        found == Some(code) && output.contains(text),
+        "{script}\nexit code {found:?}\n{output}"
+    );
+    output
 }

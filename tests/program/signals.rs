@@ -18,7 +18,8 @@ fn send(server: &TestServer, signals: &[Signal]) {
 fn signals_that_arrive_together_are_one_request_for_an_orderly_shutdown() {
     let mut server = TestServer::start(&kvorum(), &[]);
     // While it is stopped they gather, and it finds all of them at once.
-    send(&server, &[Signal::STOP, Signal::TERM, Signal::INT, Signal::HUP, Signal::CONT]);
+    server.freeze();
+    send(&server, &[Signal::TERM, Signal::INT, Signal::HUP, Signal::CONT]);
     let status = until_blocking("the end", || server.exit_status());
     assert_eq!(status.code(), Some(0));
     let log = server.log();

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use kvorum::client::Event;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
@@ -27,12 +28,14 @@ use tonic::transport::Channel;
 
 use crate::common::judge;
 use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::soon;
+use crate::shell::LONG_TIMEOUT;
 
 /// Runs kvorum in a directory. Returns its exit code, and all that it has printed.
 fn run(directory: &Path, endpoint: &str, words: &str) -> (i32, String) {
     let mut command = Command::new(kvorum());
     command.args(words.split(' ')).current_dir(directory).env("ETCDCTL_ENDPOINTS", endpoint);
-    let output = command.output().unwrap();
+    let output = command.envs([LONG_TIMEOUT]).output().unwrap();
     (
         output.status.code().unwrap(),
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
@@ -277,7 +280,7 @@ impl Store for Counting {
 }
 
 #[tokio::test]
-async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late_writes() {
+async fn a_reset_reads_what_has_changed_since_the_last_one() {
     let ((_server, client), directory) = (embedded().await, tempfile::tempdir().unwrap());
     let (store, file) =
         (Counting(client.clone(), Cell::new(0), Cell::new(0)), directory.path().join("s"));
@@ -301,37 +304,77 @@ async fn a_reset_reads_what_has_changed_since_the_last_one_and_can_wait_for_late
     assert!(reset().await < 30);
     saved.write(&file).unwrap();
     assert!(reset().await >= 300, "a new file has no marks");
+}
 
+#[tokio::test]
+async fn a_reset_can_wait_for_late_writes() {
+    let (_server, client) = embedded().await;
+    client.put("key", "saved").await.unwrap();
+    let store = Counting(client.clone(), Cell::new(0), Cell::new(0));
+    let saved = SavedState::save(&store, Selection::default()).await.unwrap();
+
+    // The write follows the first list, so the first look finds nothing.
     store.2.set(1);
-    let settled =
-        saved.reset_until_settled(&store, std::time::Duration::from_millis(300)).await.unwrap();
-    assert_eq!(Vec::from_iter(settled.deleted), ["late"]);
+    let mut watcher = client.watch_prefix("late").await.unwrap();
+    let deletion = soon("the deletion of the late key", async {
+        loop {
+            let events = watcher.recv().await.unwrap().events;
+            if events.iter().any(|event| matches!(event, Event::Delete { .. })) {
+                return;
+            }
+        }
+    });
+    tokio::select! {
+        ended = saved.reset_until_settled(&store, Duration::from_secs(3600)) => panic!("{ended:?}"),
+        () = deletion => {}
+    }
 
     // A burst is longer than the passes of one reset.
-    let time = std::time::Duration::from_millis(300);
+    client.put("late", "first").await.unwrap();
     store.2.set(60);
-    assert!(saved.reset_until_settled(&store, time).await.unwrap().passes > 20);
+    let settled = saved.reset_until_settled(&store, Duration::from_millis(300)).await.unwrap();
+    assert!(settled.passes > 20);
+    assert_eq!(Vec::from_iter(settled.deleted), ["late"]);
     assert!(store.2.get() == 0 && client.get("late").await.unwrap().is_none());
+}
 
-    let write = async {
-        tokio::time::sleep(time).await;
-        client.put("late", "saved").await.unwrap();
-    };
-    let (saved, ()) = tokio::join!(
-        SavedState::save_when_settled(&client, Selection::default(), 10 * time),
-        write
-    );
-    let saved = saved.unwrap();
+#[tokio::test]
+async fn a_save_waits_for_late_writes_and_spares_a_reset_the_wait() {
+    let (_server, client) = embedded().await;
+    client.put("key", "saved").await.unwrap();
+    let requests = Cell::new(0);
+    let counted = Disturbed(client.clone(), async |_| {
+        requests.set(requests.get() + 1);
+        Ok(())
+    });
+    SavedState::save(&counted, Selection::default()).await.unwrap();
+    let requests_of_a_save = requests.take();
+
+    let late = Disturbed(client.clone(), async |_| {
+        if requests.replace(requests.get() + 1) == requests_of_a_save {
+            client.put("late", "saved").await?;
+        }
+        Ok(())
+    });
+    let time = Duration::from_millis(300);
+    let saved = SavedState::save_when_settled(&late, Selection::default(), 3 * time).await.unwrap();
     assert!(saved.has_prefix(b"late"));
 
-    // Only a write that can give a controller work needs the time to settle, even if it was undone.
+    // A heartbeat needs no time to settle, so the reset looks at the store only once. It also reads the revision
+    // before and after that look, and the heartbeat.
+    client.put("/registry/leases/kube-system/apiserver-a", "heartbeat").await.unwrap();
+    requests.set(0);
+    saved.reset(&counted).await.unwrap();
+    let requests_of_a_look = requests.take();
+    assert_eq!(saved.reset_until_settled(&counted, 3 * time).await.unwrap().passes, 0);
+    assert!(requests.get() <= requests_of_a_look + 3, "{requests:?}, {requests_of_a_look}");
+
+    // A write that can give a controller work needs the time to settle, even if it was undone.
     let waits = async |time| {
-        let began = std::time::Instant::now();
+        let began = Instant::now();
         assert_eq!(saved.reset_until_settled(&client, time).await.unwrap().passes, 0);
         began.elapsed() >= time
     };
-    client.put("/registry/leases/kube-system/apiserver-a", "heartbeat").await.unwrap();
-    assert!(!waits(10 * time).await);
     for key in ["gone", "/registry/leases/shop/operator"] {
         client.put(key, "").await.unwrap();
         client.delete(key).await.unwrap();

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use super::common::cluster::PATIENT;
 use super::common::judge;
 use super::common::ports::free_port;
 use super::common::process::{Process, strings};
@@ -11,7 +12,7 @@ use super::common::server::{TestServer, kvorum};
 use super::common::wait::until_blocking;
 
 fn start(etcdctl: &Path, server: &TestServer, line: &str) -> Process {
-    let line = format!("--endpoints={} {line}", server.client_url());
+    let line = format!("--endpoints={} {} {line}", server.client_url(), PATIENT.join(" "));
     Process::start(etcdctl, server.directory(), &strings(&line.split(' ').collect::<Vec<_>>()))
 }
 
@@ -27,7 +28,7 @@ fn a_lock_and_an_election_are_won_after_a_restart(judges: Option<judge::Judges>)
     // kvorum's etcdctl also watches its own key.
     let count = if etcdctl == judge::own_etcdctl() { 2 } else { 1 };
     let watchers = format!("\netcd_debugging_mvcc_watcher_total {count}");
-    for line in ["lock --ttl=60 name", "elect name proposal"] {
+    for line in ["lock --ttl=600 name", "elect name proposal"] {
         let mut server = TestServer::start(&kvorum(), &[]);
         output(&etcdctl, &server, "put name/holder value");
         let waiter = start(&etcdctl, &server, line);
@@ -80,7 +81,7 @@ fn an_endpoint_that_hangs_is_skipped(judges: Option<judge::Judges>) {
     let etcdctl = judge::etcdctl_or_own(judges);
     let endpoints = format!("--endpoints={},{}", hanging.client_url(), server.client_url());
     let mut put = Command::new(etcdctl);
-    let put = put.args([&endpoints, "--command-timeout=10s", "put", "k", "v"]).output().unwrap();
+    let put = put.args([&endpoints, "--command-timeout=60s", "put", "k", "v"]).output().unwrap();
     assert_eq!(put.stdout, b"OK\n", "{put:?}");
 }
 
@@ -124,9 +125,9 @@ fn a_script_may_omit_the_host_and_pipe_the_password(judges: Option<judge::Judges
     }
     let etcdctl = judge::etcdctl_or_own(judges);
     // Without a terminal, also if the test has one.
-    let script = "echo secret | setsid --wait \"$0\" --endpoints=:$1 --user=root put k v";
+    let script = "echo secret | setsid --wait \"$0\" --endpoints=:$1 --user=root $2 $3 put k v";
     let mut put = Command::new("sh");
-    put.args(["-c", script]).arg(etcdctl).arg(server.client_port.to_string());
+    put.args(["-c", script]).arg(etcdctl).arg(server.client_port.to_string()).args(PATIENT);
     let put = put.output().unwrap();
     assert!(put.stdout.ends_with(b"OK\n"), "{put:?}");
 }

@@ -1,5 +1,6 @@
 //! kvorum's etcdctl and etcdutl in scripts: which server they use, and when they fail.
 
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -11,7 +12,12 @@ use crate::common::ports::free_port;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until_blocking;
-use crate::shell::Shell;
+use crate::shell::{Shell, expect_end};
+
+/// A `--command-timeout` that a test must outlast, and within which a busy machine still answers.
+const TIMEOUT: Duration = Duration::from_secs(6);
+/// A time that is just longer than [`TIMEOUT`].
+const BEYOND_TIMEOUT: Duration = Duration::from_millis(6500);
 
 fn single(flags: &[&str]) -> (TestServer, Shell) {
     let server = TestServer::start(&kvorum(), &[flags, &["--bcrypt-cost=4"]].concat());
@@ -100,14 +106,15 @@ fn a_lock_that_is_lost_under_its_command_is_an_error() {
     let (_server, shell) = single(&[]);
     let lose = ["etcdctl del $ETCD_LOCK_KEY", "etcdctl lease revoke ${ETCD_LOCK_KEY#*/}"];
     for lose in lose {
-        shell.expect(&format!("etcdctl lock job -- sh -c '{lose}'"), 1, "the lock was lost while");
-        shell.expect(&format!("etcdctl lock job -- sh -c '{lose}; exit 7'"), 7, "exit status 7");
+        let lock = "etcdctl lock --ttl=600 job -- sh -c";
+        shell.expect(&format!("{lock} '{lose}'"), 1, "the lock was lost while");
+        shell.expect(&format!("{lock} '{lose}; exit 7'"), 7, "exit status 7");
     }
-    let mut holder = shell.start("exec etcdctl lock job");
+    let mut holder = shell.start("exec etcdctl lock --ttl=600 job");
     holder.wait_for_log("job/");
     shell.ok("etcdctl del --prefix job/");
     assert_eq!(holder.ended().code(), Some(1));
-    shell.ok("etcdctl lock job true");
+    shell.ok("etcdctl lock --ttl=600 job true");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,11 +125,12 @@ async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
         (0..3).map(|at| cluster.members[(first + at) % 3].client_url()).collect();
     let shell = Shell::new(&urls.join(","));
     let watch = shell.start("etcdctl put k first; exec etcdctl watch --rev=1 k");
-    let holder = shell.start("exec etcdctl lock --ttl=60 job");
+    let holder = shell.start("exec etcdctl lock --ttl=600 job");
     holder.wait_for_log("job/");
-    let mut waiter = shell.start("exec etcdctl lock --ttl=60 job echo locked");
+    let mut waiter = shell.start("exec etcdctl lock --ttl=600 job echo locked");
+    // The test waits for the second renewal, which comes after a third of the TTL.
     let renewal =
-        shell.start("exec etcdctl lease keep-alive $(etcdctl lease grant 15 | cut -d' ' -f2)");
+        shell.start("exec etcdctl lease keep-alive $(etcdctl lease grant 21 | cut -d' ' -f2)");
     watch.wait_for_log("first");
     renewal.wait_for_log("keepalived");
     until_output(&shell, "etcdctl get --prefix --keys-only job/", |keys| {
@@ -131,7 +139,7 @@ async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
 
     cluster.members[first].freeze();
     let renewals = renewal.log().lines().count();
-    shell.ok("etcdctl --command-timeout=20s put k second");
+    shell.ok("etcdctl put k second");
     watch.wait_for_log("second");
     holder.signal(Signal::INT);
     assert!(waiter.ended().success() && waiter.log().contains("locked"), "{}", waiter.log());
@@ -153,12 +161,20 @@ async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
 fn a_command_waits_for_a_server_within_the_dial_timeout() {
     let (mut server, shell) = single(&[]);
     server.kill();
-    shell.expect("etcdctl --command-timeout=200ms snapshot save s.db", 5, "cannot reach");
-    shell.expect("etcdctl --command-timeout=100ms --dial-timeout=200ms watch k", 1, "cannot reach");
-    let waiting = ["snapshot save s.db", "--command-timeout=2s get k"]
-        .map(|command| shell.start(&format!("exec etcdctl --dial-timeout=60s {command}")));
-    // Longer than the timeout of the command.
-    std::thread::sleep(Duration::from_millis(2500));
+    // The first command has the default timeout of five seconds, because a given one also limits the download.
+    let waiting =
+        ["snapshot save s.db", &format!("--command-timeout={TIMEOUT:?} get k")].map(|command| {
+            shell.start(&format!(
+                "ETCDCTL_COMMAND_TIMEOUT= exec etcdctl --dial-timeout=10m {command}"
+            ))
+        });
+    // While these two wait in vain, the timeouts of the commands above pass.
+    let save = format!("etcdctl --command-timeout={TIMEOUT:?} snapshot save other.db");
+    let watch =
+        format!("etcdctl --command-timeout=100ms --dial-timeout={BEYOND_TIMEOUT:?} watch k");
+    let (saving, watching) = (shell.start(&save), shell.start(&watch));
+    expect_end(saving, &save, 5, "cannot reach");
+    expect_end(watching, &watch, 1, "cannot reach");
     server.serve();
     for mut process in waiting {
         assert!(process.ended().success(), "{}", process.log());
@@ -169,17 +185,16 @@ fn a_command_waits_for_a_server_within_the_dial_timeout() {
 fn a_lock_outlasts_an_outage_that_is_longer_than_the_dial_timeout() {
     let (mut server, shell) = single(&[]);
     let job = "sh -c 'echo begun; until [ -e done ]; do sleep 0.1; done'";
-    let mut lock = shell.start(&format!(
-        "exec etcdctl --command-timeout=2s --dial-timeout=2100ms lock --ttl=60 job -- {job}"
-    ));
+    let etcdctl =
+        format!("etcdctl --command-timeout={TIMEOUT:?} --dial-timeout={BEYOND_TIMEOUT:?}");
+    let mut lock = shell.start(&format!("exec {etcdctl} lock --ttl=600 job -- {job}"));
     lock.wait_for_log("begun");
-    let mut waiter = shell
-        .start("exec etcdctl --command-timeout=2s --dial-timeout=2100ms lock --ttl=60 job true");
+    let mut waiter = shell.start(&format!("exec {etcdctl} lock --ttl=600 job true"));
     until_output(&shell, "etcdctl get --prefix --keys-only job/", |keys| {
         keys.matches("job/").count() == 2
     });
     server.kill();
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(BEYOND_TIMEOUT + Duration::from_secs(1));
     server.serve();
     shell.ok("touch done");
     assert!(lock.ended().success() && waiter.ended().success(), "{}{}", lock.log(), waiter.log());
@@ -189,13 +204,13 @@ fn a_lock_outlasts_an_outage_that_is_longer_than_the_dial_timeout() {
 fn a_job_that_ends_while_the_server_is_away_succeeds_and_frees_its_lock() {
     let (mut server, shell) = single(&[]);
     let job = "sh -c 'echo begun; until [ -e done ]; do sleep 0.1; done'";
-    let mut lock =
-        shell.start(&format!("exec etcdctl --command-timeout=2s lock --ttl=600 job -- {job}"));
+    let mut lock = shell
+        .start(&format!("exec etcdctl --command-timeout={TIMEOUT:?} lock --ttl=600 job -- {job}"));
     lock.wait_for_log("begun");
     server.kill();
     shell.ok("touch done");
     // Longer than the timeouts of the read and of the revocation together.
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(2 * BEYOND_TIMEOUT);
     server.serve();
     assert!(lock.ended().success(), "{}", lock.log());
     assert_eq!(shell.ok("etcdctl get --prefix job/"), "");
@@ -253,12 +268,13 @@ fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
     );
     server.wait_for_log("ready to serve client requests");
     shell.set("ETCDCTL_CACERT", "ca.crt");
-    for flags in ["", "--cert=other.crt --key=other.key"] {
-        let said = shell.expect(
-            &format!("etcdctl --command-timeout=2s {flags} put k v"),
-            1,
-            "--cert and --key",
-        );
+    // A refused client tries until its timeout, and knows the cause only after a whole handshake.
+    let refused = ["", "--cert=other.crt --key=other.key"].map(|flags| {
+        let script = format!("etcdctl --command-timeout={TIMEOUT:?} {flags} put k v");
+        (shell.start(&script), script)
+    });
+    for (process, script) in refused {
+        let said = expect_end(process, &script, 1, "--cert and --key");
         assert!(!said.contains("may have been executed"), "{said}");
     }
     shell.set("ETCDCTL_CERT", "root.crt").set("ETCDCTL_KEY", "root.key");
@@ -320,17 +336,16 @@ fn files_are_checked_restored_defragmented_and_hashed(judges: Option<judge::Judg
         "has no checksum",
     );
 
-    // The checkpoint follows the log within a second.
-    let checkpoint_kib =
-        || shell.ok("du -sk $DATA/member/ckpt-* | cut -f1").trim().parse::<u64>().unwrap();
-    until_blocking("a smaller checkpoint", || {
-        std::thread::sleep(Duration::from_millis(1500));
-        server.kill();
-        shell.ok("etcdutl defrag --data-dir=$DATA");
-        let kib = checkpoint_kib();
-        server.serve();
-        (kib < 1500).then_some(())
-    });
+    // A shutdown writes the last changes to the checkpoint.
+    assert!(server.terminate().success());
+    shell.ok("etcdutl defrag --data-dir=$DATA");
+    let checkpoint_kib = shell.ok("du -sk $DATA/member/ckpt-* | cut -f1");
+    assert!(checkpoint_kib.trim().parse::<u64>().unwrap() < 1500, "{checkpoint_kib}");
+    // The files of a killed server can be defragmented too.
+    server.serve();
+    server.kill();
+    shell.ok("etcdutl defrag --data-dir=$DATA");
+    server.serve();
     assert_eq!(shell.ok("etcdctl endpoint hashkv | cut -d' ' -f2-"), online);
 
     shell.ok("mkdir -p data/lost+found log/lost+found
@@ -349,14 +364,30 @@ fn checks_delete_their_keys() {
     let keys = "etcdctl get --prefix --keys-only --limit=1 ''";
     let mut perf = shell.start("exec etcdctl check perf");
     until_output(&shell, keys, |keys| keys.starts_with("/etcdctl-check-perf/"));
-    shell.expect("etcdctl check perf", 3, "has keys");
     perf.signal(Signal::TERM);
     assert_eq!(perf.ended().code(), Some(1));
     shell.expect("etcdctl check perf --load=huge", 4, "unknown load option");
     assert_eq!(shell.ok(keys), "");
-    let datascale = "etcdctl --command-timeout=60s check datascale --auto-compact --auto-defrag";
-    shell.expect(datascale, 0, "PASS: Approximate system memory used");
-    assert_eq!(shell.ok(keys), "");
+
+    shell.ok("etcdctl put /etcdctl-check-perf/own v; etcdctl put /etcdctl-check-datascale/own v");
+    shell.expect("etcdctl check perf", 3, "has keys");
+    shell.expect("etcdctl check datascale", 3, "has keys");
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn the_check_of_the_data_scale_passes_and_deletes_its_keys() {
+    let (server, shell) = single(&["--unsafe-no-fsync"]);
+    // On a busy machine, its 10,000 puts can take longer than a `Shell` waits.
+    let output = Command::new(kvorum())
+        .args(["etcdctl", "--command-timeout=10m", "--endpoints", &server.client_url()])
+        .args(["check", "datascale", "--auto-compact", "--auto-defrag"])
+        .output()
+        .unwrap();
+    let has_passed =
+        String::from_utf8_lossy(&output.stdout).contains("PASS: Approximate system memory used");
+    assert!(output.status.success() && has_passed, "{output:?}");
+    assert_eq!(shell.ok("etcdctl get --prefix --keys-only --limit=1 ''"), "");
 }
 
 #[test]

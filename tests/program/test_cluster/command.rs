@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -171,7 +170,7 @@ fn actions_are_also_commands() {
     }
 }
 
-/// Each request would otherwise wait for 30 seconds.
+/// Each request would otherwise wait for 30 seconds, and then get another error, which names no action.
 #[test]
 fn without_a_majority_there_is_an_error_at_once_that_names_the_faults() {
     let cluster = TestCluster::start("3");
@@ -190,9 +189,7 @@ fn without_a_majority_there_is_an_error_at_once_that_names_the_faults() {
         ("POST", "/add-member"),
         ("POST", "/advance-clock/1s"),
     ] {
-        let began = Instant::now();
         let (status, answer) = cluster.request(method, path);
-        assert!(began.elapsed() < Duration::from_secs(10), "{path}: {:?}", began.elapsed());
         let error = answer["error"].as_str().unwrap();
         let situation =
             "m1 is running (isolated, disk delayed by 200ms), m2 is paused (disk full), m3 is down";
@@ -261,7 +258,9 @@ fn nothing_is_left(arguments: &[&str], processes: usize) {
         assert_eq!(ready["pid"], pid);
         let [data] = directories(pid).try_into().unwrap();
         let data_name = data.to_str().unwrap();
-        assert_eq!(processes_with(data_name).len(), processes);
+        until_blocking("the processes of the cluster", || {
+            (processes_with(data_name).len() == processes).then_some(())
+        });
         end(&mut shell, pid);
         soon_gone(how, || has_ended(pid) && !data.exists() && processes_with(data_name).is_empty());
         soon_gone("the file with the addresses", || !output.exists());
@@ -272,15 +271,17 @@ fn nothing_is_left(arguments: &[&str], processes: usize) {
 fn the_next_cluster_removes_what_a_killed_one_has_left() {
     let directory = tempfile::tempdir().unwrap();
     let arguments = ["test-cluster", "--members=1", "--output=cluster.json"];
-    let (_shell, pid) = start_below_shell(directory.path(), &arguments, "wait");
+    let (mut shell, pid) = start_below_shell(directory.path(), &arguments, "wait");
     json_file(&directory.path().join("cluster.json"));
     let [data] = directories(pid).try_into().unwrap();
     // First the process that removes the files.
     for process in processes_with(data.to_str().unwrap()) {
         send(process, Signal::KILL);
+        soon_gone("the killed cleaner", || has_ended(process));
     }
     send(pid, Signal::KILL);
-    soon_gone("the killed cluster", || has_ended(pid));
+    // The shell ends after the last thread of the cluster, which still holds the lock of the directory.
+    shell.ended();
     let _next = TestCluster::start("1");
     soon_gone("its directory", || !data.exists());
 }

@@ -11,7 +11,6 @@ mod run;
 mod schedules;
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
@@ -19,9 +18,6 @@ use crate::common;
 use crate::common::process::{Process, strings};
 use crate::common::server::kvorum;
 use crate::common::wait::until_blocking;
-
-/// Within this time everything must be gone. It takes less than a second if the machine is not busy.
-const GONE_MAX: Duration = Duration::from_secs(5);
 
 /// A shell in `directory` that starts kvorum in the background and then does `then`, and the process ID
 /// of kvorum.
@@ -50,10 +46,18 @@ fn has_ended(pid: u32) -> bool {
     stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with(['Z', 'X']))
 }
 
-/// Waits until it is so, for at most [`GONE_MAX`].
+/// Waits until something has ended or is removed. Without the clean-up under test, it would stay for ten minutes or
+/// for ever.
 #[track_caller]
 fn soon_gone(what: &str, is_gone: impl Fn() -> bool) {
-    let began = Instant::now();
     until_blocking(what, || is_gone().then_some(()));
-    assert!(began.elapsed() < GONE_MAX, "{what} took {:?}", began.elapsed());
+}
+
+/// Checks each case in a thread of its own, so that their waits overlap.
+fn side_by_side<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(|| check(case));
+        }
+    });
 }

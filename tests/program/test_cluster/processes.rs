@@ -19,6 +19,9 @@ use super::soon_gone;
 /// Longer than an election takes.
 const SILENCE: Duration = Duration::from_millis(600);
 
+/// An election timeout with which a busy machine causes no election.
+const STEADY_ELECTION_MS: u64 = 5000;
+
 /// Writes a key on a member. It may have to try again, because leaders change.
 async fn put(cluster: &Cluster, member: usize, key: &str) {
     until(&format!("a write of {key}"), async || {
@@ -57,7 +60,8 @@ async fn a_leader_that_fails_is_replaced(judges: Option<judge::Judges>) {
     put(&cluster, new, "killed").await;
     cluster.restart(old).await.unwrap();
     arrives(&cluster, old, "killed").await;
-    let range = RangeRequest { key: "first".into(), ..RangeRequest::default() };
+    // A linearizable read could fail in an election.
+    let range = RangeRequest { key: "first".into(), serializable: true, ..RangeRequest::default() };
     let answer = KvClient::new(channel).range(range).await.unwrap().into_inner();
     assert_eq!(answer.count, 1, "the same channel reaches the member again");
 
@@ -88,7 +92,8 @@ async fn a_leader_that_fails_is_replaced(judges: Option<judge::Judges>) {
 judge::also_with_etcd!(async the_network_and_the_members_change);
 async fn the_network_and_the_members_change(judges: Option<judge::Judges>) {
     let program = judge::etcd_or_kvorum(judges);
-    let cluster = Cluster::builder().program(program).start().await.unwrap();
+    let builder = Cluster::builder().config(|config| config.election_timeout = STEADY_ELECTION_MS);
+    let cluster = builder.program(program).start().await.unwrap();
     // One direction: a member hears nobody, and the others hear it.
     let leader = cluster.leader().await.unwrap();
     let deaf = (leader + 1) % 3;
@@ -121,12 +126,14 @@ async fn the_network_and_the_members_change(judges: Option<judge::Judges>) {
     // The client has the same calls as for a member in this process.
     let client = cluster.client(3);
     let mut watcher = client.watch_prefix("lock/").await.unwrap();
-    let lease = client.lease_grant(60).await.unwrap();
+    let lease = client.lease_grant(600).await.unwrap();
     client.put("lock/1", "mine").lease(lease.id()).await.unwrap();
     assert!(lease.keep_alive().await.unwrap() > 0);
     assert_eq!(lease.time_to_live().await.unwrap().keys, ["lock/1"]);
+    // A watcher that is behind would get both events in one response.
+    let put_event = soon("the put", watcher.recv()).await;
     lease.revoke().await.unwrap();
-    let events = [soon("the put", watcher.recv()).await, soon("the delete", watcher.recv()).await];
+    let events = [put_event, soon("the delete", watcher.recv()).await];
     assert!(matches!(&events[0].as_ref().unwrap().events[..], [Event::Put { .. }]), "{events:?}");
     assert!(matches!(&events[1].as_ref().unwrap().events[..], [Event::Delete { .. }]));
     assert_eq!(client.put("", "value").await.unwrap_err(), kvorum::Error::EmptyKey);

@@ -5,6 +5,8 @@ use std::process::{Command, Output};
 
 use super::common::process::{Process, strings};
 use super::common::server::kvorum;
+use super::common::wait::until_blocking;
+use super::{json_file, side_by_side};
 
 /// Runs the command to its end.
 fn run(directory: &Path, arguments: &[&str]) -> Output {
@@ -47,12 +49,16 @@ fn a_report_that_can_no_longer_be_written_is_printed() {
     let directory = tempfile::tempdir().unwrap();
     let reports = directory.path().join("reports");
     std::fs::create_dir(&reports).unwrap();
-    let schedule = "--schedule=at 1s: kill leader, after 100ms restart all";
-    let arguments = ["test-cluster", schedule, "--report=reports/report.html"];
+    let schedule = "--schedule=at 0s: kill leader, after 100ms restart all; end at 1h";
+    let arguments = ["test-cluster", schedule, "--report=reports/report.html", "--output=c.json"];
     let mut process = Process::start(&kvorum(), directory.path(), &strings(&arguments));
-    process.wait_for_log("\"control\"");
+    json_file(&directory.path().join("c.json"));
     std::fs::remove_dir(&reports).unwrap();
-    assert_eq!(process.ended().code(), Some(1));
+    until_blocking("the kill", || {
+        let report = run(directory.path(), &["--control=c.json", "report"]).stdout;
+        String::from_utf8_lossy(&report).contains("kill leader (m").then_some(())
+    });
+    assert_eq!(process.terminate().code(), Some(1));
     let log = process.log();
     assert!(log.contains("cannot write the report reports/report.html: "), "{log}");
     assert!(log.contains("kill leader (m"), "{log}");
@@ -61,16 +67,17 @@ fn a_report_that_can_no_longer_be_written_is_printed() {
 #[test]
 fn a_cluster_that_hides_errors_unasked_says_so_once() {
     let kills = "--schedule=at 0s: kill follower, after 10ms restart all, pause follower";
-    for (arguments, notes) in [
+    let cases = [
         (&[kills][..], 1),
         (&[kills, "--errors=kvorum"], 0),
         (&[kills, "--errors=etcd"], 0),
         (&["--schedule=at 10ms: heal"], 0),
-    ] {
+    ];
+    side_by_side(cases, |(arguments, notes)| {
         let output = run(Path::new("/"), arguments);
         assert!(output.status.success(), "{output:?}");
         assert_eq!(error(&output).matches("this cluster hides").count(), notes, "{arguments:?}");
-    }
+    });
 }
 
 /// In CI, the variable with the schedule may not be set.
