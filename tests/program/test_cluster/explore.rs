@@ -5,13 +5,15 @@ use std::process::Command;
 
 use super::common::judge;
 use super::common::server::kvorum;
-use super::json_file;
 use super::run::{text, with_script};
+use super::{json_file, side_by_side};
+use crate::shell::LONG_TIMEOUT;
 
 /// It counts twice if a response is lost.
 const COUNTER: &str = "until n=$(ctl get n --print-value-only) && ctl put n $((n + 1)); do :; done";
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn a_report_can_be_repeated_and_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let (path, known) = (directory.path(), directory.path().join("kvorum-explore.txt"));
@@ -37,6 +39,7 @@ fn a_report_can_be_repeated_and_accepted() {
     let output = Command::new("sh")
         .args(["-c", &repeat])
         .env("KVORUM", kvorum())
+        .envs([LONG_TIMEOUT])
         .current_dir(path)
         .output()
         .unwrap();
@@ -55,25 +58,43 @@ fn a_report_can_be_repeated_and_accepted() {
     assert_eq!(first["schedule"], "at the 1st put below n: lose-response");
 }
 
-#[test]
-fn the_exit_code_tells_what_was_found() {
+/// Explores a script, which must leave no file.
+fn assert_exploration_ends(flags: &[&str], script: &str, code: i32, part: &str) {
     let directory = tempfile::tempdir().unwrap();
-    let alone = r#"mkdir taken; ctl put a 1 || :; sleep 0.5; rmdir taken"#;
-    let records = "ctl put a done || ctl put a failed";
+    let output = with_script("explore", directory.path(), flags, script);
+    let printed = text(&output.stdout) + &text(&output.stderr);
+    assert!(output.status.code() == Some(code) && printed.contains(part), "{flags:?}: {printed}");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0, "{flags:?}");
+}
+
+#[test]
+fn the_exit_code_tells_that_nothing_was_tested() {
     for (flags, script, code, part) in [
-        (&["--faults=lose-response"][..], "ctl put a 1", 0, "undecided, in 1 plan"),
-        (&["--faults=lose-response"], alone, 0, "one after the other"),
-        (&["--faults=lose-response", "--timeout=5s"], "ctl put a 1 || sleep 600", 1, "hang put a"),
         (
-            &[],
+            &[][..],
             "ctl get a; echo broken; exit 3",
             125,
             "with the exit code 3; fix that first\n| broken",
         ),
         (&[], "true", 125, "sent no request"),
         (&[], "false", 125, "fix that first. It sent no request; let it use"),
+        (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
+        (&["--faults=pause"], "true", 2, "no kind of faults \"pause\""),
+        (&["--report=r.svg"], "true", 2, ".xml"),
+        (&["--shrink"], "true", 2, "not for `explore`"),
+        (&["--bugdet=1s"], "true", 2, "budget"),
+    ] {
+        assert_exploration_ends(flags, script, code, part);
+    }
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn the_exit_code_tells_what_was_found() {
+    let records = "ctl put a done || ctl put a failed";
+    for (flags, script, code, part) in [
+        (&["--faults=lose-response"][..], "ctl put a 1", 0, "undecided, in 1 plan"),
         (&["--faults=lose-response", "--strict"], "ctl put a 1", 1, "request timed out"),
-        (&["--faults=hold-response"], "ctl --command-timeout=1s put a 1", 0, "deadline exceeded"),
         (&["--faults=fail-request"], records, 0, "undecided, in 1 plan: other-data a"),
         (
             &["--faults=fail-request", "--strict", "--test-name=t"],
@@ -81,7 +102,6 @@ fn the_exit_code_tells_what_was_found() {
             1,
             "accept exactly other-data a in test t",
         ),
-        (&["--schedule=at 1s: heal"], "true", 2, "is no plan"),
         (&["--schedule=at the 1st txn: lose-response"], "ctl put a 1", 0, "were tried instead"),
         (&["--faults=watchers"], "ctl put a 1", 125, "nothing was tested"),
         (
@@ -90,26 +110,32 @@ fn the_exit_code_tells_what_was_found() {
             125,
             "incomplete: 2 of 2 plans",
         ),
-        (&["--faults=pause"], "true", 2, "no kind of faults \"pause\""),
-        (&["--report=r.svg"], "true", 2, ".xml"),
-        (&["--shrink"], "true", 2, "not for `explore`"),
-        (&["--bugdet=1s"], "true", 2, "budget"),
     ] {
-        let output = with_script("explore", directory.path(), flags, script);
-        let printed = text(&output.stdout) + &text(&output.stderr);
-        assert!(
-            output.status.code() == Some(code) && printed.contains(part),
-            "{flags:?}: {printed}"
-        );
+        assert_exploration_ends(flags, script, code, part);
     }
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn hangs_timeouts_and_runs_that_disturb_each_other_are_recognized() {
+    // The times are long, so that on a busy machine the runs still overlap, and those without faults end in time.
+    let alone = "mkdir taken; ctl put a 1 || :; sleep 4; rmdir taken";
+    let cases = [
+        (&["--faults=lose-response"][..], alone, 0, "one after the other"),
+        (&["--faults=lose-response", "--timeout=15s"], "ctl put a 1 || sleep 600", 1, "hang put a"),
+        // After seven seconds, the cluster would answer with etcd's timeout.
+        (&["--faults=hold-response"], "ctl --command-timeout=5s put a 1", 0, "deadline exceeded"),
+    ];
+    side_by_side(cases, |(flags, script, code, part)| {
+        assert_exploration_ends(flags, script, code, part)
+    });
 }
 
 #[test]
 fn the_wrong_command_names_the_right_one_and_a_wrong_flag_exits_with_2() {
     let directory = tempfile::tempdir().unwrap();
     for (word, flag, script, right) in [
-        ("explore", "--timeout=2s", "ctl put a 1; sleep 600", "`kvorum failover`"),
+        ("explore", "--timeout=500ms", "ctl put a 1; sleep 600", "`kvorum failover`"),
         ("failover", "--faults=kill", "ctl put a 1", "`kvorum explore`"),
         ("run", "--faults=cancel-watch", "ctl put a 1", "`kvorum explore`"),
     ] {
@@ -134,6 +160,7 @@ fn the_wrong_command_names_the_right_one_and_a_wrong_flag_exits_with_2() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn a_check_finds_a_lock_that_a_failed_command_has_left() {
     let directory = tempfile::tempdir().unwrap();
     let is_free = r#"--check=[ -z "$("$KVORUM" etcdctl get lock)" ]"#;
@@ -174,8 +201,9 @@ fn a_report_shows_the_output_from_its_fault_on_and_no_old_one_survives() {
 fn a_failed_read_reaches_a_program_with_the_go_client() {
     let directory = tempfile::tempdir().unwrap();
     let etcdctl = judge::find().etcdctl;
+    // The original refuses a flag whose variable is set too.
     let script = format!(
-        "ctl put a 1; echo \"a is $({} --command-timeout=1s get a --print-value-only)\"",
+        "ctl put a 1; unset ETCDCTL_COMMAND_TIMEOUT; echo \"a is $({} --command-timeout=1s get a --print-value-only)\"",
         etcdctl.display()
     );
     let output = with_script("explore", directory.path(), &["--faults=fail-request"], &script);

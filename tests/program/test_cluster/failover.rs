@@ -3,18 +3,21 @@
 use super::json_file;
 use super::run::{text, with_script};
 
+/// A service that exits at its first start if m1 is down. Only then is its timeout short.
+const NEEDS_M1: &str = r#"cd "$KVORUM_TEST_DIRECTORY"
+    if [ ! -e started ]; then
+        touch started; echo '<first endpoint>'
+        if "$KVORUM" test-cluster members | grep -q down; then timeout=--command-timeout=200ms; fi
+        ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} ctl $timeout get a || exit 7
+    fi
+    ctl watch a"#;
+
+/// Each verdict needs a run of twelve seconds without faults, so the other tests of verdicts are long ones.
 #[test]
-fn a_service_that_exits_fails_unless_it_is_supervised() {
+fn a_service_that_exits_fails() {
     let directory = tempfile::tempdir().unwrap();
-    // Without m1 it exits the first time in each scenario.
-    let script = r#"cd "$KVORUM_TEST_DIRECTORY"
-        if [ ! -e started ]; then
-            touch started; echo '<first endpoint>'
-            ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} ctl get a || exit 7
-        fi
-        ctl watch a"#;
     let flags = ["--faults=start", "--report=a.json,a.xml,a.html"];
-    let output = with_script("failover", directory.path(), &flags, script);
+    let output = with_script("failover", directory.path(), &flags, NEEDS_M1);
     let table = text(&output.stdout);
     assert!(
         output.status.code() == Some(1) && table.contains("The service exited with 7."),
@@ -30,9 +33,14 @@ fn a_service_that_exits_fails_unless_it_is_supervised() {
             "{page}"
         );
     }
+}
 
+#[test]
+#[ignore = "takes long: just test-long"]
+fn a_supervised_service_may_exit() {
+    let directory = tempfile::tempdir().unwrap();
     let flags = ["--faults=start", "--supervised", "--probe=true"];
-    let output = with_script("failover", directory.path(), &flags, script);
+    let output = with_script("failover", directory.path(), &flags, NEEDS_M1);
     assert!(
         output.status.success() && text(&output.stdout).contains("in 1 of 1 scenarios"),
         "{output:?}"
@@ -40,6 +48,7 @@ fn a_service_that_exits_fails_unless_it_is_supervised() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn the_probe_gets_only_members_that_work() {
     let directory = tempfile::tempdir().unwrap();
     let probe =
@@ -52,6 +61,7 @@ fn the_probe_gets_only_members_that_work() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn an_invariant_must_hold_during_the_fault() {
     let directory = tempfile::tempdir().unwrap();
     // It fails only while a member is down, which is over when the recovery begins.
@@ -65,6 +75,7 @@ fn an_invariant_must_hold_during_the_fault() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn an_idle_service_is_undecided_whatever_its_setup_has_sent_and_gets_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let flags = ["--faults=kill-m1", "--within=1s", r#"--setup="$KVORUM" etcdctl put a prepared"#];

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::common::server::kvorum;
 use super::run::text;
+use crate::shell::LONG_TIMEOUT;
 
 /// An API server that writes a key while it starts, and notes each write that fails. Another kvorum takes its port, and
 /// answers `/readyz`.
@@ -43,6 +44,7 @@ fn script(script: &str) -> String {
         .current_dir(&directory);
     command
         .env("KVORUM", kvorum())
+        .envs([LONG_TIMEOUT])
         .env("KUBEBUILDER_ASSETS", directory.path())
         .env("KUBECONFIG", "production");
     let output = command
@@ -69,15 +71,17 @@ fn explore_refuses_a_control_plane() {
 
 #[test]
 fn the_mix_spares_the_start_of_each_control_plane_and_goes_on_after_one_has_failed() {
+    // On a busy machine, the last plane can start in the calm of a minute that follows the first round of faults.
     let output = script(
-        r#""$KVORUM" test-cluster run --faults=lose-response --timeout=5m -- sh -c '
-            plane() { "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do :; done"; }
+        r#""$KVORUM" test-cluster run --members=1 --faults=lose-response --seed=0 --timeout=10m -- sh -c '
+            plane() { "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do sleep 0.2; done"; }
             plane && ! TEST_ASSET_KUBE_APISERVER=/bin/false "$KVORUM" kubernetes -- true && plane'"#,
     );
     assert!(output.contains("exit code 0"), "{output}");
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
     let output = script(
         r#"TMPDIR=$PWD "$KVORUM" test-cluster failover --faults=start,kill-m1 --supervised \
@@ -130,12 +134,21 @@ fn a_command_on_a_terminal_can_use_it_and_leaves_no_child() {
 
 #[test]
 fn faults_wait_until_envtest_has_installed_its_crds() {
+    // The installation counts as complete after a pause of three seconds, which a busy machine can cause too.
     let output = script(
         r#""$KVORUM" test-cluster run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '
             ETCD_TEST_MEMBERS=3 "$KVORUM" --listen-client-urls=http://127.0.0.1:0 --listen-urls-file=urls.json --exit-with-parent &
             until [ -e urls.json ] || ! kill -0 $!; do sleep 0.05; done
+            now_ms() { date +%s%3N; }; previous=$(now_ms)
             "$KVORUM" etcdctl put /registry/services/specs/default/kubernetes 1 || touch met
-            for crd in 1 2 3 4 5 6 7 8; do sleep 0.5; "$KVORUM" etcdctl put /registry/apiextensions.k8s.io/$crd 1 || touch met; done
+            for crd in 1 2 3 4 5 6 7 8; do
+                sleep 0.5; began=$(now_ms)
+                if ! "$KVORUM" etcdctl put /registry/apiextensions.k8s.io/$crd 1; then
+                    [ $(($(now_ms) - previous)) -ge 3000 ] || touch met
+                    break
+                fi
+                previous=$began
+            done
             while "$KVORUM" etcdctl put /registry/configmaps/a 1; do sleep 0.2; done'"#,
     );
     assert!(output.contains("exit code 0"), "{output}");
@@ -187,15 +200,25 @@ fn kubernetes_says_what_is_missing() {
     }
 }
 
+fn assert_operator_is_not_judged(flags: &str, command: &str, reason: &str) {
+    let output = script(&format!(
+        r#""$KVORUM" test-cluster failover {flags} -- "$KVORUM" kubernetes -- {command}"#
+    ));
+    assert!(output.contains(reason) && output.contains("exit code 125"), "{output}");
+}
+
 #[test]
-fn an_operator_that_shows_no_sign_of_work_or_keeps_exiting_does_not_pass() {
-    for (flags, command, reason) in [
-        ("--ready=true --timeout=10s", "sleep 600", "give a --probe"),
-        ("--probe=true --supervised", "false", "exited with 1 before any fault"),
-    ] {
-        let output = script(&format!(
-            r#""$KVORUM" test-cluster failover {flags} -- "$KVORUM" kubernetes -- {command}"#
-        ));
-        assert!(output.contains(reason) && output.contains("exit code 125"), "{output}");
-    }
+fn an_operator_that_keeps_exiting_does_not_pass() {
+    assert_operator_is_not_judged(
+        "--probe=true --supervised",
+        "false",
+        "exited with 1 before any fault",
+    );
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn an_operator_that_shows_no_sign_of_work_does_not_pass() {
+    // The control plane must start within the timeout, also on a busy machine.
+    assert_operator_is_not_judged("--ready=true --timeout=30s", "sleep 600", "give a --probe");
 }

@@ -6,28 +6,35 @@ use std::process::{Command, Output};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::common::ports::free_port;
 use super::common::process::{Process, strings};
 use super::common::server::kvorum;
 use super::common::wait::until_blocking;
 use super::common::{http, judge};
-use super::{has_ended, json_file, soon_gone};
+use super::{has_ended, json_file, side_by_side, soon_gone};
+use crate::shell::LONG_TIMEOUT;
+
+/// The functions of a script. `await_action` waits until the report has an action with this name.
+const FUNCTIONS: &str = concat!(
+    r#"ctl() { "$KVORUM" etcdctl "$@"; }; "#,
+    r#"act() { "$KVORUM" test-cluster "$@" >/dev/null; }; "#,
+    r#"await_action() { until "$KVORUM" test-cluster report | grep -q "^[0-9].*$1"; do sleep 0.1; done; }"#,
+);
 
 fn test_cluster(directory: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(kvorum());
-    command.arg("test-cluster").args(arguments).env("KVORUM", kvorum());
+    command.arg("test-cluster").args(arguments).env("KVORUM", kvorum()).envs([LONG_TIMEOUT]);
     command.current_dir(directory).output().unwrap()
 }
 
-/// Runs a shell script on a cluster. It has the functions `ctl` and `act`.
+/// Runs a shell script with [`FUNCTIONS`] on a cluster.
 fn run(directory: &Path, flags: &[&str], script: &str) -> Output {
     with_script("run", directory, flags, script)
 }
 
 /// [`run`] for this word of `kvorum test-cluster`.
 pub(super) fn with_script(word: &str, directory: &Path, flags: &[&str], script: &str) -> Output {
-    let script = format!(
-        r#"set -e; ctl() {{ "$KVORUM" etcdctl "$@"; }}; act() {{ "$KVORUM" test-cluster "$@" >/dev/null; }}; {script}"#
-    );
+    let script = format!("set -e; {FUNCTIONS}; {script}");
     test_cluster(directory, &[&[word], flags, &["--", "sh", "-c", &script]].concat())
 }
 
@@ -41,7 +48,11 @@ fn a_failed_command_gives_its_exit_code_and_the_schedule_that_repeats_it() {
     // The second run fails after its first fault.
     let script =
         "[ -e once ] || exec touch once; ctl put /orders/1 paid || { echo '<lost>' >&2; exit 7; }";
-    let output = run(directory.path(), &["--runs=5", "--seed=9", "--report=report.json"], script);
+    // A slow command would still run when the mix causes its next fault. A second lost response affects nothing,
+    // so it stays out of the schedule.
+    let flags =
+        ["--members=1", "--faults=lose-response", "--runs=5", "--seed=9", "--report=report.json"];
+    let output = run(directory.path(), &flags, script);
     let error = text(&output.stderr);
     assert!(output.status.code() == Some(7) && output.stdout.is_empty(), "{output:?}");
     assert!(error.contains("run 2 of 5, seed 10: failed") && !error.contains("run 3"), "{error}");
@@ -56,6 +67,7 @@ fn a_failed_command_gives_its_exit_code_and_the_schedule_that_repeats_it() {
 }
 
 #[test]
+#[ignore = "takes long: just test-long"]
 fn a_failure_is_shrunk_to_the_request_that_it_needs() {
     let directory = tempfile::tempdir().unwrap();
     // It counts twice if the response for the key b is lost.
@@ -72,17 +84,21 @@ fn a_failure_is_shrunk_to_the_request_that_it_needs() {
     assert!(error.contains("the request of `at the 99th write: kill all` never came"), "{error}");
 }
 
+/// Runs a script on one member, unless the flags have another number.
+fn assert_run_ends(flags: &[&str], script: &str, code: i32, part: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let output = run(directory.path(), &[&["--members=1"], flags].concat(), script);
+    assert!(
+        output.status.code() == Some(code) && text(&output.stderr).contains(part),
+        "{flags:?}: {output:?}"
+    );
+}
+
 #[test]
 fn the_exit_code_tells_whether_the_command_was_tested() {
-    let directory = tempfile::tempdir().unwrap();
     let locked = "lease=$(ctl lease grant 600 | cut -d' ' -f2)
         printf 'create(\"lock\") = \"0\"\n\nput lock 1 --lease=%s\n\n\n' $lease | ctl txn
         act expire-lease all; ctl put work 1";
-    // It uses only its first endpoint, and sends no request that another member could see.
-    let refused = |member: &str| {
-        format!("export ETCDCTL_ENDPOINTS=${{ETCDCTL_ENDPOINTS%%,*}}; ctl put a 1; sleep 1; act kill {member}
-        [ {member} != m1 ] || ctl put a 2 --command-timeout=500ms || exit 3")
-    };
     for (flags, script, code, part) in [
         (
             &["--schedule=at 0s: lose-response prefix=b"][..],
@@ -97,13 +113,6 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
             "affected put \"a\"",
         ),
         (&[], "true", 125, "sent no request"),
-        (
-            &["--members=3", "--start=request"],
-            &refused("m1"),
-            3,
-            "`kill m1` affected new connections of client command to m1",
-        ),
-        (&["--members=3", "--start=request"], &refused("m2"), 125, "`kill m2` affected nothing"),
         (&["--seed=0", "--check=\"$KVORUM\" etcdctl put a 1"], "true", 125, "sent no request"),
         (
             &["--ready=true", "--duration=1s", "--quiet-time=0s", "--faults=kill"],
@@ -119,21 +128,9 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         ),
         (
             &["--schedule=at 0s: compact"],
-            "ctl put a 1; sleep 0.5",
+            "ctl put a 1; await_action compact",
             125,
             "`compact` affected nothing",
-        ),
-        (
-            &["--schedule=at write 1: kill all, after 2s restart all; end at 0s"],
-            "until ctl put a 1; do :; done",
-            0,
-            "passed",
-        ),
-        (
-            &["--schedule=at 0s: delay-request 1h"],
-            "ctl put a late --command-timeout=2s || act quiet; ctl get a | grep late",
-            0,
-            "passed",
         ),
         (&["--member-flags=--log-level=debug"], "true", 2, "for a whole process"),
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
@@ -155,25 +152,55 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         (&["--duration=1h"], "true", 1, "before the end of --duration"),
         (&["--faults", "requests", "pause"], "true", 2, "belongs to no flag"),
         (&["--faults=kil"], "true", 2, "did you mean kill?"),
+    ] {
+        assert_run_ends(flags, script, code, part);
+    }
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn the_exit_code_tells_whether_an_outage_has_affected_the_command() {
+    // Each of these requests must reach the cluster before its timeout.
+    let timeout = "--command-timeout=10s";
+    // It uses only its first endpoint, and sends no request that another member could see.
+    let refused = |member: &str| {
+        format!("export ETCDCTL_ENDPOINTS=${{ETCDCTL_ENDPOINTS%%,*}}; ctl put a 1; sleep 5; act kill {member}
+        [ {member} != m1 ] || ctl put a 2 {timeout} || exit 3")
+    };
+    let cases = [
+        (
+            &["--members=3", "--start=request"][..],
+            refused("m1"),
+            3,
+            "`kill m1` affected new connections of client command to m1",
+        ),
+        (&["--members=3", "--start=request"], refused("m2"), 125, "`kill m2` affected nothing"),
+        (
+            &["--schedule=at write 1: kill all, after 2s restart all; end at 0s"],
+            "until ctl put a 1; do :; done; await_action kill; ctl put a 2".to_owned(),
+            0,
+            "passed",
+        ),
+        (
+            &["--schedule=at 0s: delay-request 1h"],
+            format!("ctl put a late {timeout} || act quiet; ctl get a | grep late"),
+            0,
+            "passed",
+        ),
         (
             &["--schedule=at 0s: kill all"],
-            "ctl get a || :; act quiet; ctl get a",
+            format!("while ctl get a {timeout}; do :; done; act quiet; ctl get a"),
             0,
             "fault `kill all` affected",
         ),
-    ] {
-        let output = run(directory.path(), &[&["--members=1"], flags].concat(), script);
-        assert!(
-            output.status.code() == Some(code) && text(&output.stderr).contains(part),
-            "{flags:?}: {output:?}"
-        );
-    }
+    ];
+    side_by_side(cases, |(flags, script, code, part)| assert_run_ends(flags, &script, code, part));
 }
 
 #[test]
 fn services_are_separate_clients_and_are_checked_after_the_quiet_end() {
     let directory = tempfile::tempdir().unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = free_port();
     let script = r#"[ -z "$ETCDCTL_ENDPOINTS" ]; echo "$STORE" >"$KVORUM_TEST_CLIENT"; cd "$KVORUM_TEST_DIRECTORY"
         while sleep 0.05; do ctl --endpoints="$STORE" put "$KVORUM_TEST_CLIENT" 1 >/dev/null && touch "$KVORUM_TEST_CLIENT" || :; done"#;
     let flags = [
@@ -203,8 +230,7 @@ fn services_are_separate_clients_and_are_checked_after_the_quiet_end() {
 #[test]
 fn faults_can_begin_on_request_and_probes_write_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let script = r#"ctl put a 1; act start
-        until "$KVORUM" test-cluster report | grep -q '^[0-9].*compact'; do sleep 0.1; done
+    let script = r#"ctl put a 1; act start; await_action compact
         if ctl put b 2; then exit 9; fi; ctl get "" --prefix -w json"#;
     let schedule = "--schedule=at 300ms: lose-response, compact; end at 1h";
     let output = run(directory.path(), &["--members=1", "--start=request", schedule], script);
@@ -217,8 +243,7 @@ fn faults_can_begin_on_request_and_probes_write_nothing() {
 #[test]
 fn a_failed_action_fails_the_run_although_the_command_ends_before_the_schedule() {
     let directory = tempfile::tempdir().unwrap();
-    let script = r#"ctl put a 1
-        until "$KVORUM" test-cluster report | grep -q '^[0-9].*compact'; do sleep 0.1; done"#;
+    let script = "ctl put a 1; await_action compact";
     let schedule = "--schedule=at 0s: no-leader 1s; then: compact; end at 1h";
     let output = run(directory.path(), &["--members=1", schedule], script);
     assert_eq!(output.status.code(), Some(125), "{output:?}");
@@ -277,9 +302,10 @@ fn a_running_cluster_takes_schedules_and_reports_all_faults() {
     let on_it = |arguments: &[&str]| {
         test_cluster(directory.path(), &[&["--control=c.json"], arguments].concat())
     };
-    let schedule = "--schedule=at 100ms: no-leader 500ms";
+    // The outage is far above the limit, because probes that are late measure only a part of it.
+    let schedule = "--schedule=at 100ms: no-leader 3s";
     let output = on_it(&[schedule, "--max-unavailable=400ms"]);
-    assert!(text(&output.stdout).contains("no-leader 500ms"), "{output:?}");
+    assert!(text(&output.stdout).contains("no-leader 3s"), "{output:?}");
     assert!(
         output.status.code() == Some(1) && text(&output.stderr).contains("unavailable for"),
         "{output:?}"
@@ -301,7 +327,7 @@ fn a_running_cluster_takes_schedules_and_reports_all_faults() {
     assert!(on_it(&["report", "--report=all.json"]).status.success());
     let report = json_file(&directory.path().join("all.json"));
     let actions = report["actions"].as_array().unwrap().iter().map(|action| &action["action"]);
-    assert!(actions.eq(["no-leader 500ms", "kill leader", "compact"].iter()), "{report}");
+    assert!(actions.eq(["no-leader 3s", "kill leader", "compact"].iter()), "{report}");
 }
 
 #[test]
@@ -360,6 +386,7 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
     let alone = alone
         .args(["-ec", script])
         .env("KVORUM", kvorum())
+        .envs([LONG_TIMEOUT])
         .current_dir(directory.path())
         .output()
         .unwrap();
