@@ -14,6 +14,7 @@ mod common;
 
 mod auth;
 mod certificates;
+mod client;
 mod cluster;
 mod concurrency;
 mod frames;
