@@ -11,7 +11,8 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::version::ETCD_VERSION;
 use tonic::{Code, Status};
 
-use crate::rig::{Rig, put_request, refused, start, start_with};
+use crate::common::ports::free_port;
+use crate::rig::{LONG_ELECTION_TIMEOUT_MS, Rig, put_request, refused, start, start_with};
 
 async fn only_member(rig: &Rig) -> kvorum::pb::etcdserverpb::Member {
     let request = MemberListRequest { linearizable: true };
@@ -131,17 +132,21 @@ async fn learners_that_are_added_at_the_same_time_are_no_more_than_may_be() {
 /// From then on two must agree, and one was never started.
 #[tokio::test]
 async fn the_only_member_may_add_a_voter() {
-    let rig = start().await;
-    let both = vec![" http://b:2380".to_owned(), "http://a:2380 ".to_owned()];
+    // The member must still lead when it is asked again.
+    let config = Config { election_timeout: LONG_ELECTION_TIMEOUT_MS, ..Config::in_memory() };
+    let rig = start_with(config).await;
+    let mut sorted = [urls(free_port()), urls(free_port())].concat();
+    sorted.sort();
+    let both = vec![format!(" {}", sorted[1]), format!("{} ", sorted[0])];
     let added = add(&rig, both, false).await.unwrap();
     let voter = added.member.unwrap();
     assert!(!voter.is_learner);
-    assert_eq!(voter.peer_ur_ls, ["http://a:2380", "http://b:2380"]);
+    assert_eq!(voter.peer_ur_ls, sorted);
     assert_eq!(added.members.len(), 2);
     let local = MemberListRequest { linearizable: false };
     let listed = rig.members().member_list(local).await.unwrap().into_inner().members;
     assert_eq!(listed, added.members);
-    refused(add(&rig, urls(2), false).await, Code::Unknown, NOT_ENOUGH_STARTED);
+    refused(add(&rig, urls(free_port()), false).await, Code::Unknown, NOT_ENOUGH_STARTED);
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -15,6 +14,7 @@ use crate::common::process::{Process, messages, strings};
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{PATIENCE, until_blocking};
 use crate::common::{http, judge};
+use crate::rig::SHUTDOWN_TIMED_OUT;
 
 /// The requests whose answers are compared: method, path.
 const REQUESTS: &[(&str, &str)] = &[
@@ -90,9 +90,10 @@ fn plain_endpoints_answer_as_etcd_does_on_both_listeners() {
 }
 
 /// controller-runtime's envtest: sorted flags, no name, no cluster, and the default
-/// `--initial-advertise-peer-urls` although peers are listened for elsewhere.
+/// `--initial-advertise-peer-urls` although peers are listened for elsewhere. `tests/durability/crash/orderly.rs`
+/// checks that such a start does not wait for an election.
 #[test]
-fn envtest_starts_it_and_finds_it_healthy_at_once() {
+fn envtest_starts_it_and_finds_it_healthy() {
     let directory = TempDir::new().unwrap();
     // envtest looks for a program called etcd.
     let etcd = directory.path().join("etcd");
@@ -117,20 +118,14 @@ fn envtest_starts_it_and_finds_it_healthy_at_once() {
             format!("--listen-peer-urls=http://127.0.0.1:{peer}"),
             "--unsafe-no-fsync=true".to_owned(),
         ];
-        let began = Instant::now();
         let mut started = Process::start(&etcd, directory.path(), &arguments);
         let address = format!("127.0.0.1:{client}");
         until_blocking("/health", || {
             http::get(&address, "/health").ok().filter(|answer| answer.status == 200)
         });
-        let took = began.elapsed();
-        assert!(took < Duration::from_secs(5), "healthy after {took:?}");
         assert_eq!(started.terminate().code(), Some(0));
-        let took_until_stopped = began.elapsed() - took;
-        assert!(
-            took_until_stopped < Duration::from_secs(5),
-            "stopped after {took_until_stopped:?}"
-        );
+
+        assert!(!started.log().contains(SHUTDOWN_TIMED_OUT), "{}", started.log());
     }
 }
 

@@ -1,5 +1,7 @@
 //! The requests of kube-apiserver in their usual form, and what it expects of the answers.
 
+use std::time::Duration;
+
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::range_request::SortOrder;
 use kvorum::pb::etcdserverpb::{
@@ -9,8 +11,8 @@ use kvorum::pb::mvccpb::event::EventType;
 use tonic::Code;
 
 use crate::rig::{
-    Rig, delete_op, get_op, get_request, keys, kvs, list_request, mod_revision_is, op, put_op,
-    put_request, range_of, refused, soon, start, watch_prefix,
+    Rig, delete_op, get_op, get_request, keys, kvs, list_request, mod_revision_is, op, pass,
+    put_op, put_request, range_of, refused, soon, start, watch_prefix,
 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -269,13 +271,14 @@ async fn a_put_with_an_unknown_lease_is_refused() {
 #[tokio::test]
 async fn an_expired_lease_deletes_its_keys_in_one_revision_with_events() {
     let rig = start().await;
-    let lease = rig.grant(1).await;
+    let lease = rig.grant(100).await;
     rig.put_leased("/registry/events/b", "2", lease).await;
     let last = rig.put_leased("/registry/events/a", "1", lease).await;
     let mut watches = rig.watches();
     let create =
         WatchCreateRequest { prev_kv: true, ..watch_prefix("/registry/events/", last + 1) };
     watches.create(create).await;
+    pass(Duration::from_secs(100)).await;
     let response = watches.next().await;
     let events = crate::rig::seen(&response);
     let told: Vec<_> = events

@@ -1,5 +1,7 @@
 //! Leases: grants, keepalive streams, information about leases, and their end.
 
+use std::time::{Duration, Instant};
+
 use kvorum::Config;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -9,7 +11,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::rig::{Rig, refused, seen, soon, start, start_with, until, watch_prefix};
+use crate::rig::{
+    LONG_ELECTION_TIMEOUT_MS, Rig, pass, refused, seen, soon, start, start_with, until,
+    watch_prefix,
+};
 
 async fn time_to_live(rig: &Rig, id: i64) -> LeaseTimeToLiveResponse {
     let request = LeaseTimeToLiveRequest { id, keys: true };
@@ -116,24 +121,27 @@ async fn a_revoked_lease_takes_its_keys_along_in_one_revision() {
 
 #[tokio::test]
 async fn a_lease_that_nobody_renews_goes_on_where_it_was_after_a_restart() {
+    // A longer lease would also get periodic checkpoints.
+    const TTL_SECS: i64 = 290;
+    const LIFE_SECS: i64 = 50;
     let directory = tempfile::tempdir().unwrap();
-    let mut rig = start_with(Config::for_test(directory.path())).await;
+    // The timeout for the last checkpoint of the leases grows with the election timeout.
+    let config =
+        Config { election_timeout: LONG_ELECTION_TIMEOUT_MS, ..Config::for_test(directory.path()) };
+    let mut rig = start_with(config.clone()).await;
     let id = i64::MIN;
-    rig.leases().lease_grant(LeaseGrantRequest { ttl: 100, id }).await.unwrap();
-    let mut left = 100;
+    rig.leases().lease_grant(LeaseGrantRequest { ttl: TTL_SECS, id }).await.unwrap();
     for _ in 0..3 {
-        let next = left - 2;
-        until("two seconds to pass", || async {
-            (time_to_live(&rig, id).await.ttl <= next).then_some(())
-        })
-        .await;
+        let began = Instant::now();
+        let latest = time_to_live(&rig, id).await.ttl - LIFE_SECS;
+        pass(Duration::from_secs(LIFE_SECS as u64)).await;
         soon("the stop", rig.server.shutdown()).await.unwrap();
-        rig = start_with(Config::for_test(directory.path())).await;
+        rig = start_with(config.clone()).await;
         let told = time_to_live(&rig, id).await;
-        assert_eq!(told.granted_ttl, 100);
-        // No later than before, and not much earlier: the machine may be slow.
-        assert!((next - 10..=next).contains(&told.ttl), "{} instead of {next}", told.ttl);
-        left = told.ttl;
+        assert_eq!(told.granted_ttl, TTL_SECS);
+        // Real time passes too, and both it and the TTL are rounded down.
+        let earliest = latest - began.elapsed().as_secs() as i64 - 2;
+        assert!((earliest..=latest).contains(&told.ttl), "{} instead of {latest}", told.ttl);
     }
     rig.server.shutdown().await.unwrap();
 }
@@ -146,11 +154,15 @@ async fn leases_with_any_id_are_listed_and_expire_after_a_restart() {
     };
     let rig = start_with(Config::for_test(directory.path())).await;
     for id in [i64::MIN, i64::MIN + 1, -1, i64::MAX] {
-        rig.leases().lease_grant(LeaseGrantRequest { ttl: 4, id }).await.unwrap();
+        rig.leases().lease_grant(LeaseGrantRequest { ttl: 100, id }).await.unwrap();
         assert!(list(&rig).await.iter().any(|lease| lease.id == id), "{id}");
     }
     soon("the stop", rig.server.shutdown()).await.unwrap();
     let rig = start_with(Config::for_test(directory.path())).await;
+    // This waits until the new leader has given the leases their deadlines.
+    assert!(time_to_live(&rig, i64::MIN).await.ttl > 0);
+    assert_eq!(list(&rig).await.len(), 4);
+    pass(Duration::from_secs(110)).await;
     until("all leases to expire", || async { list(&rig).await.is_empty().then_some(()) }).await;
     rig.server.shutdown().await.unwrap();
 }

@@ -4,7 +4,7 @@
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::request_op::Request as Op;
 use kvorum::pb::etcdserverpb::{
@@ -13,6 +13,7 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::{Config, Engine, Error};
 use tokio::sync::mpsc;
 
+use crate::common::wait::{PATIENCE, POLL};
 use crate::rig::*;
 
 /// More than a read looks at in two steps.
@@ -51,23 +52,22 @@ async fn next(stream: &mut Stream) -> Option<Result<RangeResponse, Error>> {
 /// Longer than a client may take nothing before its pin is released.
 const LONG: Duration = Duration::from_secs(61);
 
-/// Lets time pass for everything that waits on the runtime's clock.
-async fn pass(time: Duration) {
-    tokio::time::pause();
-    tokio::time::advance(time).await;
-    tokio::time::resume();
-}
-
 /// Lets time pass until no read holds a revision.
 async fn until_nothing_is_pinned(engine: &Engine) {
-    for _ in 0..1000 {
-        if readers(engine) == 0 {
-            return;
-        }
+    let began = Instant::now();
+    while readers(engine) > 0 {
+        assert!(
+            began.elapsed() < PATIENCE,
+            "a client that takes nothing holds its revision for ever"
+        );
         pass(LONG).await;
-        tokio::task::yield_now().await;
+        tokio::time::sleep(POLL).await;
     }
-    panic!("a client that takes nothing holds its revision for ever");
+}
+
+/// Waits until no read is under way. The hash of a compaction is one, and runs in the background.
+async fn until_no_readers(engine: &Engine) {
+    until("the end of all reads", async || (readers(engine) == 0).then_some(())).await;
 }
 
 /// Begins a physical compaction that cannot end, because of a stream that nobody reads.
@@ -162,7 +162,7 @@ fn a_hash_is_of_the_moment_it_is_asked_for() {
         busy.await.unwrap().unwrap();
         assert_eq!(soon("the hash", hash).await.unwrap().hash, before);
         assert_ne!(engine.hash().await.unwrap().hash, before);
-        assert_eq!(readers(engine), 0);
+        until_no_readers(engine).await;
     });
 }
 
@@ -212,9 +212,7 @@ async fn a_transaction_that_reads_much_lets_others_write_and_does_not_see_it() {
         assert_eq!((range.count, range.kvs.len(), range.more), (count as i64, count, false));
         assert!(kvs(range).iter().all(|kv| kv.mod_revision <= before));
     }
-    // The hash of the compaction is a reader too.
-    engine.hash_kv(kvorum::pb::etcdserverpb::HashKvRequest { revision: last }).await.unwrap();
-    assert_eq!(readers(engine), 0);
+    until_no_readers(engine).await;
 }
 
 #[tokio::test]

@@ -178,8 +178,10 @@ async fn alerts_and_dashboards_made_for_etcd_find_what_they_ask_for() {
     let server = TestServer::start(&kvorum(), &["--metrics=extensive"]);
     traffic(&server).await;
     // The first checkpoint of what was written comes a second later.
-    let scrape = scrape_until(&server, "a checkpoint", |scrape| {
+    let scrape = scrape_until(&server, "a checkpoint, and an idle member", |scrape| {
+        let applied = scrape.value("etcd_server_proposals_applied_total");
         scrape.value("etcd_disk_backend_commit_duration_seconds_count") > 0.0
+            && scrape.value("etcd_server_proposals_committed_total") == applied
     });
 
     for name in MIXIN {
@@ -197,11 +199,8 @@ async fn alerts_and_dashboards_made_for_etcd_find_what_they_ask_for() {
     assert_eq!(value("etcd_server_leader_changes_seen_total"), 1.0);
     assert_eq!(value("etcd_server_proposals_pending"), 0.0);
     assert_eq!(value("etcd_server_proposals_failed_total"), 0.0);
-    let (committed, applied) = (
-        value("etcd_server_proposals_committed_total"),
-        value("etcd_server_proposals_applied_total"),
-    );
-    assert!(committed >= 14.0 && committed == applied, "{committed} {applied}");
+    let committed = value("etcd_server_proposals_committed_total");
+    assert!(committed >= 14.0, "{committed}");
     assert!(value("etcd_disk_wal_fsync_duration_seconds_count") >= 13.0);
     let fsync = r#"etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"}"#;
     assert_eq!(value(fsync), value("etcd_disk_wal_fsync_duration_seconds_count"));
@@ -355,13 +354,13 @@ async fn watchers_and_their_events_are_counted() {
     kv.put(put("k", "v")).await.unwrap();
     events(&mut first_responses, 1).await;
     events(&mut second_responses, 1).await;
-    let scrape = scrape_until(&server, "12 events", |scrape| {
+    let scrape = scrape_until(&server, "12 events, none of them pending", |scrape| {
         scrape.value("etcd_debugging_mvcc_events_total") == 12.0
+            && scrape.value("etcd_debugging_mvcc_pending_events_total") == 0.0
     });
     assert_eq!(scrape.value("etcd_debugging_mvcc_watcher_total"), 2.0);
     assert_eq!(scrape.value("etcd_debugging_mvcc_watch_stream_total"), 2.0);
     assert_eq!(scrape.value("etcd_debugging_mvcc_slow_watcher_total"), 0.0);
-    assert_eq!(scrape.value("etcd_debugging_mvcc_pending_events_total"), 0.0);
     assert_eq!(scrape.value("etcd_debugging_mvcc_keys_total"), 1.0);
     drop((first, first_responses, second, second_responses));
     scrape_until(&server, "no watchers", |scrape| {

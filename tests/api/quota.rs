@@ -2,6 +2,7 @@
 //! the compaction that keeps a database below its quota. The same steps run on a real etcd, and the
 //! answers are compared.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -250,8 +251,9 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
     let mut server = TestServer::start(&kvorum(), &[]);
     let mut clients = Clients::new(&server);
     let mut revision = 0;
-    for _ in 0..WRITTEN / (256 << 10) {
-        revision = clients.put("big", kvorum::random::Rng::new(7).noise(256 << 10)).await.unwrap();
+    let value = Bytes::from(kvorum::random::Rng::new(7).noise(256 << 10));
+    for _ in 0..WRITTEN / value.len() {
+        revision = clients.put("big", value.clone()).await.unwrap();
     }
     let size = async |server: &TestServer| {
         let status = MaintenanceClient::new(server.channel()).status(StatusRequest {}).await;
@@ -451,8 +453,12 @@ async fn history_older_than_its_period_is_compacted() {
     let mut clients = Clients::new(&server);
     let began = Instant::now();
     let mut last = 0;
+    // The time before the put of each revision.
+    let mut sent_at = BTreeMap::new();
     let compacted = loop {
+        let now = Instant::now();
         last = clients.put("k", format!("{last}")).await.unwrap();
+        sent_at.insert(last, now);
         let scrape = Scrape::of(&server.client_address());
         let compacted = scrape.value("etcd_debugging_mvcc_compact_revision");
         if compacted > 2.0 {
@@ -461,8 +467,8 @@ async fn history_older_than_its_period_is_compacted() {
         assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for a compaction");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
-    assert!(began.elapsed() >= Duration::from_secs(1), "before the period was over");
-    assert!(compacted < last, "nothing was kept: {compacted} of {last}");
+    let age = sent_at[&compacted].elapsed();
+    assert!(age >= Duration::from_secs(1), "revision {compacted} of {last} is only {age:?} old");
     let at = |revision| RangeRequest { revision, ..get("k") };
     assert_eq!(
         told(clients.kv.range(at(2)).await),

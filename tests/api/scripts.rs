@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
+use std::time::Duration;
 
 use goldenscript::{ArgumentConsumer, Command, Context};
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -26,9 +27,9 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
 use prost::Message as _;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
-use crate::rig::{Rig, Watches, kvs, op, prefix_end, seen, start, until};
+use crate::rig::{Rig, Watches, kvs, op, pass, prefix_end, seen, start, until};
 
 type Output = Result<String, Box<dyn Error>>;
 
@@ -40,7 +41,8 @@ struct Script {
 }
 
 fn run(name: &str) {
-    let runtime = Runtime::new().unwrap();
+    // Only a runtime with one thread has a clock that `pass` can advance.
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let rig = runtime.block_on(start());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/api/scripts").join(name);
     let mut script = Script { runtime, rig, watches: BTreeMap::new() };
@@ -106,6 +108,10 @@ async fn execute(rig: &Rig, watches: &mut BTreeMap<String, Watches>, command: &C
             let keys = keys.collect::<Vec<_>>().join(",");
             let state = if lease.ttl < 0 { "does not exist" } else { "exists" };
             format!("lease {} {state} granted_ttl={} keys={keys}\n", lease.id, lease.granted_ttl)
+        }
+        "pass_seconds" => {
+            pass(Duration::from_secs(number(&mut args)?.try_into()?)).await;
+            String::new()
         }
         "wait_for_deletion" => {
             let key = word(&mut args)?;

@@ -14,6 +14,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 
 use crate::common;
 use crate::common::ca::Ca;
+use crate::common::cluster::PATIENT;
 use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
 use crate::common::server::kvorum;
@@ -153,11 +154,11 @@ fn snapshots_are_saved_under_mutual_tls() {
     };
     let shown = ["--cert=client.pem", "--key=client.key"];
     for trust in ["--cacert=ca.pem", "--insecure-skip-tls-verify"] {
-        let saved = save(&[&[trust][..], &shown].concat());
+        let saved = save(&[&[trust][..], &shown, &PATIENT].concat());
         assert!(saved.status.success(), "{trust}: {saved:?}");
         assert!(text(&saved).starts_with("Snapshot saved at db\n"), "{saved:?}");
     }
-    for (files, reason) in [
+    let refusals = [
         (&["--cacert=ca.pem"][..], "check --cert and --key"),
         (
             &["--cacert=ca.pem", "--cert=stranger.pem", "--key=stranger.key"],
@@ -168,12 +169,18 @@ fn snapshots_are_saved_under_mutual_tls() {
         (&["--cacert=missing.pem"], "--cacert"),
         // Nobody's system trusts this CA.
         (&[], "certificate"),
-    ] {
-        let refused = save(files);
-        let told = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert_eq!(refused.status.code(), Some(5), "{files:?}: {told}");
-        assert!(told.starts_with("Error: ") && told.contains(reason), "{files:?}: {told}");
-    }
+    ];
+    // A refused client retries until its timeout, so all of them run at once.
+    std::thread::scope(|scope| {
+        for (files, reason) in refusals {
+            scope.spawn(move || {
+                let refused = save(files);
+                let told = String::from_utf8_lossy(&refused.stderr).into_owned();
+                assert_eq!(refused.status.code(), Some(5), "{files:?}: {told}");
+                assert!(told.starts_with("Error: ") && told.contains(reason), "{files:?}: {told}");
+            });
+        }
+    });
 }
 
 #[test]
@@ -302,12 +309,12 @@ async fn renewed_certificates_are_used_without_a_restart() {
     served_until(&home, "old-ca.pem", "other-client", "the new CA", Result::is_ok).await.unwrap();
     served(&home, "old-ca.pem", "client").await.expect_err("a client of the old CA");
 
+    assert_eq!(started.terminate().code(), Some(0));
     let renewals: Vec<Value> = messages(&started.log())
         .into_iter()
         .filter(|line| line["msg"].as_str().unwrap().starts_with("TLS files have changed: new"))
         .collect();
     assert!(renewals.len() >= 2, "{renewals:?}");
-    assert_eq!(started.terminate().code(), Some(0));
 }
 
 #[test]
@@ -348,14 +355,14 @@ fn without_a_ca_file_the_cas_of_the_system_count() {
     for member in &members {
         member.wait_for_log("ready to serve client requests");
     }
-    let save = |trusted: &[(&str, &str)]| {
+    let save = |trusted: &[(&str, &str)], timeouts: &[&str]| {
         let arguments = ["snapshot", "save", "db", "--endpoints", &home.url("https")];
         let mut command = Command::new(kvorum());
-        command.args(arguments).envs(trusted.iter().copied());
+        command.args(arguments).args(timeouts).envs(trusted.iter().copied());
         command.current_dir(home.directory.path()).output().unwrap().status.success()
     };
-    assert!(save(&trusted));
-    assert!(!save(&[]));
+    assert!(save(&trusted, &PATIENT));
+    assert!(!save(&[], &["--command-timeout=2s"]));
 }
 
 #[test]
@@ -483,13 +490,12 @@ fn check_separate_ports(etcdctls: &[PathBuf]) {
     assert_eq!(get(home.port, "/health").unwrap().status, 415);
     assert_eq!(range(home.port).unwrap().status, 415);
     for etcdctl in etcdctls {
-        let run = |port: u16| {
+        let put = |port: u16, timeouts: &[&str]| {
             let endpoint = format!("127.0.0.1:{port}");
-            let flags = ["--endpoints", &endpoint, "--command-timeout=2s", "put", "k", "v"];
-            home.run(etcdctl, &flags)
+            home.run(etcdctl, &[timeouts, &["--endpoints", &endpoint, "put", "k", "v"]].concat())
         };
-        assert_eq!(text(&run(home.port)), "OK\n");
-        assert_eq!(text(&run(port)), "");
+        assert_eq!(text(&put(home.port, &PATIENT)), "OK\n");
+        assert_eq!(text(&put(port, &["--command-timeout=2s"])), "");
     }
 }
 

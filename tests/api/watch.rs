@@ -1,13 +1,15 @@
 //! The guarantees of a watch: order, completeness, and progress notifications that are prompt and
 //! correct.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum::Config;
 use kvorum::pb::etcdserverpb::WatchCreateRequest;
 use kvorum::pb::etcdserverpb::watch_create_request::FilterType;
 use kvorum::pb::mvccpb::event::EventType;
+use tokio::time::Instant;
 
+use crate::common::wait::PATIENCE;
 use crate::rig::{
     Watches, delete_op, mod_revision_is, put_op, seen, soon, start, start_with, watch_prefix,
 };
@@ -223,19 +225,21 @@ async fn progress_is_told_at_once() {
     // Without a watcher there is nothing to tell.
     watches.request_progress().await;
     watches.create(watch_prefix("a/", 0)).await;
-    let mut fastest = Duration::MAX;
+
+    // The paused clock stands still while a blocking task runs. So no timer fires before `PATIENCE` is over.
+    tokio::time::pause();
+    let (_hold, held) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
     for _ in 0..10 {
         let revision = rig.put("b", "v").await;
         let asked = Instant::now();
         watches.request_progress().await;
         // The hub may hear of the request before it hears of the put.
         let progress = watches.next().await;
-        fastest = fastest.min(asked.elapsed());
+        assert_eq!(asked.elapsed(), Duration::ZERO, "the response has waited for a timer");
         assert_eq!((progress.watch_id, progress.events.len()), (-1, 0));
         assert!(progress.header.unwrap().revision <= revision);
     }
-    // One that is not slowed down by other work on this machine is fast.
-    assert!(fastest < Duration::from_millis(100), "{fastest:?}");
 }
 
 #[tokio::test]

@@ -1,8 +1,6 @@
 //! The JSON gateway over WebSockets: the same messages to etcd and kvorum, and the checks that apply
 //! before a WebSocket is accepted.
 
-use std::time::Instant;
-
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,6 +16,7 @@ use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until_blocking};
 use crate::common::{http, judge};
+use crate::rig::SHUTDOWN_TIMED_OUT;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
@@ -342,11 +341,10 @@ async fn watches_end_with_their_client_and_with_the_server() {
 
     let mut socket = Socket::open(&server, "/v3/watch", &[]).await;
     socket.converse(&[(create, 1)]).await;
-    let began = Instant::now();
+
     let client = tokio::spawn(async move { (socket.next().await, socket.closed().await) });
     assert_eq!(server.terminate().code(), Some(0));
-    let took = began.elapsed();
-    assert!(took.as_secs() < 4, "a watch delayed the shutdown for {took:?}");
+    assert!(!server.log().contains(SHUTDOWN_TIMED_OUT), "a watch has delayed the shutdown");
     let (error, code) = client.await.unwrap();
     assert_eq!(error.unwrap()["error"]["code"], 14);
     assert_eq!(code, Some(CloseCode::Normal));

@@ -19,8 +19,8 @@ use serde_json::json;
 use tonic::Code;
 
 use crate::auth::rig::{Caller, delete, denied, put, range, refused, txn};
-use crate::common::http;
 use crate::common::server::{TestServer, kvorum};
+use crate::common::{http, last_used};
 
 /// A lease with the key `secret`.
 const LEASE: i64 = 7;
@@ -255,7 +255,10 @@ fn read_all(directory: &Path, files: &mut Vec<(String, Vec<u8>)>) {
         if path.is_dir() {
             read_all(&path, files);
         } else {
-            files.push((path.display().to_string(), fs::read(&path).unwrap()));
+            let mut content = fs::read(&path).unwrap();
+            // Most of a log segment is zeros, which would make each search slow.
+            content.truncate(last_used(&content).map_or(0, |last| last + 1));
+            files.push((path.display().to_string(), content));
         }
     }
 }

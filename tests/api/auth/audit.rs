@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kvorum::pb::authpb::Permission;
@@ -10,6 +10,8 @@ use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Error, Server};
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 
 use crate::auth::rig::{Caller, denied, put};
 use crate::common::wait::{soon, until};
@@ -30,6 +32,10 @@ impl io::Write for Log {
 
 impl Log {
     fn start(&self) -> tracing::subscriber::DefaultGuard {
+        // While tracing knows only one subscriber, the first thread that reaches a log statement decides for all
+        // threads whether it is enabled. That may be the thread of another test, which has no subscriber.
+        static SECOND: OnceLock<Dispatch> = OnceLock::new();
+        SECOND.get_or_init(|| Dispatch::new(NoSubscriber::new()));
         let log = self.clone();
         let lines = tracing_subscriber::fmt().with_ansi(false).with_writer(move || log.clone());
         tracing::subscriber::set_default(lines.finish())

@@ -59,12 +59,14 @@ async fn a_member_without_authentication_is_never_sent_a_change_of_users() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_change_of_users_needs_the_level_of_a_member_that_is_down() {
     let mut cluster = Cluster::start(&[]).await;
-    cluster[2].kill();
-    cluster[0].restart();
-    let refused = add_role(&Caller::new(cluster[0].channel()), "first").await.unwrap_err();
+    // Only the leader has certainly been connected to both others.
+    let leader = cluster.leader().await;
+    let (restarted, down) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster[down].kill();
+    cluster[restarted].restart();
+    let refused = add_role(&Caller::new(cluster[restarted].channel()), "first").await.unwrap_err();
     assert!(refused.message().contains("start or remove it"), "{refused}");
-    // This member has seen it.
-    add_role(&Caller::new(cluster[1].channel()), "first").await.unwrap();
-    cluster[0].read("applied").await.unwrap();
-    add_role(&Caller::new(cluster[0].channel()), "second").await.unwrap();
+    add_role(&Caller::new(cluster[leader].channel()), "first").await.unwrap();
+    cluster[restarted].read("applied").await.unwrap();
+    add_role(&Caller::new(cluster[restarted].channel()), "second").await.unwrap();
 }

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::answer;
 use super::table::{LEASE, Outcome, campaign, cases};
 use crate::auth::rig::{Caller, put, range};
-use crate::common::cluster::address;
+use crate::common::cluster::{address, get_page};
 use crate::common::wait::{soon, until};
 
 const WATCH: &str = "etcdserverpb.Watch/Watch";
@@ -106,12 +106,21 @@ async fn a_waiting_read_is_refused_and_a_proposed_write_is_not() {
     let (cluster, leader, _) = three().await;
     let caller = connect(&cluster, leader);
     caller.done("KV/Put", put("key")).await;
-    cluster.isolate(leader).await.unwrap();
-    // The leader appends the write, because it does not know yet that it is partitioned.
-    let (read, write) = tokio::join!(
-        caller.call::<()>("KV/Range", range("key", "")),
-        caller.call::<()>("KV/Put", put("key"))
-    );
+    // The write must be proposed before the leader steps down. So it comes before the partition, and the followers'
+    // disks keep it from being committed.
+    for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+        cluster.delay_disk(follower, Duration::from_secs(3600)).await.unwrap();
+    }
+    let read = async {
+        until("the proposal", async || {
+            let (_, metrics) = get_page(address(&cluster, leader), "/metrics").await?;
+            metrics.contains("\netcd_server_proposals_pending 1\n").then_some(())
+        })
+        .await;
+        cluster.isolate(leader).await.unwrap();
+        caller.call::<()>("KV/Range", range("key", "")).await
+    };
+    let (read, write) = tokio::join!(read, caller.call::<()>("KV/Put", put("key")));
     assert!(read.as_ref().is_err_and(is_refused), "{read:?}");
     let timeout = write.unwrap_err();
     assert!(timeout.message().starts_with("etcdserver: request timed out"), "{timeout:?}");

@@ -66,6 +66,8 @@ fn every_rpc_has_an_entry() {
 async fn a_minority_answers_only_what_the_table_says() {
     let builder = Cluster::builder().members(5).kvorum_errors().config(|config| {
         config.election_timeout = ELECTION_TIMEOUT_MS;
+        // Five members with a test cluster's short interval would keep a processor busy while the test waits.
+        config.heartbeat_interval = 100;
         // The check would refuse membership changes before they are proposed.
         config.strict_reconfig_check = false;
     });

@@ -1,14 +1,15 @@
 //! Distributed tracing: the same calls lead to the same spans as in etcd, and a write has further
 //! spans, which show where it waited.
 //!
-//! A server sends its last spans when it stops, so the tests stop the servers before they look.
+//! A server sends its last spans when it stops, but gives up after two seconds, which a busy machine can take. So a
+//! test waits for the spans that it expects before the stop, or pauses the clock.
 
 mod collector;
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -24,8 +25,10 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::{Config, Server};
 use prost::Message;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::common::cluster::STEADY;
 use crate::common::grpc::RawClient;
 use crate::common::ports::free_port;
 use crate::common::process::strings;
@@ -33,6 +36,7 @@ use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until, until_blocking};
 use crate::common::{http, judge};
+use crate::rig::pass;
 use collector::{Collector, Span, tree};
 
 /// The span of the caller, in every trace.
@@ -40,6 +44,9 @@ const CALLER: &str = "00f067aa0ba902b7";
 /// The time for a shutdown when the collector does not answer. Without a limit for the last spans, it
 /// takes 10 s.
 const PROMPTLY: Duration = Duration::from_secs(7);
+
+/// The time after which a server sends a batch of spans that is not full.
+const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The ID of the trace with this number.
 fn trace_id(number: usize) -> String {
@@ -62,6 +69,12 @@ fn flags(address: &str, rate: u32) -> Vec<String> {
 fn start(program: &Path, flags: &[String]) -> TestServer {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     TestServer::start(program, &flags)
+}
+
+/// Starts a server that sends its spans without waiting for a full batch.
+fn spawn_without_batches(server: &mut TestServer) {
+    let arguments = server.arguments();
+    server.run(&arguments, &[("OTEL_BSP_SCHEDULE_DELAY", "10")]);
 }
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -288,7 +301,11 @@ async fn calls_have_etcds_spans() {
 async fn the_sampling_rate_decides_unless_the_caller_does() {
     for (rate, expected) in [(0, vec![2]), (1_000_000, vec![0, 2])] {
         let collector = Collector::start().await;
-        let mut server = start(&kvorum(), &flags(&collector.address, rate));
+        let directory = tempfile::tempdir().unwrap();
+        let mut server = TestServer::new(&kvorum(), directory.path(), "data", &[]);
+        server.flags = flags(&collector.address, rate);
+        spawn_without_batches(&mut server);
+        server.wait_until_healthy();
         let callers = [None, Some(traceparent(1, false)), Some(traceparent(2, true))];
         for (number, caller) in callers.into_iter().enumerate() {
             let mut client = RawClient::new(server.channel());
@@ -298,40 +315,47 @@ async fn the_sampling_rate_decides_unless_the_caller_does() {
             let request = put(&number.to_string(), "").encode_to_vec();
             client.unary("etcdserverpb.KV/Put", request.into()).await.unwrap();
         }
-        tokio::task::spawn_blocking(move || server.terminate()).await.unwrap();
-        let spans = collector.spans();
         let sampled = |number: &usize| {
             let key = format!("{{\"key\": \"{number}\"}}");
-            spans.iter().any(|span| span.name == "put" && span.text.contains(&key))
+            collector.spans().iter().any(|span| span.name == "put" && span.text.contains(&key))
         };
+        until("the span of the last put", async || sampled(&2).then_some(())).await;
+        tokio::task::spawn_blocking(move || server.terminate()).await.unwrap();
         assert_eq!((0..3).filter(sampled).collect::<Vec<_>>(), expected, "rate {rate}");
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_collector_that_does_not_answer_delays_nothing() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent = (silent.local_addr().unwrap().to_string(), Some(silent));
-    let absent = (format!("127.0.0.1:{}", free_port()), None);
-    for (address, _listener) in [silent, absent] {
-        let config = Config {
-            enable_distributed_tracing: true,
-            distributed_tracing_address: address.clone(),
-            distributed_tracing_sampling_rate: 1_000_000,
-            ..Config::in_memory()
-        };
-        let server = soon("the server to start", Server::start(config)).await.unwrap();
-        // More spans than the queue holds.
-        for _ in 0..1000 {
-            server.client().put("key", "value").await.unwrap();
-        }
-        let began = Instant::now();
-        soon("the server to stop", server.shutdown()).await.unwrap();
-        assert!(began.elapsed() < PROMPTLY, "{address}: the stop took {:?}", began.elapsed());
+async fn assert_delays_nothing(collector_address: String) {
+    let config = Config {
+        enable_distributed_tracing: true,
+        distributed_tracing_address: collector_address,
+        distributed_tracing_sampling_rate: 1_000_000,
+        ..Config::in_memory()
+    };
+    let server = soon("the server to start", Server::start(config)).await.unwrap();
+    // More spans than the queue holds.
+    for _ in 0..1000 {
+        server.client().put("key", "value").await.unwrap();
     }
+    // The paused clock counts only the time for which the server waits.
+    tokio::time::pause();
+    let began = Instant::now();
+    soon("the server to stop", server.shutdown()).await.unwrap();
+    assert!(began.elapsed() < PROMPTLY, "the stop took {:?}", began.elapsed());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
+async fn a_collector_that_does_not_answer_delays_nothing() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    assert_delays_nothing(silent.local_addr().unwrap().to_string()).await;
+}
+
+#[tokio::test]
+async fn a_collector_that_is_down_delays_nothing() {
+    assert_delays_nothing(format!("127.0.0.1:{}", free_port())).await;
+}
+
+#[tokio::test]
 async fn the_collector_can_be_at_a_unix_socket() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("collector");
@@ -344,11 +368,12 @@ async fn the_collector_can_be_at_a_unix_socket() {
     };
     let server = soon("the server to start", Server::start(config)).await.unwrap();
     server.client().put("key", "value").await.unwrap();
+    pass(BATCH_INTERVAL).await;
     soon("a connection", collector.accept()).await.unwrap();
     soon("the server to stop", server.shutdown()).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn servers_in_one_process_have_their_own_settings() {
     let collectors = [Collector::start().await, Collector::start().await];
     let mut servers = Vec::new();
@@ -367,6 +392,7 @@ async fn servers_in_one_process_have_their_own_settings() {
     for server in &servers {
         server.client().put("key", "value").await.unwrap();
     }
+    tokio::time::pause();
     for server in servers {
         soon("the server to stop", server.shutdown()).await.unwrap();
     }
@@ -396,7 +422,8 @@ fn cluster(collector: &Collector) -> (tempfile::TempDir, Vec<TestServer>) {
         member.flags = flags(&collector.address, 0);
         let id = format!("--distributed-tracing-instance-id={}", member.name);
         member.flags.extend(strings(&[&id, "--initial-cluster", &peers]));
-        member.spawn();
+        member.flags.push(STEADY.to_owned());
+        spawn_without_batches(member);
     }
     members.iter_mut().for_each(TestServer::wait_until_healthy);
     (directory, members)
@@ -409,25 +436,34 @@ async fn the_leader_continues_the_trace_of_a_follower() {
     let status =
         MaintenanceClient::new(members[0].channel()).status(StatusRequest::default()).await;
     let leader = status.unwrap().into_inner().leader;
-    let mut follower = None;
+    let (mut leading, mut follower) = (None, None);
     for (index, member) in members.iter().enumerate() {
         let status = until("its status", || async {
             let mut client = MaintenanceClient::new(member.channel());
             Some(client.status(StatusRequest::default()).await.ok()?.into_inner())
         });
-        if status.await.header.unwrap().member_id != leader {
+        if status.await.header.unwrap().member_id == leader {
+            leading = Some(index);
+        } else {
             follower = Some(index);
         }
     }
-    let follower = follower.unwrap();
+    let (leading, follower) = (leading.unwrap(), follower.unwrap());
     let client = RawClient::new(members[follower].channel());
     let mut client = client.with_metadata("traceparent", &traceparent(0, true));
     let request = put("key", "value").encode_to_vec();
     client.unary("etcdserverpb.KV/Put", request.into()).await.unwrap();
     let name = members[follower].name.clone();
+    until("the spans of both members", async || {
+        let spans = collector.spans();
+        let forward = spans.iter().find(|span| span.name == "forward")?;
+        (spans.iter().filter(|span| span.parent == forward.id).count() >= 4).then_some(())
+    })
+    .await;
+    // The third member has no spans. As the last leader, it would wait for a successor before it stops.
     let stop = move || {
-        for member in &mut members {
-            member.terminate();
+        for index in [follower, leading] {
+            members[index].terminate();
         }
     };
     tokio::task::spawn_blocking(stop).await.unwrap();
