@@ -119,25 +119,31 @@ fn lines(started: &Process, message: &str) -> Vec<Value> {
     messages(&started.log()).into_iter().filter(|line| line["msg"] == message).collect()
 }
 
-/// 12 000 puts with a snapshot every 5000: two snapshots, and the log is cut.
+/// 1200 puts with a snapshot every 500: two snapshots, and the log is cut.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_flag_leads_to_snapshots_and_a_short_log() {
-    const PUTS: usize = 12_000;
-    let home = Home::new(&["--snapshot-count=5000"]);
+    const PUTS: usize = 1200;
+    let home = Home::new(&["--snapshot-count=500", "--snapshot-catchup-entries=500"]);
     let mut started = home.start();
     let kv = home.kv();
-    assert_eq!(home.scrape().value("kvorum_server_snapshot_count"), 5000.0);
+    assert_eq!(home.scrape().value("kvorum_server_snapshot_count"), 500.0);
     assert_eq!(home.scrape().value("kvorum_raft_log_first_index"), 2.0);
-    put_many(&kv, 0..PUTS, &Bytes::from_static(b"value")).await;
 
-    until_blocking("the log to be cut", || {
-        (home.scrape().value("kvorum_raft_log_truncations_total") > 0.0).then_some(())
+    // A snapshot waits for the checkpoint before it. So the puts pause, and cannot make it late.
+    let value = Bytes::from_static(b"value");
+    put_many(&kv, 0..540, &value).await;
+    started.wait_for_log("saved snapshot");
+    put_many(&kv, 540..1080, &value).await;
+    started.wait_for_log("compacted Raft logs");
+    until_blocking("the second snapshot", || {
+        (lines(&started, "saved snapshot").len() > 1).then_some(())
     });
+    put_many(&kv, 1080..PUTS, &value).await;
     let scrape = home.scrape();
     assert_eq!(scrape.value("etcd_debugging_snap_save_total_duration_seconds_count"), 2.0);
     assert_eq!(scrape.value("kvorum_raft_log_truncations_total"), 1.0);
     let first_index = scrape.value("kvorum_raft_log_first_index");
-    assert!((5000.0..6000.0).contains(&first_index), "the log begins at {first_index}");
+    assert!((500.0..600.0).contains(&first_index), "the log begins at {first_index}");
 
     let triggered = lines(&started, "triggering snapshot");
     assert_eq!(triggered.len(), 2, "{triggered:?}");
@@ -145,7 +151,7 @@ async fn the_flag_leads_to_snapshots_and_a_short_log() {
     let saved: Vec<u64> =
         saved.iter().map(|line| line["snapshot_index"].as_u64().unwrap()).collect();
     assert_eq!(saved.len(), 2);
-    assert!((5000..6000).contains(&saved[0]) && (10_000..11_000).contains(&saved[1]), "{saved:?}");
+    assert!((500..600).contains(&saved[0]) && (1000..1100).contains(&saved[1]), "{saved:?}");
     let cut = lines(&started, "compacted Raft logs");
     assert_eq!(cut.len(), 1);
     assert_eq!(cut[0]["index"].as_u64().unwrap() as f64, first_index - 1.0);
@@ -159,10 +165,10 @@ async fn the_flag_leads_to_snapshots_and_a_short_log() {
     assert_eq!(kv.clone().range(last).await.unwrap().into_inner().count, 1);
     let start = &lines(&started, "starting a member")[0];
     let field = |name: &str| start[name].as_u64().unwrap();
-    assert_eq!(field("snapshot_count"), 5000);
+    assert_eq!(field("snapshot_count"), 500);
     assert_eq!(field("log_start") as f64, first_index - 1.0);
     assert!(field("applied_index") >= saved[1], "{start}");
-    assert!(field("log_entries") < 8000, "{start}");
+    assert!(field("log_entries") < 800, "{start}");
     assert_eq!(start["is_new"], false);
     assert_eq!(home.scrape().value("kvorum_raft_log_first_index"), first_index);
 }
@@ -206,17 +212,24 @@ fn zero_is_the_default_as_in_etcd() {
 async fn very_small_counts_work() {
     let home = Home::new(&["--snapshot-count=10", "--snapshot-catchup-entries=5"]);
     let mut started = home.start();
-    put_many(&home.kv(), 0..3000, &Bytes::from_static(b"value")).await;
-    let scrape = until_blocking("the log to be cut to its end", || {
+    let (kv, value) = (home.kv(), Bytes::from_static(b"value"));
+    put_many(&kv, 0..1000, &value).await;
+    // A snapshot truncates the log to an earlier snapshot. After a slow checkpoint, that one may be too old, so
+    // further puts cause further snapshots.
+    until("the log to be cut to its end", async || {
         let scrape = home.scrape();
-        (scrape.value("kvorum_raft_log_first_index") > 2000.0).then_some(scrape)
-    });
-    assert!(scrape.value("kvorum_raft_log_truncations_total") > 2.0);
+        let kept = scrape.value("etcd_server_proposals_applied_total")
+            - scrape.value("kvorum_raft_log_first_index");
+        // After this put, the truncations of the scrape are in the log's file.
+        put_many(&kv, 0..1, &value).await;
+        (kept < 300.0 && scrape.value("kvorum_raft_log_truncations_total") > 2.0).then_some(())
+    })
+    .await;
     started.kill();
     let started = home.start();
-    assert_eq!(count(&home.kv()).await, 3000);
+    assert_eq!(count(&home.kv()).await, 1000);
     let start = &lines(&started, "starting a member")[0];
-    assert!(start["log_entries"].as_u64().unwrap() < 1500, "{start}");
+    assert!(start["log_entries"].as_u64().unwrap() < 500, "{start}");
 }
 
 /// A member that is restarted more often than it makes snapshots cuts its log all the same.

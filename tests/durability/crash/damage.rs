@@ -14,6 +14,7 @@ use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use kvorum::random::Rng;
 use kvorum::storage::Layout;
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::common::last_used;
@@ -32,6 +33,9 @@ const RECORD_HEADER_BYTES: usize = 24;
 /// The writes of one load.
 const WRITES: usize = 100;
 
+/// The directory with a copy of a killed server's checkpoint from before its first write.
+const FIRST_CHECKPOINT: &str = "first-checkpoint";
+
 /// What a server left behind, and what was in it.
 struct Remains {
     directory: TempDir,
@@ -47,7 +51,14 @@ impl Remains {
         let history = Arc::new(History::new());
         let follower = tokio::spawn(watcher::follow(node.channel(), Arc::clone(&history)));
         node.serve();
-        if !killed {
+        if killed {
+            node.freeze();
+            copy_dir(
+                &node.data_dir().join("member/ckpt-1"),
+                &directory.path().join(FIRST_CHECKPOINT),
+            );
+            node.signal(Signal::CONT);
+        } else {
             // So that there is a checkpoint with something in it, and later writes.
             let first = synced(&node);
             write(&node, &history, mix, rng).await;
@@ -247,9 +258,14 @@ async fn a_tail_torn_at_any_byte_is_repaired() {
     assert!(fewest < whole.entries.len(), "nothing was torn");
 
     // Some of them by the server.
-    let mut served = 0;
-    for _ in 0..setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
+    for sample in 0..setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
         let copy = remains.copy();
+        // If the kill was late, the checkpoint has the torn entries, and the server must refuse to start.
+        let has_first_checkpoint = sample % 2 == 0;
+        if has_first_checkpoint {
+            fs::remove_dir_all(copy.checkpoint()).unwrap();
+            copy_dir(&remains.directory.path().join(FIRST_CHECKPOINT), &copy.checkpoint());
+        }
         let segment = last_segment(&copy.wal());
         let at = from + rng.next() % (end - from);
         zero(&segment, at, (end - at) as usize);
@@ -258,12 +274,13 @@ async fn a_tail_torn_at_any_byte_is_repaired() {
                 let revision = remains.history.assert_holds_a_past(node.channel()).await;
                 println!("torn at {at} of {end}: at revision {revision}");
                 assert!(node.terminate().success());
-                served += 1;
             }
-            Err(said) => assert!(said.contains("the checkpoint holds entries up to"), "{said}"),
+            Err(said) => {
+                assert!(!has_first_checkpoint, "{said}");
+                assert!(said.contains("the checkpoint holds entries up to"), "{said}");
+            }
         }
     }
-    assert!(served > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

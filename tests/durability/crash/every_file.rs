@@ -8,6 +8,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use futures_util::{StreamExt as _, stream};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest};
@@ -24,6 +25,8 @@ use crate::crash::layouts::{cache_bytes, cache_flag, in_each_layout, is_in};
 
 /// The seeds of an ordinary run, for each layout.
 const SEEDS: Range<u64> = 0..28;
+/// A seed mostly waits, so several run at once.
+const SEEDS_AT_ONCE: usize = 4;
 /// The log is truncated after so many entries, and only the checkpoint has the earlier ones.
 const SNAPSHOT_COUNT: u64 = 10;
 /// The beginning of a value that is replaced and compacted.
@@ -73,6 +76,8 @@ impl Files {
                 let answer = kv.put(put(number % 25, value)).await.unwrap();
                 revision = answer.into_inner().header.unwrap().revision;
             }
+            // The checkpoint must get the first value before it is compacted.
+            node.wait_for_log("saved snapshot");
             let grant = LeaseGrantRequest { ttl: 9000, id: 0 };
             LeaseClient::new(node.channel()).lease_grant(grant).await.unwrap();
             kv.compact(CompactionRequest { revision: revision - 10, physical: true })
@@ -228,8 +233,7 @@ async fn a_member_that_starts_despite_damage_starts_again(layout: Layout) {
         let whole = serve(&files, "no damage").await.unwrap();
         sources.push((end, files, whole));
     }
-    let (mut served, mut refused) = (0, 0);
-    for seed in seeds() {
+    let check = async |seed: u64| {
         let mut rng = Rng::new(seed);
         let (end, files, whole) = &sources[rng.below(sources.len())];
         let mut files = files.clone();
@@ -241,14 +245,15 @@ async fn a_member_that_starts_despite_damage_starts_again(layout: Layout) {
         );
         let found = serve(&files, &what).await;
         println!("{what}: {found:?}");
-        let Ok(found) = found else {
-            refused += 1;
-            continue;
-        };
+        let Ok(found) = found else { return false };
         // After a kill, a log that has lost its end looks like one whose last write was interrupted.
         assert!(found == *whole || *end == End::Killed && what.contains("/wal/"), "{what}");
-        served += 1;
-    }
+        true
+    };
+    let started: Vec<bool> =
+        stream::iter(seeds()).map(check).buffer_unordered(SEEDS_AT_ONCE).collect().await;
+    let served = started.iter().filter(|has_started| **has_started).count();
+    let refused = started.len() - served;
     println!("{served} served, {refused} refused");
     // sled has copies of most records, so little damage is a reason to refuse.
     let refused_min = if layout == Layout::Sled { 1 } else { 6 };

@@ -31,6 +31,7 @@ use crate::common::disk::Disk;
 use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
 use crate::common::process::strings;
+use crate::common::scrape::Scrape;
 use crate::common::scratch::scratch;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{soon, until, until_blocking};
@@ -179,6 +180,21 @@ fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
     members
 }
 
+/// Writes until the two running members have dropped all present entries, so that the third one needs a snapshot.
+async fn truncate_logs(members: [&TestServer; 2]) {
+    let metric = |member: &TestServer, name| Scrape::of(&member.client_address()).value(name);
+    let last_index = metric(members[0], "etcd_server_proposals_applied_total");
+    for member in members {
+        until("a truncated log", async || {
+            let is_truncated = metric(member, "kvorum_raft_log_first_index") > last_index;
+            // This put needs both logs, so the truncation is in the file afterwards.
+            assert!(put(member, "filler").await);
+            is_truncated.then_some(())
+        })
+        .await;
+    }
+}
+
 /// A job and what it begins with.
 struct Rig {
     job: Job,
@@ -227,6 +243,9 @@ impl Rig {
             for number in 0..15 {
                 assert!(put(&node, &format!("key {life} {number}")).await);
             }
+        }
+        if job == Job::Install {
+            truncate_logs([&node, &peers[0]]).await;
         }
         let expected = Data::of(&node).await;
         node.kill();

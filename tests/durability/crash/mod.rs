@@ -18,7 +18,7 @@
 //! * [`killed`]: SIGKILL under load, during the start, and during checkpoints. It shows nothing about syncs.
 //! * [`interrupted`]: a kill, a full disk or a power cut at each file operation of a start, a command, or
 //!   the installation of a snapshot.
-//! * [`orderly`]: SIGTERM under load, and how long a start takes.
+//! * [`orderly`]: SIGTERM under load, and a start on an empty directory.
 //! * [`space`]: SIGKILL during compactions, checkpoints and defragmentations.
 //! * [`snapshot`]: SIGKILL during saves, restores and imports.
 //! * [`syncs`]: the order of writes, renames and syncs, which a kill does not show.

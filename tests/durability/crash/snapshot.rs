@@ -34,6 +34,7 @@ use kvorum::random::Rng;
 use kvorum::storage::Layout;
 use tonic::transport::Channel;
 
+use crate::common::cluster::PATIENT;
 use crate::common::judge::{self, Judges};
 use crate::common::process::Process;
 use crate::common::server::{TestServer, kvorum};
@@ -209,7 +210,7 @@ impl Rig {
     /// Saves, and looks at what comes of it.
     fn save(&mut self, file: &str) {
         let began = Instant::now();
-        let output = self.saving(file).output().unwrap();
+        let output = self.saving(file).args(PATIENT).output().unwrap();
         self.took.save = began.elapsed();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         self.assert_whole(file);

@@ -10,6 +10,8 @@ use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::storage::{Batch, DiskGenerations, Generations as _, Table};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 
 use crate::common::last_used;
 use crate::data_dir::rig::{
@@ -236,6 +238,9 @@ async fn one_that_the_log_does_not_reach_back_to_costs_nothing() {
 
 /// Opens a member, and returns what was logged.
 fn opened(data_dir: &Path) -> (Result<i64, String>, String) {
+    // While tracing knows only one subscriber, the first thread that reaches a log statement decides for all threads
+    // whether it is enabled. That may be the thread of another test, which has no subscriber.
+    let _second = Dispatch::new(NoSubscriber::new());
     let said = tempfile::NamedTempFile::new().unwrap();
     let file = said.reopen().unwrap();
     let subscriber = tracing_subscriber::fmt()

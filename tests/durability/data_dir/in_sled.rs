@@ -10,7 +10,8 @@ use kvorum::{Config, Error, Server};
 
 use crate::common::wait::until;
 use crate::data_dir::rig::{
-    checkpoint, config, configs, copy_dir, everything, hash, named, put, soon, start,
+    checkpoint, config, configs, copy_dir, everything, hash, named, put, put_until_truncated, soon,
+    start,
 };
 
 /// The limit of [`limited`], and the size of the values that are written to reach it.
@@ -85,14 +86,7 @@ async fn sled_has_the_keys_of_a_snapshot_from_the_leader() {
     servers.pop().unwrap().shutdown().await.unwrap();
     put(&servers[0], "missed key", "missed value").await;
     for server in &servers {
-        let is_truncated = async || {
-            put(server, "filler", "").await;
-            let metrics = server.client().metrics().unwrap();
-            let first =
-                metrics.lines().find_map(|it| it.strip_prefix("kvorum_raft_log_first_index "));
-            (first.unwrap().parse::<u64>().unwrap() > 30).then_some(())
-        };
-        until("a truncated log", is_truncated).await;
+        put_until_truncated(server, 30).await;
     }
     let late = start(&configs[2..]).await.remove(0);
     until_moved(&configs[2].data_dir, false).await;

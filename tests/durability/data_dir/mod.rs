@@ -2,7 +2,7 @@
 //! version, or with missing files.
 //!
 //! * [`repair`]: a member of a cluster whose checkpoint is damaged gets the state from a peer.
-//! * [`mutated`]: 200 random kinds of damage to the directory of a single member. Each is refused
+//! * [`mutated`]: random damage to the directory of a single member. It is refused
 //!   with an error that names the file, or no data is lost. `KVORUM_MUTATION_SEEDS=7..8` repeats
 //!   one.
 //! * [`current`]: `CURRENT`, which names the checkpoint in use, is written again, or the start is

@@ -21,6 +21,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use futures_util::{StreamExt as _, stream};
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::random::Rng;
 use kvorum::storage::Layout;
@@ -30,17 +31,20 @@ use tempfile::TempDir;
 use crate::common::last_used;
 use crate::common::scratch::scratch;
 use crate::common::server;
-use crate::crash::layouts::{cache_bytes, in_each_layout, is_in};
+use crate::crash::layouts::{cache_bytes, is_in};
 use crate::data_dir::rig::{checkpoint, config, copy_dir, everything, hash, named, put, soon};
 
-/// Seeds of an ordinary run.
-const SEEDS: Range<u64> = 0..200;
+/// The seeds of an ordinary run, and those of `just test-long`.
+const FEW_SEEDS: Range<u64> = 0..60;
+const ALL_SEEDS: Range<u64> = 0..200;
+/// A seed mostly waits, so several run at once.
+const SEEDS_AT_ONCE: usize = 4;
 /// Of so many seeds one is started with the real binary as well.
 const WITH_BINARY: u64 = 50;
 
 /// `KVORUM_MUTATION_SEEDS=start..end`.
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_MUTATION_SEEDS") else { return SEEDS };
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("KVORUM_MUTATION_SEEDS") else { return default };
     let range = text
         .split_once("..")
         .and_then(|(start, end)| Some(start.trim().parse().ok()?..end.trim().parse().ok()?));
@@ -244,57 +248,84 @@ fn assert_refused_by_the_binary(data_dir: &Path, error: &str, what: &str) {
     assert!(said.contains(first), "{what}: {first:?} is not in {said}");
 }
 
-in_each_layout!(damage_is_refused_by_name_or_loses_nothing);
-async fn damage_is_refused_by_name_or_loses_nothing(layout: Layout) {
-    let remains =
-        [Remains::of_a_server(false, layout).await, Remains::of_a_server(true, layout).await];
-    let (mut refused, mut unharmed, mut repaired) = (0, 0, 0);
-    for seed in seeds() {
-        let mut rng = Rng::new(seed);
-        let which = rng.below(2);
-        let (whole, other) = (&remains[which], &remains[1 - which]);
-        let copy = scratch();
-        let data_dir = copy.path().join("data");
-        copy_dir(&whole.dir.path().join("data"), &data_dir);
-        let what = mutate(&data_dir, &other.dir.path().join("data"), layout, &mut rng);
-        let what = format!(
-            "KVORUM_MUTATION_SEEDS={seed}..{}: {what} (truncated: {})",
-            seed + 1,
-            whole.truncates
-        );
-        let config = configured(&data_dir, whole.truncates, layout);
-        // A name of a checkpoint that is not there is no nonsense; that of a later version is none,
-        // either.
-        let is_nonsense = what.contains("member/CURRENT")
-            && !what.contains("format 2")
-            && fs::read(data_dir.join("member/CURRENT")).is_ok_and(|text| text != b"ckpt-9\n")
-            || what.contains("member/CURRENT is gone");
-        let starting = tokio::spawn(Server::start(config));
-        match soon(&what, starting).await.unwrap_or_else(|error| panic!("{what}: {error}")) {
-            Ok(server) => {
-                whole.assert_complete(&server, &what).await;
-                soon("a shutdown", server.shutdown()).await.unwrap();
-                let aside = named(&data_dir, "damaged-").len();
-                assert!(aside == 0 || !is_nonsense, "{what}: the checkpoint was intact");
-                if aside == 0 {
-                    unharmed += 1
-                } else {
-                    repaired += 1
-                }
-                eprintln!("{what}: served, {aside} set aside");
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Refused,
+    Repaired,
+    Unharmed,
+}
+
+/// Starts a member on a copy of one of the `remains`, with the damage of this seed.
+async fn check(remains: &[Remains; 2], layout: Layout, seed: u64) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let which = rng.below(2);
+    let (whole, other) = (&remains[which], &remains[1 - which]);
+    let copy = scratch();
+    let data_dir = copy.path().join("data");
+    copy_dir(&whole.dir.path().join("data"), &data_dir);
+    let what = mutate(&data_dir, &other.dir.path().join("data"), layout, &mut rng);
+    let what = format!(
+        "KVORUM_MUTATION_SEEDS={seed}..{}: {what} (truncated: {})",
+        seed + 1,
+        whole.truncates
+    );
+    let config = configured(&data_dir, whole.truncates, layout);
+    // A name of a checkpoint that is not there is no nonsense; that of a later version is none,
+    // either.
+    let is_nonsense = what.contains("member/CURRENT")
+        && !what.contains("format 2")
+        && fs::read(data_dir.join("member/CURRENT")).is_ok_and(|text| text != b"ckpt-9\n")
+        || what.contains("member/CURRENT is gone");
+    let starting = tokio::spawn(Server::start(config));
+    match soon(&what, starting).await.unwrap_or_else(|error| panic!("{what}: {error}")) {
+        Ok(server) => {
+            whole.assert_complete(&server, &what).await;
+            soon("a shutdown", server.shutdown()).await.unwrap();
+            let aside = named(&data_dir, "damaged-").len();
+            assert!(aside == 0 || !is_nonsense, "{what}: the checkpoint was intact");
+            eprintln!("{what}: served, {aside} set aside");
+            if aside == 0 { Outcome::Unharmed } else { Outcome::Repaired }
+        }
+        Err(error) => {
+            let error = error.to_string();
+            eprintln!("{what}: {error}");
+            assert!(!is_nonsense, "{what}: the checkpoint was intact");
+            assert_helpful(&error, &data_dir, &what);
+            if seed % WITH_BINARY == 0 {
+                assert_refused_by_the_binary(&data_dir, &error, &what);
             }
-            Err(error) => {
-                let error = error.to_string();
-                eprintln!("{what}: {error}");
-                assert!(!is_nonsense, "{what}: the checkpoint was intact");
-                assert_helpful(&error, &data_dir, &what);
-                if seed % WITH_BINARY == 0 {
-                    assert_refused_by_the_binary(&data_dir, &error, &what);
-                }
-                refused += 1;
-            }
+            Outcome::Refused
         }
     }
+}
+
+async fn check_seeds(layout: Layout, default_seeds: Range<u64>) {
+    let remains =
+        [Remains::of_a_server(false, layout).await, Remains::of_a_server(true, layout).await];
+    let seeds = seeds(default_seeds.clone());
+    let checks = stream::iter(seeds.clone()).map(|seed| check(&remains, layout, seed));
+    let outcomes: Vec<Outcome> = checks.buffer_unordered(SEEDS_AT_ONCE).collect().await;
+    let [refused, repaired, unharmed] = [Outcome::Refused, Outcome::Repaired, Outcome::Unharmed]
+        .map(|counted| outcomes.iter().filter(|outcome| **outcome == counted).count());
     eprintln!("{refused} refused, {repaired} repaired, {unharmed} without harm");
-    assert!(seeds() != SEEDS || (refused > 50 && repaired > 5 && unharmed > 5));
+    if seeds == default_seeds {
+        let all = outcomes.len();
+        assert!(
+            refused > all / 4 && repaired > all / 40 && unharmed > all / 40,
+            "the seeds are one-sided"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_is_refused_by_name_or_loses_nothing() {
+    check_seeds(Layout::Sled, FEW_SEEDS).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes long: just test-long"]
+async fn more_damage_in_each_layout_is_refused_by_name_or_loses_nothing() {
+    for layout in [Layout::Sled, Layout::File] {
+        check_seeds(layout, ALL_SEEDS).await;
+    }
 }

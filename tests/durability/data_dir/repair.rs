@@ -13,7 +13,10 @@ use kvorum::{Config, Server};
 use tempfile::TempDir;
 
 use crate::common::last_used;
-use crate::data_dir::rig::{checkpoint, configs, everything, hash, named, put, soon, start};
+use crate::common::ports::free_port;
+use crate::data_dir::rig::{
+    checkpoint, configs, everything, hash, named, put, put_until_truncated, soon, start,
+};
 
 /// Keys, a lease, a deletion, a compaction, and so much that the logs were truncated.
 async fn fill(server: &Server, round: usize) {
@@ -34,6 +37,7 @@ async fn fill(server: &Server, round: usize) {
     let revision = answer.header.unwrap().revision;
     let compaction = pb::CompactionRequest { revision: revision - 5, physical: true };
     server.engine().compact(compaction).await.unwrap();
+    put_until_truncated(server, 10).await;
 }
 
 /// What the log of a stopped member holds.
@@ -141,7 +145,8 @@ async fn a_damaged_checkpoint_is_fetched_from_a_peer() {
         harm(&data_dir);
         cluster.configs[0] = if *name == "CURRENT is gone" {
             // Who the others are is known, and how the member was made is true no more.
-            let gone = ("gone".to_owned(), vec!["http://127.0.0.1:1".parse().unwrap()]);
+            let url = format!("http://127.0.0.1:{}", free_port());
+            let gone = ("gone".to_owned(), vec![url.parse().unwrap()]);
             let own = flags.initial_cluster.clone().into_iter().take(1);
             Config {
                 initial_cluster_state: ClusterState::Existing,

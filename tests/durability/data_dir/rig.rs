@@ -10,6 +10,7 @@ use kvorum::{Config, Server};
 use crate::common::last_used;
 use crate::common::ports::free_port;
 pub(crate) use crate::common::wait::soon;
+use crate::common::wait::until;
 
 /// A server without sockets for clients, in a directory.
 pub(crate) fn config(data_dir: &Path) -> Config {
@@ -60,6 +61,15 @@ pub(crate) async fn put(server: &Server, key: &str, value: &str) -> i64 {
     };
     let answer = soon("a put", server.engine().put(request)).await.expect("it is written");
     answer.header.unwrap().revision
+}
+
+/// Writes until the member has dropped the entry with this index from its log. A slow checkpoint delays that.
+pub(crate) async fn put_until_truncated(server: &Server, index: i64) {
+    until("a truncated log", async || {
+        put(server, "filler", "").await;
+        (server.engine().metrics().kvorum_raft_log_first_index.get() > index).then_some(())
+    })
+    .await;
 }
 
 /// All keys with their versions, from this member's own memory.

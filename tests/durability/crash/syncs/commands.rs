@@ -9,6 +9,7 @@ use prost::encoding::{bytes, message, uint64};
 
 use super::journal::Kind;
 use super::rig::Rig;
+use crate::common::cluster::PATIENT;
 use crate::crash::layouts::{cache_flag, is_in};
 use crate::data_dir::rig::copy_dir;
 
@@ -29,7 +30,8 @@ impl Snapshot {
         source.serve();
         source.put("key").await;
         let path = directory.path("snapshot").display().to_string();
-        directory.command(&["snapshot", "save", &path, "--endpoints", &source.node.client_url()]);
+        let save = ["snapshot", "save", &path, "--endpoints", &source.node.client_url()];
+        directory.command(&[&save[..], &PATIENT].concat());
         directory.wait_for(Kind::Rename, "/snapshot");
         Snapshot { path, member: source.status().await.header.unwrap(), _directory: directory }
     }
@@ -142,6 +144,7 @@ async fn a_saved_state_is_synced() {
     server.serve();
     server.put("key").await;
     let path = text(rig.path("state"));
-    rig.command(&["state", "save", &path, "--endpoints", &server.node.client_url()]);
+    let save = ["state", "save", &path, "--endpoints", &server.node.client_url()];
+    rig.command(&[&save[..], &PATIENT].concat());
     rig.wait_for(Kind::Rename, "/state");
 }
