@@ -263,5 +263,8 @@ fn of_test_clusters() -> Vec<Target> {
             targets.push(Target { baseline_name: etcd.figure(members, event), ..target });
         }
     }
+    let test = Way::KvorumLibrary.figure(3, test_clusters::LOST_LEADER_TEST);
+    targets.push(Target::new(&test, Amount, Below(1_000.0)));
+    targets.push(Target::new(test_clusters::IN_MEMORY_READY, Amount, Below(30.0)));
     targets
 }

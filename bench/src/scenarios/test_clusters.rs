@@ -5,11 +5,14 @@
 //! |<---------------- ready ----------------->| |<------------- new leader ------------------>|
 //! ```
 //!
+//! A *test with a lost leader* is the sum of these two times and that for the end of the cluster.
+//!
 //! Each harness uses its own defaults: this includes the election timeout, where the data is, and whether writes
 //! are synced.
 
 use std::time::{Duration, Instant};
 
+use kvorum::{Config, Server};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -27,6 +30,10 @@ use crate::servers::in_process;
 pub const WAITS: [(usize, &str); 3] = [(3, READY), (3, NEW_LEADER), (1, READY)];
 const READY: &str = "ready";
 const NEW_LEADER: &str = "new leader";
+/// The figure of a cluster of three members from its start to its end, without the random time before the kill.
+pub const LOST_LEADER_TEST: &str = "test with a lost leader";
+/// The figure of a single server that a test starts without a harness.
+pub const IN_MEMORY_READY: &str = "`Server::start` with `Config::in_memory`: ready";
 
 /// The sizes of the clusters.
 const SIZES: [usize; 2] = [3, 1];
@@ -81,6 +88,7 @@ struct Times {
     resident_bytes: u64,
     /// `None` for a single member.
     new_leader: Option<Duration>,
+    end: Duration,
 }
 
 /// Measures a cluster of each size for each way of this side.
@@ -104,12 +112,26 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
             figures.time(&way.figure(members, READY), times.ready);
             if let Some(new_leader) = times.new_leader {
                 figures.time(&way.figure(members, NEW_LEADER), new_leader);
+                let test = times.ready + new_leader + times.end;
+                figures.time(&way.figure(members, LOST_LEADER_TEST), test);
             }
             figures.time(&way.figure(members, "CPU"), times.cpu);
             figures.size(&way.figure(members, "memory"), times.resident_bytes);
         }
     }
+    if side == KVORUM {
+        figures.time(IN_MEMORY_READY, start_in_memory().await?);
+    }
     Ok(())
+}
+
+/// Returns the time until a server in this process is ready.
+async fn start_in_memory() -> Result<Duration, Failure> {
+    let began = Instant::now();
+    let server = Server::start(Config::in_memory()).await?;
+    let ready = began.elapsed();
+    server.shutdown().await?;
+    Ok(ready)
 }
 
 /// Starts a cluster, kills its leader if it has others, and ends it.
@@ -140,8 +162,9 @@ async fn one_cluster(
         new_leader = Some(killed.elapsed());
         harness.killed().await?;
     }
+    let ending = Instant::now();
     harness.end().await?;
-    Ok(Times { ready, cpu, resident_bytes, new_leader })
+    Ok(Times { ready, cpu, resident_bytes, new_leader, end: ending.elapsed() })
 }
 
 /// Waits until puts have succeeded through all members. Returns the probes, which are connected, and the
