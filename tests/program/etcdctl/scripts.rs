@@ -283,7 +283,10 @@ fn certificates_are_named_as_the_cause_and_need_no_name_for_a_probe() {
     shell.expect(&format!("{from_pipes} endpoint health"), 0, "is healthy");
     shell.ok("etcdctl user add root:secret; etcdctl auth enable");
     // Each new role makes the identity of the requests in progress old.
-    shell.ok("for n in $(seq 25); do etcdctl role add r$n & etcdctl put k $n; wait $!; done");
+    // On a busy machine, all rounds together can take longer than a `Shell` waits for one script.
+    for round in 0..25 {
+        shell.ok(&format!("etcdctl role add r{round} & etcdctl put k {round}; wait $!"));
+    }
     let probe = "etcdctl --cert=probe.crt --key=probe.key endpoint health";
     shell.expect(probe, 0, "is healthy");
     shell.expect("head -c 200000 /dev/zero | etcdctl put k", 1, "space exceeded");
