@@ -86,7 +86,7 @@ async fn a_lease_outlives_the_leader_and_ends_in_time() {
     const TTL_SECS: i64 = 3000;
     /// Two of these exceed the TTL.
     const STEP: Duration = Duration::from_secs(2000);
-    let cluster = kvorum::testing::Cluster::start(3).await.unwrap();
+    let cluster = kvorum::testing::Cluster::builder().kvorum_errors().start().await.unwrap();
     let members = [0, 1, 2].map(|member| cluster.channel(member));
     let leader = cluster.leader().await.unwrap();
     let [one, two] = others(leader);
