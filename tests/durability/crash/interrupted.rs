@@ -181,7 +181,15 @@ fn members(directory: &Path, peer_ports: [u16; 3]) -> [TestServer; 3] {
 }
 
 /// Writes until the two running members have dropped all present entries, so that the third one needs a snapshot.
-async fn truncate_logs(members: [&TestServer; 2]) {
+async fn truncate_logs(mut members: [&mut TestServer; 2]) {
+    // A leader can keep its log for a minute for a member that has just stopped. A restart ends that.
+    for member in &mut members {
+        member.kill();
+        member.spawn();
+    }
+    for member in &mut members {
+        member.wait_until_healthy();
+    }
     let metric = |member: &TestServer, name| Scrape::of(&member.client_address()).value(name);
     let last_index = metric(members[0], "etcd_server_proposals_applied_total");
     for member in members {
@@ -245,7 +253,7 @@ impl Rig {
             }
         }
         if job == Job::Install {
-            truncate_logs([&node, &peers[0]]).await;
+            truncate_logs([&mut node, &mut peers[0]]).await;
         }
         let expected = Data::of(&node).await;
         node.kill();

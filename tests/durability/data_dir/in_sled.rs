@@ -82,8 +82,8 @@ async fn sled_has_the_keys_of_a_stopped_member_and_of_a_restored_one() {
 async fn sled_has_the_keys_of_a_snapshot_from_the_leader() {
     let dir = tempfile::tempdir().unwrap();
     let configs = configs(3, dir.path());
-    let mut servers = start(&configs).await;
-    servers.pop().unwrap().shutdown().await.unwrap();
+    // A leader can keep its log for a minute for a member that has just stopped. So the third one has never run.
+    let servers = start(&configs[..2]).await;
     put(&servers[0], "missed key", "missed value").await;
     for server in &servers {
         put_until_truncated(server, 30).await;
