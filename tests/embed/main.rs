@@ -5,8 +5,9 @@
 //! after the other, even if the test runner uses several threads.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "test code")]
-#![allow(clippy::print_stderr, reason = "a measurement is shown")]
 
+#[path = "../common/frozen_clock.rs"]
+mod frozen_clock;
 #[path = "../common/wait.rs"]
 #[allow(dead_code, reason = "every test binary uses a part of this")]
 mod wait;
@@ -14,11 +15,12 @@ mod wait;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use kvorum::client::{Changes, Compare, Event, OpResponse};
 use kvorum::config::Url;
@@ -34,18 +36,26 @@ use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::health::health_client::HealthClient;
 use kvorum::server::OpenSockets;
 use kvorum::{Client, Config, Error, Server, StartError};
+use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tonic::Code;
 
+use frozen_clock::with_frozen_clock;
 use wait::{soon, until_blocking};
 
-/// Well below what a request waits for the cluster (7 s) or a shutdown for connections (5 s).
-const PROMPTLY: Duration = Duration::from_secs(3);
+/// The longest election timeout. No busy machine delays a start for so long.
+const ELECTION_MAX_MS: u64 = 50_000;
+const ELECTION_MAX: Duration = Duration::from_millis(ELECTION_MAX_MS);
 
 /// Runs a test alone in the process, on a runtime of its own, and asserts that nothing is
 /// left when it is over: no thread of a server, no descriptor.
 fn alone<F: Future>(test: impl FnOnce() -> F) {
     alone_on(tokio::runtime::Builder::new_multi_thread().worker_threads(2), test);
+}
+
+/// Like [`alone`], on a runtime whose clock can be frozen.
+fn alone_on_one_thread<F: Future>(test: impl FnOnce() -> F) {
+    alone_on(&mut tokio::runtime::Builder::new_current_thread(), test);
 }
 
 fn alone_on<F: Future>(builder: &mut tokio::runtime::Builder, test: impl FnOnce() -> F) {
@@ -64,13 +74,29 @@ fn alone_on<F: Future>(builder: &mut tokio::runtime::Builder, test: impl FnOnce(
     });
 }
 
+/// The directories in `/proc` of this process's threads.
+fn threads() -> Vec<PathBuf> {
+    fs::read_dir("/proc/self/task").unwrap().map(|task| task.unwrap().path()).collect()
+}
+
 /// The names of this process's threads that belong to servers.
 fn server_threads() -> Vec<String> {
-    let names = fs::read_dir("/proc/self/task").unwrap().filter_map(|task| {
-        // A thread may end while it is looked at.
-        fs::read_to_string(task.unwrap().path().join("comm")).ok()
-    });
-    names.map(|name| name.trim().to_owned()).filter(|name| name.starts_with("kvorum-")).collect()
+    threads().iter().filter_map(|thread| server_thread_name(thread)).collect()
+}
+
+/// `None` if the thread belongs to no server, or has ended.
+fn server_thread_name(thread: &Path) -> Option<String> {
+    /// The position of the kernel's flags among the fields after the name.
+    const FLAGS_FIELD: usize = 6;
+    const PF_EXITING: u32 = 4;
+    let stat = fs::read_to_string(thread.join("stat")).ok()?;
+    let (name, fields) = stat.split_once('(')?.1.rsplit_once(')')?;
+    let flags: u32 = fields.split_whitespace().nth(FLAGS_FIELD).unwrap().parse().unwrap();
+    // A join returns while the kernel still lists the thread.
+    if flags & PF_EXITING != 0 || !name.starts_with("kvorum-") {
+        return None;
+    }
+    Some(name.to_owned())
 }
 
 /// What the descriptors of this process point to.
@@ -87,9 +113,33 @@ async fn start(config: Config) -> Server {
 }
 
 async fn stop(server: Server) {
-    let began = Instant::now();
     soon("the server to stop", server.shutdown()).await.unwrap();
-    assert!(began.elapsed() < PROMPTLY, "the shutdown took {:?}", began.elapsed());
+}
+
+/// Fails if the shutdown waits for a timeout, such as that for open connections.
+async fn stop_without_waiting(server: Server) {
+    without_timeouts("the server to stop", server.shutdown()).await.unwrap();
+}
+
+/// Waits for `future` with a clock that stops after three seconds. That is enough for a backoff or an election timeout,
+/// but less than a request waits for the cluster (7 s) or a shutdown for connections (5 s).
+async fn without_timeouts<F: Future>(what: &str, future: F) -> F::Output {
+    const STEP: Duration = Duration::from_millis(10);
+    const STEPS: usize = 300;
+    let clock = async {
+        for _ in 0..STEPS {
+            tokio::task::spawn_blocking(|| std::thread::sleep(STEP)).await.unwrap();
+            tokio::time::advance(STEP).await;
+        }
+        std::future::pending().await
+    };
+    with_frozen_clock(what, async {
+        tokio::select! {
+            output = future => output,
+            never = clock => never,
+        }
+    })
+    .await
 }
 
 /// The address of a server's first listener.
@@ -363,19 +413,17 @@ fn the_typed_handle_has_leases() {
     });
 }
 
-/// Every call that waits is answered, with success or with [`Error::Stopped`], soon after.
-async fn assert_answered(calls: Vec<tokio::task::JoinHandle<Result<(), Error>>>) {
-    let began = Instant::now();
+/// Every call that waits is answered, with success or with [`Error::Stopped`]. None times out.
+async fn assert_answered(calls: Vec<JoinHandle<Result<(), Error>>>) {
     for call in calls {
         match call.await.unwrap() {
             Ok(()) | Err(Error::Stopped) => {}
             Err(error) => panic!("{error}"),
         }
     }
-    assert!(began.elapsed() < PROMPTLY, "somebody waited for {:?}", began.elapsed());
 }
 
-fn many_calls(client: &Client) -> Vec<tokio::task::JoinHandle<Result<(), Error>>> {
+fn many_calls(client: &Client) -> Vec<JoinHandle<Result<(), Error>>> {
     let call = |number: usize| {
         let client = client.clone();
         tokio::spawn(async move {
@@ -387,18 +435,23 @@ fn many_calls(client: &Client) -> Vec<tokio::task::JoinHandle<Result<(), Error>>
     (0..500).map(call).collect()
 }
 
+/// The error of a call that must fail without waiting for anything.
+fn immediate_error<T>(call: impl IntoFuture<Output = Result<T, Error>>) -> Option<Error> {
+    // Otherwise tokio could make the call yield to other tasks.
+    tokio::task::unconstrained(call.into_future()).now_or_never()?.err()
+}
+
 /// A server that has stopped says so, to everybody, at once.
-async fn assert_stopped(client: &Client) {
-    let began = Instant::now();
-    assert_eq!(client.put("k", "v").await, Err(Error::Stopped));
-    assert_eq!(client.get("k").await, Err(Error::Stopped));
-    assert_eq!(client.get("k").serializable().await, Err(Error::Stopped));
-    assert_eq!(client.get_prefix("").await, Err(Error::Stopped));
-    assert_eq!(client.txn().then(client.get("k")).await, Err(Error::Stopped));
-    assert_eq!(client.watch("k").await.err(), Some(Error::Stopped));
-    assert_eq!(client.lease_grant(60).await.err(), Some(Error::Stopped));
-    assert_eq!(client.lease(1).keep_alive().await, Err(Error::Stopped));
-    assert!(began.elapsed() < PROMPTLY, "it took {:?} to say so", began.elapsed());
+fn assert_stopped(client: &Client) {
+    let stopped = Some(Error::Stopped);
+    assert_eq!(immediate_error(client.put("k", "v")), stopped);
+    assert_eq!(immediate_error(client.get("k")), stopped);
+    assert_eq!(immediate_error(client.get("k").serializable()), stopped);
+    assert_eq!(immediate_error(client.get_prefix("")), stopped);
+    assert_eq!(immediate_error(client.txn().then(client.get("k"))), stopped);
+    assert_eq!(immediate_error(client.watch("k")), stopped);
+    assert_eq!(immediate_error(client.lease_grant(60)), stopped);
+    assert_eq!(immediate_error(client.lease(1).keep_alive()), stopped);
 }
 
 #[test]
@@ -415,7 +468,7 @@ fn a_shutdown_ends_watches_and_answers_everybody() {
             assert_answered(calls).await;
             while watcher.recv().await.is_ok() {}
             assert_eq!(watcher.recv().await, Err(Error::Stopped));
-            assert_stopped(&client).await;
+            assert_stopped(&client);
         });
     }
 }
@@ -442,7 +495,7 @@ fn a_server_that_is_dropped_stops_too() {
                 }
             })
             .await;
-            assert_stopped(&client).await;
+            assert_stopped(&client);
             soon("its socket to close", async {
                 while TcpStream::connect(&address).is_ok() {
                     tokio::time::sleep(Duration::from_millis(2)).await;
@@ -460,11 +513,12 @@ fn a_server_that_is_dropped_stops_too() {
 
 #[test]
 fn open_streams_do_not_hold_up_a_shutdown() {
-    alone(|| async {
+    alone_on_one_thread(|| async {
         let server = start(Config::in_memory()).await;
         let over_tcp =
             tonic::transport::Endpoint::from_shared(format!("http://{}", address(&server)));
         let over_tcp = over_tcp.unwrap().connect().await.unwrap();
+        let mut readers = Vec::new();
         for channel in [server.channel(), over_tcp] {
             let mut leases = LeaseClient::new(channel.clone());
             let grant = LeaseGrantRequest { ttl: 60, id: 0 };
@@ -486,13 +540,19 @@ fn open_streams_do_not_hold_up_a_shutdown() {
             let mut watch = watch.unwrap().into_inner();
             assert!(watch.message().await.unwrap().unwrap().created);
 
-            tokio::spawn(async move {
+            readers.push(tokio::spawn(async move {
                 assert_eq!(alive.message().await.unwrap_err().code(), Code::Unavailable);
                 assert_eq!(health.message().await.unwrap_err().code(), Code::Unavailable);
                 assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
-            });
+            }));
         }
-        stop(server).await;
+        // Neither does a connection without a call.
+        let mut idle = KvClient::connect(server.client_urls()[0].to_string()).await.unwrap();
+        idle.put(put_request("other", "v")).await.unwrap();
+        stop_without_waiting(server).await;
+        for reader in readers {
+            reader.await.unwrap();
+        }
     });
 }
 
@@ -525,10 +585,12 @@ fn calls_that_are_dropped_do_no_harm() {
 
 /// What a start that must fail says.
 async fn refused(config: Config) -> StartError {
-    let threads = server_threads();
+    let before = threads();
     let failed = soon("the server to fail", Server::start(config)).await;
     let error = failed.err().unwrap();
-    assert_eq!(server_threads().len(), threads.len(), "nothing runs after: {error}");
+    let new = threads().into_iter().filter(|thread| !before.contains(thread));
+    let running: Vec<String> = new.filter_map(|thread| server_thread_name(&thread)).collect();
+    assert!(running.is_empty(), "{running:?} run after: {error}");
     error
 }
 
@@ -615,10 +677,10 @@ fn the_program_may_change_its_working_directory() {
 fn one_thread_is_enough() {
     let dir = tempfile::tempdir().unwrap();
     for config in [Config::in_memory(), Config::for_test(dir.path())] {
-        alone_on(&mut tokio::runtime::Builder::new_current_thread(), || async {
+        alone_on_one_thread(|| async {
             let server = start(config).await;
             use_all_ways(&server, "alone").await;
-            stop(server).await;
+            stop_without_waiting(server).await;
         });
     }
 }
@@ -626,7 +688,7 @@ fn one_thread_is_enough() {
 #[test]
 fn a_server_may_be_dropped_after_its_runtime() {
     let client = Mutex::new(None);
-    alone_on(&mut tokio::runtime::Builder::new_current_thread(), || async {
+    alone_on_one_thread(|| async {
         // Its tasks end with this runtime, which is shut down first.
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
         let server = runtime.spawn(start(Config::in_memory())).await.unwrap();
@@ -635,8 +697,8 @@ fn a_server_may_be_dropped_after_its_runtime() {
         drop(server);
     });
     let client = client.into_inner().unwrap().unwrap();
-    alone_on(&mut tokio::runtime::Builder::new_current_thread(), || async {
-        assert_stopped(&client).await;
+    alone_on_one_thread(|| async {
+        assert_stopped(&client);
     });
 }
 
@@ -747,24 +809,16 @@ fn the_panic_hook_stays_the_programs() {
     });
 }
 
+/// `cargo bench -- test-clusters` measures how long the start takes.
 #[test]
 fn in_memory_a_server_is_ready_at_once() {
-    const STARTS: usize = 15;
-    // Without optimization it takes longer, and the machine may be busy with other tests.
-    let limit = Duration::from_millis(if cfg!(debug_assertions) { 300 } else { 30 });
-    alone(|| async {
-        let mut took = Vec::new();
-        for _ in 0..STARTS {
-            let began = Instant::now();
-            let server = start(Config::in_memory()).await;
-            took.push(began.elapsed());
-            server.client().put("k", "v").await.unwrap();
-            stop(server).await;
-        }
-        took.sort_unstable();
-        let median = took[STARTS / 2];
-        eprintln!("ready in memory after {median:?} (median of {STARTS}), {took:?}");
-        assert!(median < limit, "{median:?} of {limit:?}");
+    alone_on_one_thread(|| async {
+        let config = Config { election_timeout: ELECTION_MAX_MS, ..Config::in_memory() };
+        let began = Instant::now();
+        let server = without_timeouts("the start", Server::start(config)).await.unwrap();
+        assert!(began.elapsed() < ELECTION_MAX, "it has waited for an election");
+        assert!(server.status().is_ready && server.status().is_leader);
+        server.client().put("k", "v").await.unwrap();
     });
 }
 
@@ -820,50 +874,67 @@ fn open_below(dir: &Path) -> Vec<String> {
 
 #[test]
 fn handles_may_outlive_their_server() {
-    alone(|| async {
+    alone_on_one_thread(|| async {
         let server = Arc::new(start(Config::in_memory()).await);
         let (client, mut channel) = (server.client(), KvClient::new(server.channel()));
         channel.put(put_request("k", "v")).await.unwrap();
-        stop(Arc::into_inner(server).unwrap()).await;
-        assert_stopped(&client).await;
+        stop_without_waiting(Arc::into_inner(server).unwrap()).await;
+        assert_stopped(&client);
         let status = channel.put(put_request("k", "v")).await.unwrap_err();
         assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     });
 }
 
-/// The fastest of some rounds counts, because the machine may be busy.
+/// Starts the three members of a new cluster, each in a task, on sockets that already accept connections.
+fn start_on_open_sockets(election_ms: u64) -> Vec<JoinHandle<Result<Server, StartError>>> {
+    let sockets = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let url = |socket: &TcpListener| -> Url {
+        format!("http://{}", socket.local_addr().unwrap()).parse().unwrap()
+    };
+    let name = |index: usize| format!("m{index}");
+    let cluster = sockets.iter().enumerate();
+    let cluster: BTreeMap<String, Vec<Url>> =
+        cluster.map(|(index, socket)| (name(index), vec![url(socket)])).collect();
+    let starts = sockets.into_iter().enumerate().map(|(index, socket)| {
+        let config = Config {
+            name: name(index),
+            initial_advertise_peer_urls: vec![url(&socket)],
+            initial_cluster: cluster.clone(),
+            election_timeout: election_ms,
+            ..Config::in_memory()
+        };
+        let open = OpenSockets { peers: vec![socket.into()], ..OpenSockets::default() };
+        tokio::spawn(Server::start_on(open, config))
+    });
+    starts.collect()
+}
+
+#[test]
+fn a_new_cluster_starts_on_open_sockets() {
+    alone(|| async {
+        let servers = join_all(start_on_open_sockets(500)).await;
+        join_all(servers.into_iter().map(|server| stop(server.unwrap().unwrap()))).await;
+    });
+}
+
+/// Each member asks the others whether there is a cluster. With a frozen clock, it would wait at a socket that does not
+/// answer until the connection times out, which takes longer than an election timeout.
 #[test]
 fn members_of_a_new_cluster_do_not_wait_for_each_other_at_open_sockets() {
-    // Each member asks the others whether there is a cluster, and waits this long for an answer.
-    const ANSWER_MAX: Duration = Duration::from_secs(1);
-    alone(|| async {
-        let mut rounds = Vec::new();
-        while rounds.len() < 5 && rounds.iter().all(|took| *took >= ANSWER_MAX) {
-            let sockets = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-            let url = |socket: &TcpListener| -> Url {
-                format!("http://{}", socket.local_addr().unwrap()).parse().unwrap()
-            };
-            let name = |index: usize| format!("m{index}");
-            let cluster = sockets.iter().enumerate();
-            let cluster: BTreeMap<String, Vec<Url>> =
-                cluster.map(|(index, socket)| (name(index), vec![url(socket)])).collect();
-            let began = Instant::now();
-            let starts = sockets.into_iter().enumerate().map(|(index, socket)| {
-                let config = Config {
-                    name: name(index),
-                    initial_advertise_peer_urls: vec![url(&socket)],
-                    initial_cluster: cluster.clone(),
-                    heartbeat_interval: 10,
-                    election_timeout: 100,
-                    ..Config::in_memory()
-                };
-                let open = OpenSockets { peers: vec![socket.into()], ..OpenSockets::default() };
-                Server::start_on(open, config)
-            });
-            let servers = soon("the cluster to start", join_all(starts)).await;
-            rounds.push(began.elapsed());
-            join_all(servers.into_iter().map(|server| stop(server.unwrap()))).await;
-        }
-        assert!(rounds.iter().any(|took| *took < ANSWER_MAX), "{rounds:?}");
+    // A member starts raft after its question.
+    let have_asked = || {
+        let raft = server_threads().into_iter().filter(|name| name == "kvorum-raft");
+        (raft.count() >= 3).then_some(())
+    };
+    alone_on_one_thread(|| async {
+        let began = Instant::now();
+        with_frozen_clock("the questions", async {
+            let starts = start_on_open_sockets(ELECTION_MAX_MS);
+            let asked = move || until_blocking("the raft threads of all members", have_asked);
+            tokio::task::spawn_blocking(asked).await.unwrap();
+            starts.iter().for_each(JoinHandle::abort);
+        })
+        .await;
+        assert!(began.elapsed() < ELECTION_MAX, "a connection has timed out");
     });
 }

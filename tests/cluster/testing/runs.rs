@@ -8,8 +8,8 @@ use kvorum::Error;
 use kvorum::testing::{Cluster, Schedule, State};
 use tokio::time::{sleep, timeout};
 
+use super::SILENCE;
 use super::wait::soon;
-use super::{SILENCE, steady};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_step_follows_the_end_of_the_one_before() {
@@ -22,7 +22,7 @@ async fn a_step_follows_the_end_of_the_one_before() {
 }
 
 async fn check_pause_after_slow_restart(text: &str) {
-    let cluster = steady(1).await;
+    let cluster = Cluster::start(1).await.unwrap();
     let client = cluster.client(0);
     let mut watcher = client.watch("other").await.unwrap();
     // The restart waits for the sync of this write.
