@@ -1,8 +1,10 @@
 //! Free ports for the servers of tests. The tests in `tests/` and the benchmarks include this file too.
 
 use std::collections::VecDeque;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::{LazyLock, Mutex, PoisonError};
+
+use tokio::net::TcpSocket;
 
 /// The ports are below the range from which the kernel assigns ports, so no connection takes one before its
 /// server starts.
@@ -27,7 +29,7 @@ impl Ports {
             let is_ours = !self.next.is_multiple_of(BLOCK_PORTS) || self.reserve(port);
             self.next =
                 (self.next + if is_ours { 1 } else { BLOCK_PORTS }) % (BLOCKS * BLOCK_PORTS);
-            if is_ours && TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            if is_ours && is_free(port) {
                 return Some(port);
             }
         }
@@ -40,6 +42,16 @@ impl Ports {
         self.reserved.push_front(socket);
         true
     }
+}
+
+/// Whether a server can listen on `port`. The probe itself does not listen: a process that another test is starting has
+/// a copy of the socket until its `exec`, and a listening copy would keep the server from binding.
+fn is_free(port: u16) -> bool {
+    let probe = TcpSocket::new_v4().and_then(|socket| {
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, port).into())
+    });
+    probe.is_ok()
 }
 
 /// Returns a free port that no other caller gets, in this process or another one.
