@@ -12,7 +12,11 @@ if [ "$1" != --program ]; then
     group=$1 targets=()
     shift
     [[ " $*" != *" -"* ]] || { echo "error: give only parts of names. RUST_TEST_NOCAPTURE=1 shows the output" >&2 && exit 2; }
-    [ "$group" = test ] || targets=(--tests)
+    if [ "$group" != test ]; then
+        targets=(--tests)
+        # These tests have more data or start other programs, so fewer of them run at once.
+        export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
+    fi
     log=$(mktemp)
     trap 'rm "$log"' EXIT
     # cargo calls this script again for each test program. A runner for the host replaces one that the user has set.
