@@ -297,6 +297,12 @@ impl Peers {
         }
     }
 
+    /// Whether [`Peers::promise`] was called.
+    #[cfg(test)]
+    pub(crate) fn has_promised(&self) -> bool {
+        self.shared.directories.has_promised().load(Ordering::SeqCst)
+    }
+
     /// Asks all peers for their member lists. Omits peers that fail, time out, belong to another cluster, or know
     /// conflicting directory IDs.
     pub(crate) async fn ask_members(&self) -> Vec<MembersResponse> {

@@ -212,3 +212,35 @@ impl OutboxState {
         is_installed
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::directories::Directories;
+    use crate::peer::proofs::Proofs;
+    use crate::peer::{Connector, Timeouts};
+    use crate::runtime::mailbox::mailbox;
+    use crate::runtime::shared::MemberHandles;
+
+    /// A member that never had to vote makes its first promise with an acknowledgement.
+    #[tokio::test]
+    async fn a_vote_and_an_acknowledgement_each_reveal_the_id_of_the_directory() {
+        for promise in [None, Some(Promise::Vote), Some(Promise::Entries)] {
+            let shared = MemberHandles::of_new_member();
+            let connector: Connector = Arc::new(|url| panic!("no peer is known at {url}"));
+            let peers = Peers::new(
+                shared.identity,
+                Directories::default(),
+                Proofs::open(None, true),
+                Timeouts::of(Duration::from_secs(1)),
+                connector,
+                Arc::new(|_| {}),
+                Arc::clone(&shared.metrics),
+            );
+            let snapshots = Arc::new(shared.outgoing_snapshots());
+            let mut outbox = PeerOutbox::new(peers.clone(), snapshots, mailbox().0, 0);
+            outbox.send(Outgoing { to: 2, bytes: Bytes::new(), kind: Kind::Log, promise });
+            assert_eq!(peers.has_promised(), promise.is_some(), "{promise:?}");
+        }
+    }
+}

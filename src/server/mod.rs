@@ -62,6 +62,8 @@ mod status;
 mod stop;
 #[cfg(test)]
 mod version_tests;
+#[cfg(test)]
+mod wiring_tests;
 
 use std::sync::atomic::AtomicBool;
 

@@ -343,3 +343,14 @@ async fn watches_read_only_the_values_that_they_send() {
     }
     server.shutdown().await.unwrap();
 }
+
+/// Otherwise the watch would wait for its event forever.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_watch_finds_stops_the_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = damaged(directory.path()).await;
+    // The member can stop before the watch is confirmed, so both results are right.
+    let _watcher = server.client().watch("k").start_revision(2).await;
+    let fatal = soon("the member to stop", server.wait_for_failure()).await.to_string();
+    assert!(fatal.starts_with("watch: ") && fatal.contains("wrong checksum"), "{fatal}");
+}
