@@ -43,3 +43,17 @@ async fn a_long_range_pins_its_revision_and_fails_if_a_snapshot_lacks_that() {
     }
     server.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_streamed_range_fails_if_a_snapshot_lacks_its_revision() {
+    let server = Server::start(Config::in_memory()).await.unwrap();
+    let engine = server.engine();
+    server.client().put("k", "v").await.unwrap();
+    let request = RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    let mut stream = engine.range_stream(request).await.unwrap();
+    // The runtime has one thread, so the task of the stream has not taken its first step.
+    engine.shared().pins.lose_below(engine.revision() + 1);
+    assert_eq!(stream.recv().await, Some(Err(Error::Compacted)));
+    assert_eq!(stream.recv().await, None);
+    server.shutdown().await.unwrap();
+}

@@ -8,7 +8,7 @@ use crate::pb::etcdserverpb::CompactionRequest;
 use crate::pb::kvorumpb::command::Request;
 use crate::runtime::watch_history::StateHistory;
 use crate::runtime::watch_hub::{WatchConfig, WatchHub};
-use crate::snapshot::hashes::hasher;
+use crate::snapshot::hashes::{Hasher, hasher};
 
 /// The number of compactions that are hashed when these entries are applied. The entries up to
 /// `recovered_index` were in the log when the member started.
@@ -25,21 +25,20 @@ struct Outputs {
     is_reported: bool,
 }
 
-/// Applies the entries, and stops the thread before any delay is over.
-fn apply(recovered_index: u64, entries: Vec<Entry>) -> Outputs {
+/// A thread that has not run yet, its reports to raft, and the queue of the compactions to hash.
+fn new_thread(recovered_index: u64) -> (ApplyThread, Inbox<RaftInput>, Hasher) {
     let shared = MemberHandles::of_new_member();
     let watch_config =
         WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
     let history = StateHistory::new(&shared.state, |error| panic!("{error}"));
     let (_hub, _handle, feed) =
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
-    let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
-    let (tasks, receiver) = mailbox::mailbox();
+    let (hashes, work) = hasher(Arc::clone(&shared.state), Arc::default());
     let (raft, reports) = mailbox::mailbox();
     let (checkpoint, _checkpoints) = mpsc::channel();
     let thread = ApplyThread {
-        shared: shared.clone(),
-        tasks: receiver,
+        shared,
+        tasks: mailbox::mailbox().1,
         raft,
         feed,
         recovered_index: BOOTSTRAP.index + recovered_index,
@@ -49,6 +48,13 @@ fn apply(recovered_index: u64, entries: Vec<Entry>) -> Outputs {
         pace: CompactionPace { keys_per_step: 1000, pause: Duration::from_millis(10) },
         slow_apply: Duration::MAX,
     };
+    (thread, reports, work)
+}
+
+/// Applies the entries, and stops the thread before any delay is over.
+fn apply(recovered_index: u64, entries: Vec<Entry>) -> Outputs {
+    let (thread, reports, _work) = new_thread(recovered_index);
+    let (shared, tasks) = (thread.shared.clone(), thread.tasks.mailbox());
     tasks.send(ApplyTask::Entries(entries)).expect("the receiver exists");
     tasks.send(ApplyTask::Stop).expect("the receiver exists");
     thread.run();
@@ -148,4 +154,23 @@ fn the_pauses_of_a_compaction_step_add_up_to_the_sleep_interval() {
     assert_eq!(pauses_us(1, &[128, 500, 372]), [128, 500, 372]);
     // A compaction of less than one step does not wait for a long interval.
     assert_eq!(pauses_us(60_000, &[128, 872]), [512, 59_999_488]);
+}
+
+/// These entries have left the mailbox, so the mailbox cannot keep the order.
+#[test]
+fn a_quick_turn_does_not_overtake_the_entries_that_a_turn_has_left() {
+    let put = |index| {
+        entry(index, Some(Request::Put(PutRequest { key: "k".into(), ..PutRequest::default() })))
+    };
+    let (thread, _reports, _work) = new_thread(0);
+    let last = ENTRIES_PER_LOCK as u64 + 1;
+    let entries = ApplyTask::Entries((1..=last).map(put).collect());
+    thread.tasks.mailbox().send(entries).expect("the receiver exists");
+    let mut running = thread.begin();
+    let next = || vec![ApplyTask::Entries(vec![put(last + 1)])];
+
+    assert_eq!(running.turn(), Flow::Continue);
+    assert!(running.quick_turn(next()).is_err(), "an earlier entry is not applied");
+    assert_eq!(running.turn(), Flow::Continue);
+    assert!(matches!(running.quick_turn(next()), Ok(Flow::Continue)));
 }

@@ -585,6 +585,7 @@ fn a_transaction_that_fails_has_no_effect() {
         (read(2), Error::Compacted),
         (read(-1), Error::Compacted),
         (nested(nested(read(2))), Error::Compacted),
+        (nested(put(PutRequest { lease: 9, ..put_request("k", "v") })), Error::LeaseNotFound),
     ];
     for (op, error) in table {
         let mut store = before.clone();

@@ -607,3 +607,19 @@ fn an_entry_that_needs_a_damaged_value_does_not_count_as_applied() {
         assert_eq!(state.head(), before);
     }
 }
+
+/// Otherwise a restart would bring the remainder back, and the lease would end before its TTL.
+#[test]
+fn a_renewal_cancels_the_remainder_in_the_checkpoint_too() {
+    let stored_secs = |member: &mut Member| {
+        let lease = member.state.take_delta().dirty.leases.remove(&7).flatten();
+        lease.map(|lease| lease.remaining_ttl)
+    };
+    let mut member = Member::new();
+    member.done(grant(7));
+    member.done(remainders(TERM, &[(7, 20)]));
+    assert_eq!(stored_secs(&mut member), Some(20));
+    let whole = LeaseCheckpoint { id: 7, remaining_ttl: 0 };
+    member.done(Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![whole] }));
+    assert_eq!(stored_secs(&mut member), Some(0));
+}
