@@ -191,3 +191,42 @@ impl LogThread {
         self.metrics.kvorum_raft_log_first_index.set(start.index as i64 + 1);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::log::{HardState, Identity, MemoryDisk, MemoryLog};
+    use crate::runtime::log_writer::LogWriter;
+    use crate::runtime::mailbox::mailbox;
+    use crate::runtime::timing::SyncTimes;
+
+    /// The gauge of the first index is also the thread's record of where the log begins.
+    #[test]
+    fn an_installed_snapshot_cancels_the_truncations_of_the_old_log() {
+        let log_id = |index| LogId { index, term: 1 };
+        let (log, _) = MemoryLog::open(&MemoryDisk::new(Identity { cluster_id: 1, member_id: 1 }));
+        let metrics = Metrics::new().unwrap();
+        metrics.kvorum_raft_log_first_index.set(1);
+        let times = SyncTimes::new(Duration::from_millis(100), Duration::from_secs(1));
+        let writer = LogWriter::new(Box::new(log), times, Box::new(|| false), Arc::clone(&metrics));
+        let (sender, tasks) = mpsc::channel();
+        let (raft, _inputs) = mailbox();
+        let thread = LogThread { writer, tasks, raft, fatal: FatalCell::default(), metrics };
+        let first_index = || thread.metrics.kvorum_raft_log_first_index.get();
+
+        // One truncation is postponed for a follower, and another is in the batch of the installation.
+        thread.turn(LogTask::KeepAfter(Some(log_id(0)))).unwrap();
+        thread.turn(LogTask::Truncate(log_id(5))).unwrap();
+        let (done, _installed) = mpsc::sync_channel(1);
+        let hard_state = HardState { term: 1, vote: 0, commit: 20 };
+        sender.send(LogTask::Install { start: log_id(20), hard_state, number: 1, done }).unwrap();
+        thread.turn(LogTask::Truncate(log_id(6))).unwrap();
+        assert_eq!(first_index(), 21);
+        thread.turn(LogTask::KeepAfter(None)).unwrap();
+        assert_eq!(first_index(), 21);
+        assert_eq!(thread.metrics.kvorum_raft_log_truncations_total.get(), 0);
+    }
+}

@@ -159,3 +159,28 @@ impl MembershipWatch {
         self.shared.state.outline().members.is_removed(self.shared.identity.member_id)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::LogId;
+
+    /// An older list would bring back a removed member, or an old URL.
+    #[test]
+    fn the_list_of_a_peer_counts_only_until_this_member_has_applied_as_much() {
+        let shared = MemberHandles::of_new_member();
+        let own = shared.state.outline().members.records();
+        let applied = shared.state.outline().applied;
+        let other = MemberRecord { id: 9, ..MemberRecord::default() };
+        let mut newer = Some(MembersResponse {
+            members: vec![other.clone()],
+            applied_index: applied.index + 1,
+            ..MembersResponse::default()
+        });
+        assert!(members_to_connect(&shared, &mut newer).contains(&other));
+
+        shared.state.write().apply_empty(LogId { index: applied.index + 1, ..applied });
+        assert_eq!(members_to_connect(&shared, &mut newer), own);
+        assert_eq!(newer, None);
+    }
+}

@@ -470,3 +470,19 @@ async fn more_leases_than_one_step_takes_all_get_a_deadline() {
     let without_deadline = ids.filter(|id| rig.shared.leases.remaining(*id).is_none());
     assert_eq!(without_deadline.count(), 0);
 }
+
+/// The task sees only the latest role, so it can miss the time in which this member did not lead.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_returns_before_its_lease_task_has_run_takes_over_again() {
+    let rig = rig();
+    let duty =
+        task::spawn(LeaseDuty { election_timeout: Duration::from_secs(1), ..rig.duty() }.run());
+    for role in [LEADER, LEADER_AGAIN] {
+        rig.shared.published.role.send_replace(role);
+        settle().await;
+        rig.confirm(2);
+        settle().await;
+        assert_eq!(rig.shared.leases.remaining(LONG), Some(Duration::from_secs(61)), "{role:?}");
+    }
+    duty.abort();
+}
