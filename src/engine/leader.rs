@@ -167,7 +167,12 @@ impl Engine {
     pub(crate) async fn transfer_leadership(&self) {
         // An error means that the member has already stopped.
         let _ = self.checkpoint_leases().await;
-        self.parts.proposer.transfer_leadership().await;
+        let id = self.member_id();
+        let has_other_voter =
+            self.member_records().iter().any(|member| member.id != id && !member.is_learner);
+        if has_other_voter {
+            self.parts.proposer.transfer_leadership().await;
+        }
     }
 
     /// Commits the remaining TTLs of the leases, so that the next leader does not restart them in full. A violated

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use prost::Message as _;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 
 use super::Server;
@@ -37,15 +37,7 @@ async fn start_alone(directory: &Path) -> Server {
         unsafe_no_fsync: true,
         ..Config::on_disk(directory)
     };
-    let server = Server::start(config).await.unwrap();
-    // A leader that does not know yet that it is alone would wait an election timeout for a successor when it stops.
-    let is_alone = async {
-        while !server.engine().is_lone_leader() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(PATIENCE, is_alone).await.expect("it is the only member");
-    server
+    Server::start(config).await.unwrap()
 }
 
 /// Each run counts its commands from 1, and those of the previous run can still be committed.
@@ -145,4 +137,16 @@ async fn the_peer_port_refuses_a_member_once_its_removal_is_applied() {
     assert!(refusal::is_removed(&status), "{status}");
     drop(client);
     server.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_only_voter_waits_for_no_successor_when_it_stops() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = start_alone(directory.path()).await;
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let learner = MemberAddRequest { peer_ur_ls: vec![url], is_learner: true };
+    server.engine().member_add(learner).await.unwrap();
+
+    let stopped = timeout(ELECTION_TIMEOUT, server.shutdown()).await;
+    stopped.expect("it waits for no election timeout").unwrap();
 }

@@ -819,6 +819,7 @@ fn in_memory_a_server_is_ready_at_once() {
         assert!(began.elapsed() < ELECTION_MAX, "it has waited for an election");
         assert!(server.status().is_ready && server.status().is_leader);
         server.client().put("k", "v").await.unwrap();
+        stop_without_waiting(server).await;
     });
 }
 
