@@ -22,11 +22,11 @@ const HARD_STATE_BYTES: usize = 24;
 /// After its checksum, the first message of a batch of sled has this kind and length.
 const BATCH_MANIFEST: [u8; 2] = [3, 8];
 /// The key of a checkpoint's head, with its table.
-const HEAD_KEY: &[u8] = b"\x01head";
+pub(super) const HEAD_KEY: &[u8] = b"\x01head";
 /// After its checksum, the value begins with the mark of a whole record and the tag of `applied_index`.
 const HEAD_START: [u8; 2] = [0, 8];
-/// Without an envelope, sled's length of the value is between the key and the checksum.
-const LENGTH_BYTES_MAX: usize = 2;
+/// More than the size of any head in these tests.
+const HEAD_BYTES_MAX: usize = 1024;
 
 /// A record of the raft log.
 #[derive(Debug)]
@@ -93,21 +93,27 @@ pub(super) fn last_batch_end(file: &File) -> Option<u64> {
 }
 
 /// The highest applied index of the checkpoint heads in a write to sled's file.
+///
+/// A head is recognized by its checksum, because it does not always follow its key: after ten changes of a page, sled
+/// writes the whole page, with all keys before all values.
 pub(super) fn applied_index(write: &Operation) -> Option<u64> {
-    let mut highest = None;
-    for (at, window) in write.bytes.windows(HEAD_KEY.len()).enumerate() {
-        if window != HEAD_KEY {
-            continue;
-        }
-        for length_bytes in 0..=LENGTH_BYTES_MAX {
-            let start = at + HEAD_KEY.len() + length_bytes + CHECKSUM_BYTES;
-            let value = write.bytes.get(start..).unwrap_or_default();
-            if let Some(mut index) = value.strip_prefix(&HEAD_START) {
-                highest = highest.max(prost::encoding::decode_varint(&mut index).ok());
-            }
+    let key_at = write.bytes.windows(HEAD_KEY.len()).position(|window| window == HEAD_KEY)?;
+    (key_at..write.bytes.len()).filter_map(|at| index_of_head(&write.bytes[at..])).max()
+}
+
+/// The applied index of the head with which `bytes` begin, if they do.
+fn index_of_head(bytes: &[u8]) -> Option<u64> {
+    let (checksum, value) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
+    let mut index = value.strip_prefix(&HEAD_START)?;
+    // The checksum covers the key and the value, whose length is not known here.
+    let mut computed = crc32c::crc32c(HEAD_KEY);
+    for byte in value.iter().take(HEAD_BYTES_MAX) {
+        computed = crc32c::crc32c_append(computed, &[*byte]);
+        if computed == u32::from_le_bytes(*checksum) {
+            return prost::encoding::decode_varint(&mut index).ok();
         }
     }
-    highest
+    None
 }
 
 /// The name of the checkpoint in the file `CURRENT`.

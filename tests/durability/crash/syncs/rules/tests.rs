@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use super::super::formats::HEAD_KEY;
 use super::*;
 
 /// Parses steps such as `rename /from /to` or `record /1.segment OFFSET CLAIMED`. A file's inode follows from its
@@ -22,7 +23,8 @@ fn operation(step: &str) -> Operation {
             (Kind::Write, number(2), [b"crc.\x03\x08", &number(3).to_le_bytes()[..]].concat())
         }
         "page" => (Kind::Write, number(2), Vec::new()),
-        "head" => (Kind::Write, 0, [b"\x01headcrc.\x00\x08", &[number(2) as u8][..]].concat()),
+        "head" => (Kind::Write, 0, [HEAD_KEY.to_vec(), value(HEAD_KEY, number(2))].concat()),
+        "whole-page" => (Kind::Write, 0, whole_page(number(2))),
         _ => panic!("{step}"),
     };
     let path = if kind == Kind::Rename { words[2] } else { words[1] };
@@ -31,6 +33,20 @@ fn operation(step: &str) -> Operation {
     let thread = u64::from(words[0] == "other-thread-syncs");
     let (path, source) = (path.into(), words[1].into());
     Operation { kind, thread, inode: hasher.finish(), offset, bytes, path, source }
+}
+
+/// A stored value whose first field is `number`, as the applied index is in a head.
+fn value(key: &[u8], number: u64) -> Vec<u8> {
+    let content = [0, 8, number as u8];
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(key), &content);
+    [&checksum.to_le_bytes()[..], &content].concat()
+}
+
+/// A page with the head and a member, whose ID is higher than the applied index.
+fn whole_page(applied_index: u64) -> Vec<u8> {
+    const MEMBER_KEY: &[u8] = b"\x04member";
+    let values = [value(HEAD_KEY, applied_index), value(MEMBER_KEY, 100)].concat();
+    [HEAD_KEY, MEMBER_KEY, &values].concat()
 }
 
 fn record(flags: u8, claimed: u64, payload: u64) -> Vec<u8> {
@@ -165,6 +181,18 @@ fn a_truncation_needs_a_synced_head_with_its_index() {
         "!head /member/ckpt-1/db 7",
         "!sync /member/ckpt-1/db",
         "head /member/ckpt-1/db 8",
+        "truncate-log /1.segment 7",
+    ];
+    assert_needs(Rule::CheckpointBeforeTruncation, &[&FIRST_CURRENT[..], &steps].concat());
+}
+
+#[test]
+fn a_truncation_can_rely_on_a_head_in_a_whole_page() {
+    let steps = [
+        "whole-page /member/ckpt-1/db 6",
+        "sync /member/ckpt-1/db",
+        "!whole-page /member/ckpt-1/db 7",
+        "!sync /member/ckpt-1/db",
         "truncate-log /1.segment 7",
     ];
     assert_needs(Rule::CheckpointBeforeTruncation, &[&FIRST_CURRENT[..], &steps].concat());
