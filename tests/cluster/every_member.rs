@@ -252,19 +252,21 @@ async fn a_lock_is_one_lock_whichever_member_is_asked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keepalives_through_any_member_keep_a_lease() {
     const TTL_SECS: i64 = 3000;
-    /// Two of these exceed the TTL, so each keepalive is needed.
-    const STEP: Duration = Duration::from_secs(2000);
+    /// A little less than the TTL.
+    const ALMOST_TTL: Duration = Duration::from_secs(2900);
+    /// With this much more, the TTL has passed.
+    const REST: Duration = Duration::from_secs(200);
     let cluster = kvorum::testing::Cluster::start(3).await.unwrap();
     let follower = cluster.channel((cluster.leader().await.unwrap() + 1) % 3);
     follower.leases().lease_grant(pb::LeaseGrantRequest { ttl: TTL_SECS, id: 7 }).await.unwrap();
     follower.kv().put(pb::PutRequest { lease: 7, ..put("leased", "v") }).await.unwrap();
-    cluster.advance_clock(STEP).await.unwrap();
+    cluster.advance_clock(ALMOST_TTL).await.unwrap();
     for at in 0..3 {
         assert_eq!(keep_alive(&cluster.channel(at), 7).await.ttl, TTL_SECS);
-        cluster.advance_clock(STEP).await.unwrap();
+        cluster.advance_clock(ALMOST_TTL).await.unwrap();
         assert!(follower.read("leased").await.unwrap().is_some(), "too early");
     }
-    cluster.advance_clock(STEP).await.unwrap();
+    cluster.advance_clock(REST).await.unwrap();
     assert_eq!(follower.read("leased").await.unwrap(), None);
 }
 

@@ -15,7 +15,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use crate::common::cluster::{
-    Ask as _, Cluster, address, equal, get, get_page, put, three, three_of, three_with,
+    Ask as _, Cluster, STEADY_ELECTION_MS, address, equal, get, get_page, put, steady_three, three,
+    three_of, three_with,
 };
 use crate::common::wait::{PATIENCE, soon, until};
 use crate::common::{judge, server};
@@ -84,8 +85,10 @@ async fn what_was_acknowledged_outlives_the_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_outlives_the_leader_and_ends_in_time() {
     const TTL_SECS: i64 = 3000;
-    /// Two of these exceed the TTL.
-    const STEP: Duration = Duration::from_secs(2000);
+    /// A little less than the TTL.
+    const ALMOST_TTL: Duration = Duration::from_secs(2900);
+    /// With this much more, the TTL has passed.
+    const REST: Duration = Duration::from_secs(200);
     let cluster = kvorum::testing::Cluster::builder().kvorum_errors().start().await.unwrap();
     let members = [0, 1, 2].map(|member| cluster.channel(member));
     let leader = cluster.leader().await.unwrap();
@@ -101,16 +104,17 @@ async fn a_lease_outlives_the_leader_and_ends_in_time() {
     let mut watch = Watch::open(&members[one], "lease", revision + 1).await;
     cluster.kill(leader).await.unwrap();
     let exists = async |key: &str| members[one].read(key).await.unwrap().is_some();
-    cluster.advance_clock(STEP).await.unwrap();
+    cluster.advance_clock(ALMOST_TTL).await.unwrap();
     assert!(exists("lease1").await && exists("lease2").await, "too early");
     // One is kept through both of the others, the other is not.
     for at in [one, two] {
         assert_eq!(keep_alive(&members[at], 1).await.ttl, TTL_SECS);
-        cluster.advance_clock(STEP).await.unwrap();
-        assert!(exists("lease1").await, "too early");
+        cluster.advance_clock(REST).await.unwrap();
         assert!(!exists("lease2").await, "too late");
+        cluster.advance_clock(ALMOST_TTL - REST).await.unwrap();
+        assert!(exists("lease1").await, "too early");
     }
-    cluster.advance_clock(STEP).await.unwrap();
+    cluster.advance_clock(REST).await.unwrap();
     assert!(!exists("lease1").await, "too late");
     assert_eq!(watch.next().await.1, "lease2");
     assert_eq!(watch.next().await.1, "lease1");
@@ -394,10 +398,9 @@ async fn a_leader_that_stood_still_serves_nothing_old() {
 async fn the_time_left_of_a_lease_is_told_while_leaders_change() {
     const TTL: i64 = 600;
     const LEAST: usize = 10;
-    /// A new leader adds its election timeout to each lease. This one is so long that only the test changes the leader.
-    const ELECTION_SECS: i64 = 10;
-    let (cluster, members) =
-        three_with(|config| config.election_timeout = ELECTION_SECS as u64 * 1000).await;
+    /// A new leader adds its election timeout to each lease.
+    const ELECTION_SECS: i64 = STEADY_ELECTION_MS.cast_signed() / 1000;
+    let (cluster, members) = steady_three().await;
     let lease = pb::LeaseGrantRequest { ttl: TTL, id: 7 };
     members[0].leases().lease_grant(lease).await.unwrap();
     let told: [_; 3] = std::array::from_fn(|_| Arc::new(AtomicUsize::new(0)));

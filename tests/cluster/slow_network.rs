@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use crate::common::cluster::{Ask as _, STEADY, get_page, three_with};
+use crate::common::cluster::{Ask as _, STEADY, STEADY_ELECTION_MS, get_page, three_with};
 use crate::common::wait::until;
 use crate::joining::grown_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tuned_member_connects_although_that_takes_longer_than_the_default_limits() {
-    let (cluster, members) =
-        three_with(|config| (config.heartbeat_interval, config.election_timeout) = (1000, 10_000))
-            .await;
+    let (cluster, members) = three_with(|config| {
+        (config.heartbeat_interval, config.election_timeout) = (1000, STEADY_ELECTION_MS)
+    })
+    .await;
     let far = (cluster.leader().await.unwrap() + 1) % 3;
     cluster.kill(far).await.unwrap();
     cluster.delay_network(far, Duration::from_millis(700)).await.unwrap();

@@ -23,7 +23,7 @@ use tonic::transport::Channel;
 use super::ca::Ca;
 use super::member::initial_cluster;
 use super::ports::free_port;
-use super::scratch::scratch;
+use super::scratch::memory_or_disk;
 use super::server::{self, TestServer};
 use super::wait::{PATIENCE, pause_since, until};
 use super::{http, judge};
@@ -32,7 +32,14 @@ use super::{http, judge};
 /// of requests and peer connections grow with it. After a kill of the leader, the election takes two seconds.
 pub(crate) const STEADY: &str = "--election-timeout=10000";
 /// The election timeout of [`STEADY`].
-const STEADY_ELECTION_MS: u64 = 10_000;
+pub(crate) const STEADY_ELECTION_MS: u64 = {
+    let (_, digits) = STEADY.split_at("--election-timeout=".len());
+    let Ok(ms) = u64::from_str_radix(digits, 10) else { panic!("STEADY must end with a number") };
+    ms
+};
+
+/// The free space that /dev/shm needs to hold a cluster. The members of the long tests write gigabytes.
+const FREE_BYTES_MIN: u64 = 4 << 30;
 
 /// A flag without which a cluster refuses to add or remove members for five seconds after each new connection.
 pub(crate) const QUICK_RECONFIG: &str = "--strict-reconfig-check=false";
@@ -247,7 +254,9 @@ impl Cluster {
     /// `size` members that are not started yet.
     pub(crate) fn new(program: &Path, size: usize, flags: &[&str], is_encrypted: bool) -> Cluster {
         // On a disk that many tests share, a sync can take longer than an election timeout.
-        let directory = scratch();
+        let parent = memory_or_disk(FREE_BYTES_MIN);
+        let directory =
+            tempfile::Builder::new().prefix("kvorum-cluster-").tempdir_in(parent).unwrap();
         let mut flags: Vec<String> = flags.iter().map(|&flag| flag.to_owned()).collect();
         if is_encrypted {
             let ca = Ca::new("cluster");
@@ -321,17 +330,21 @@ impl Cluster {
 
     /// The index of the leader, once all who run agree that it is one of them.
     pub(crate) async fn leader(&mut self) -> usize {
+        self.leader_and_term().await.0
+    }
+
+    async fn leader_and_term(&mut self) -> (usize, u64) {
         let began = Instant::now();
         loop {
-            if let Some(leader) = self.agreed_leader().await {
-                return leader;
+            if let Some(agreed) = self.agreed_leader().await {
+                return agreed;
             }
             assert!(began.elapsed() < PATIENCE, "no leader that all agree on");
             tokio::time::sleep(pause_since(began)).await;
         }
     }
 
-    async fn agreed_leader(&mut self) -> Option<usize> {
+    async fn agreed_leader(&mut self) -> Option<(usize, u64)> {
         let (mut leaders, mut ids) = (Vec::new(), Vec::new());
         for index in 0..self.members.len() {
             if self.members[index].is_running() {
@@ -341,8 +354,8 @@ impl Cluster {
             }
         }
         leaders.dedup();
-        let [(leader, _)] = leaders[..] else { return None };
-        ids.iter().find(|(id, _)| *id == leader).map(|(_, index)| *index)
+        let [(leader, term)] = leaders[..] else { return None };
+        ids.iter().find(|(id, _)| *id == leader).map(|(_, index)| (*index, term))
     }
 
     /// The index of one that runs and does not lead.
@@ -353,15 +366,16 @@ impl Cluster {
         (0..running.len()).find(|index| *index != leader && running[*index]).unwrap()
     }
 
-    /// Makes the member `to` the leader. The request is repeated if an election interferes with it.
+    /// Makes the member `to` the leader. The request is repeated only if an election has interfered with it.
     pub(crate) async fn move_leader(&mut self, to: usize) {
         let request = pb::MoveLeaderRequest { target_id: self[to].id().await };
         let began = Instant::now();
         loop {
-            let leader = self.leader().await;
+            let (leader, term) = self.leader_and_term().await;
             let Err(status) = self[leader].maintenance().move_leader(request).await else { return };
+            let (_, term_after) = self.leader_and_term().await;
+            assert!(term_after != term, "the transfer has failed without an election: {status:?}");
             assert!(began.elapsed() < PATIENCE, "the leadership does not move: {status:?}");
-            tokio::time::sleep(pause_since(began)).await;
         }
     }
 

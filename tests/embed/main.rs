@@ -458,19 +458,34 @@ fn assert_stopped(client: &Client) {
 fn a_shutdown_ends_watches_and_answers_everybody() {
     let dir = tempfile::tempdir().unwrap();
     for config in [Config::in_memory(), Config::for_test(dir.path())] {
-        alone(|| async {
+        alone_on_one_thread(|| async {
             let server = start(config).await;
             let client = server.client();
             let mut watcher = client.watch_prefix("").await.unwrap();
             let calls = many_calls(&client);
             assert_eq!(watcher.recv().await.unwrap().revision, 2, "they are under way");
-            stop(server).await;
+            stop_without_waiting(server).await;
             assert_answered(calls).await;
             while watcher.recv().await.is_ok() {}
             assert_eq!(watcher.recv().await, Err(Error::Stopped));
             assert_stopped(&client);
         });
     }
+}
+
+#[test]
+fn a_client_leaves_an_endpoint_that_hangs_within_three_seconds() {
+    alone_on_one_thread(|| async {
+        let server = start(Config::in_memory()).await;
+        // The kernel accepts connections for this socket, as it does for a process that is stopped.
+        let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoints = format!("{},{}", hanging.local_addr().unwrap(), address(&server));
+        let put = async { Client::connect(endpoints.as_str()).await?.put("k", "v").await };
+        without_timeouts("the write", put).await.unwrap();
+        hanging.set_nonblocking(true).unwrap();
+        assert!(hanging.accept().is_ok(), "the client has not tried the first endpoint");
+        stop(server).await;
+    });
 }
 
 #[test]

@@ -340,6 +340,8 @@ async fn a_reset_can_wait_for_late_writes() {
 
 #[tokio::test]
 async fn a_save_waits_for_late_writes_and_spares_a_reset_the_wait() {
+    /// A reset reads the revision before and after its look at the store, and the heartbeat.
+    const READS_BESIDE_A_LOOK: usize = 3;
     let (_server, client) = embedded().await;
     client.put("key", "saved").await.unwrap();
     let requests = Cell::new(0);
@@ -360,14 +362,16 @@ async fn a_save_waits_for_late_writes_and_spares_a_reset_the_wait() {
     let saved = SavedState::save_when_settled(&late, Selection::default(), 3 * time).await.unwrap();
     assert!(saved.has_prefix(b"late"));
 
-    // A heartbeat needs no time to settle, so the reset looks at the store only once. It also reads the revision
-    // before and after that look, and the heartbeat.
+    // A heartbeat needs no time to settle, so the reset looks at the store only once.
     client.put("/registry/leases/kube-system/apiserver-a", "heartbeat").await.unwrap();
     requests.set(0);
     saved.reset(&counted).await.unwrap();
     let requests_of_a_look = requests.take();
     assert_eq!(saved.reset_until_settled(&counted, 3 * time).await.unwrap().passes, 0);
-    assert!(requests.get() <= requests_of_a_look + 3, "{requests:?}, {requests_of_a_look}");
+    assert!(
+        requests.get() <= requests_of_a_look + READS_BESIDE_A_LOOK,
+        "{requests:?}, {requests_of_a_look}"
+    );
 
     // A write that can give a controller work needs the time to settle, even if it was undone.
     let waits = async |time| {

@@ -12,6 +12,9 @@ use tokio::time::{sleep, timeout};
 use super::single;
 use crate::common::wait::{soon, until};
 
+/// The TTL of a session that must outlast a stall of a busy machine, and whose end a test waits for.
+const TTL: Duration = Duration::from_secs(8);
+
 /// Waits until so many keys are in the queue `name`.
 async fn queued(client: &Client, name: &str, keys: i64) {
     let count = || client.get_prefix(format!("{name}/")).count_only();
@@ -30,7 +33,6 @@ async fn cluster_with_authentication() -> Cluster {
 
 #[tokio::test]
 async fn a_session_on_a_follower_keeps_its_lock_beyond_its_ttl() {
-    const TTL: Duration = Duration::from_secs(8);
     let cluster = cluster_with_authentication().await;
     let client = cluster.client((cluster.leader().await.unwrap() + 1) % 3);
     let session = client.session(TTL.as_secs().cast_signed()).await.unwrap();
@@ -48,7 +50,7 @@ async fn a_holder_on_an_isolated_leader_knows_of_its_loss_before_the_next_one_ha
 #[tokio::test]
 async fn a_holder_on_an_isolated_follower_knows_of_its_loss_before_the_next_one_has_the_lock() {
     // The session is renewed after a third of its TTL, so its deadline is that of a renewal.
-    check_isolated_holder(1, Duration::from_secs(2)).await;
+    check_isolated_holder(1, TTL * 2 / 5).await;
 }
 
 /// The holder's member has the index of the leader plus `offset`. It is isolated after `held_for`.
@@ -57,16 +59,20 @@ async fn check_isolated_holder(offset: usize, held_for: Duration) {
     let leader = cluster.leader().await.unwrap();
     let member = (leader + offset) % 3;
     let (first, second) = (cluster.client(member), cluster.client((leader + 2) % 3));
-    let guard = first.mutex("jobs").lock(&first.session(5).await.unwrap()).await.unwrap();
+    let short_session = first.session(TTL.as_secs().cast_signed()).await.unwrap();
+    let guard = first.mutex("jobs").lock(&short_session).await.unwrap();
+    // The guard alone must keep the session.
+    drop(short_session);
     sleep(held_for).await;
     let (mutex, session) = (second.mutex("jobs"), second.session(60).await.unwrap());
     let mut next = pin!(mutex.lock(&session));
+    assert!(!guard.is_lost(), "the lock was lost before the isolation");
     cluster.isolate(member).await.unwrap();
     tokio::select! {
         biased;
         () = soon("the loss", guard.lost()) => {}
         // No later renewal has arrived, and the margin is a tenth of the TTL.
-        () = sleep(Duration::from_millis(4500)) => assert!(guard.is_lost()),
+        () = sleep(TTL * 9 / 10) => assert!(guard.is_lost()),
         next = &mut next => panic!("before the loss: {next:?}"),
     }
     let next = soon("the lock", next).await.unwrap();

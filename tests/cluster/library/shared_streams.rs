@@ -9,6 +9,7 @@ use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
 
 use crate::common::cluster::address;
+use crate::common::frozen_clock::with_frozen_clock;
 use crate::common::scrape::Scrape;
 use crate::common::slow_link::SlowLink;
 use crate::common::wait::{soon, until};
@@ -221,17 +222,22 @@ async fn a_watch_that_is_too_large_ends_no_other() {
 #[tokio::test]
 async fn a_slow_link_is_no_failure_and_delays_no_renewal() {
     let server = Server::start(Config::in_memory()).await.unwrap();
-    let put = server.client().put("key", vec![b'x'; 1_000_000]).await.unwrap();
     let mut link = SlowLink::new(150_000);
     let mut endpoints = Vec::new();
     for _ in 0..3 {
         endpoints.push(link.to(server.client_urls()[0].authority().to_owned()).await);
     }
+    let (client, lease, mut watcher) = with_frozen_clock("the setup", async {
+        // The link saves up time, with which the small responses pass while the clock stands still.
+        tokio::time::advance(Duration::from_millis(20)).await;
+        let client = Client::connect(endpoints).timeout(Duration::from_secs(5)).await.unwrap();
+        let lease = client.lease_grant(60).await.unwrap();
+        let watcher = client.watch("key").require_leader().await.unwrap();
+        (client, lease, watcher)
+    })
+    .await;
     // The event takes almost seven seconds, which is longer than the timeout.
-    let client = Client::connect(endpoints).timeout(Duration::from_secs(5)).await.unwrap();
-    let lease = client.lease_grant(60).await.unwrap();
-    let mut watcher =
-        client.watch("key").start_revision(put.revision).require_leader().await.unwrap();
+    let put = server.client().put("key", vec![b'x'; 1_000_000]).await.unwrap();
     let calls = async {
         lease.keep_alive().await.unwrap();
         client.put("other", "").await.unwrap();

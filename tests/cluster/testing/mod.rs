@@ -20,6 +20,7 @@ use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use crate::common::again;
+use crate::common::cluster::STEADY_ELECTION_MS;
 use crate::common::wait;
 use crate::common::wait::{soon, until, until_blocking};
 
@@ -48,7 +49,7 @@ fn with_election_timeout(election_ms: u64) -> Builder {
 ///
 /// Other clusters keep their leader too, but not during a fault, a change of the members, or just after an election.
 pub(crate) async fn steady(members: usize) -> Cluster {
-    with_election_timeout(10_000).members(members).start().await.unwrap()
+    with_election_timeout(STEADY_ELECTION_MS).members(members).start().await.unwrap()
 }
 
 fn followers(cluster: &Cluster, leader: usize) -> [usize; 2] {
@@ -210,6 +211,9 @@ async fn a_slow_network_and_a_slow_disk_delay_writes() {
 
 /// No sync of the leader ends, so a write that succeeds has not waited for one. `cargo bench -- slow-disk` measures
 /// the latency.
+///
+/// On a busy machine, the leadership can move before the first write. So the raft test
+/// `a_member_keeps_up_with_a_new_leader_however_much_its_disk_lacks` checks that writes end while the slow member leads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_do_not_wait_for_a_slow_disk_of_the_leader_and_leadership_moves() {
     // After an election timeout, the disk would count as blocked. The wait for another leader fails before that.

@@ -1,15 +1,22 @@
 //! Runs of schedules: when their actions happen, and when they end.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use kvorum::Error;
-use kvorum::testing::{Cluster, Schedule, State};
+use kvorum::testing::{Cluster, Schedule};
 use tokio::time::{sleep, timeout};
 
 use super::SILENCE;
 use super::wait::soon;
+
+/// The end of the schedules that [`check_end`] runs.
+const SCHEDULE_END: Duration = Duration::from_millis(1500);
+/// For so long, a run goes on after its last action.
+const SETTLE: Duration = Duration::from_secs(1);
+/// For so long, a run waits for a cluster that is unavailable after the schedule.
+const RECOVER: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_step_follows_the_end_of_the_one_before() {
@@ -44,37 +51,41 @@ async fn check_pause_after_slow_restart(text: &str) {
     assert!(pause >= Duration::from_millis(400), "{text}: {pause:?}");
 }
 
-/// Nothing can get better, so the run does not wait 5 seconds for a recovery.
+/// Nothing can get better, so the run does not wait for a recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_ends_with_its_schedule_if_no_majority_runs() {
-    let is_down = |cluster: &Cluster| cluster.members().iter().all(|one| one.state == State::Down);
-    let active = active_time("at 100ms: kill all; end at 1500ms", is_down).await;
-    assert!(active < Duration::from_secs(4), "{active:?}");
+    check_end("at 100ms: kill all; end at 1500ms", Duration::ZERO).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_ends_although_requests_hang() {
-    let active = active_time("at 100ms: delay-disk all 1h; end at 1500ms", |_| true).await;
-    assert!(active < Duration::from_secs(9), "{active:?}");
+    check_end("at 100ms: delay-disk all 1h; end at 1500ms", RECOVER).await;
 }
 
-/// Runs a schedule that ends at 1500 ms. Returns for how long the run has sent requests while `counts` was true.
+/// Runs a schedule with one action, and checks that the run ends `extra` after the schedule.
 ///
-/// This counts the intervals between requests, and reads no clock. A run does not make up the requests that it has
-/// missed, so a stall of the machine adds nothing.
-async fn active_time(text: &str, counts: fn(&Cluster) -> bool) -> Duration {
+/// A stall of the machine can delay the end, but the run sends no requests during a stall. So this limits the
+/// requests after the expected end, and not the length of the run.
+async fn check_end(text: &str, extra: Duration) {
     const INTERVAL: Duration = Duration::from_millis(50);
+    /// A run that goes on for [`RECOVER`] sends a hundred.
+    const LATE_REQUESTS_MAX: usize = 5;
     let cluster = Cluster::start(3).await.unwrap();
     let schedule: Schedule = text.parse().unwrap();
-    let intervals = AtomicU32::new(0);
-    let count = || async {
-        if counts(&cluster) {
-            intervals.fetch_add(1, Ordering::Relaxed);
-        }
+    let sent = Mutex::new(Vec::new());
+    let note = || async {
+        sent.lock().unwrap().push(Instant::now());
         Ok::<(), Error>(())
     };
-    let run = cluster.run(&schedule).every(INTERVAL).requests("count", count);
-    let length = soon("the end of the run", run.into_future()).await.unwrap().length();
-    assert!(length >= Duration::from_millis(1500), "{text}: {length:?}");
-    INTERVAL * intervals.into_inner()
+    let run = cluster.run(&schedule).every(INTERVAL).requests("note", note);
+    let timeline = soon("the end of the run", run.into_future()).await.unwrap();
+    assert!(timeline.length() >= SCHEDULE_END + extra, "{timeline}");
+
+    let [action] = timeline.actions() else { panic!("{timeline}") };
+    let effect = action.at + action.took;
+    let end = (effect.max(SCHEDULE_END) + extra).max(effect + SETTLE);
+    let sent = sent.lock().unwrap();
+    let first = *sent.first().expect("the run has sent no request");
+    let late = sent.iter().filter(|at| **at > first + end).count();
+    assert!(late <= LATE_REQUESTS_MAX, "{late} requests after {end:?}: {timeline}");
 }

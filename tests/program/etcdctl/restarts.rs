@@ -81,6 +81,7 @@ fn an_endpoint_that_hangs_is_skipped(judges: Option<judge::Judges>) {
     let etcdctl = judge::etcdctl_or_own(judges);
     let endpoints = format!("--endpoints={},{}", hanging.client_url(), server.client_url());
     let mut put = Command::new(etcdctl);
+    // The timeout suits a busy machine. `a_client_leaves_an_endpoint_that_hangs_within_three_seconds` limits the time.
     let put = put.args([&endpoints, "--command-timeout=60s", "put", "k", "v"]).output().unwrap();
     assert_eq!(put.stdout, b"OK\n", "{put:?}");
 }

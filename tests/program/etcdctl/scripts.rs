@@ -139,6 +139,7 @@ async fn commands_leave_an_endpoint_that_hangs_or_has_no_leader() {
 
     cluster.members[first].freeze();
     let renewals = renewal.log().lines().count();
+    // The timeout suits a busy machine. `a_client_leaves_an_endpoint_that_hangs_within_three_seconds` limits the time.
     shell.ok("etcdctl put k second");
     watch.wait_for_log("second");
     holder.signal(Signal::INT);
@@ -339,15 +340,19 @@ fn files_are_checked_restored_defragmented_and_hashed(judges: Option<judge::Judg
         "has no checksum",
     );
 
-    // A shutdown writes the last changes to the checkpoint.
+    // A shutdown writes the compaction to the checkpoint, so the result does not depend on the moment of the kill.
     assert!(server.terminate().success());
-    shell.ok("etcdutl defrag --data-dir=$DATA");
-    let checkpoint_kib = shell.ok("du -sk $DATA/member/ckpt-* | cut -f1");
-    assert!(checkpoint_kib.trim().parse::<u64>().unwrap() < 1500, "{checkpoint_kib}");
-    // The files of a killed server can be defragmented too.
+    shell.ok("cp -r $DATA stopped");
     server.serve();
     server.kill();
-    shell.ok("etcdutl defrag --data-dir=$DATA");
+    for data_dir in ["stopped", "$DATA"] {
+        let checkpoint = format!("{data_dir}/member/ckpt-*");
+        let old_name = shell.ok(&format!("echo {checkpoint}"));
+        shell.ok(&format!("etcdutl defrag --data-dir={data_dir}"));
+        assert_ne!(shell.ok(&format!("echo {checkpoint}")), old_name);
+        let kib = shell.ok(&format!("du -sk {checkpoint} | cut -f1"));
+        assert!(kib.trim().parse::<u64>().unwrap() < 1500, "{data_dir}: {kib}");
+    }
     server.serve();
     assert_eq!(shell.ok("etcdctl endpoint hashkv | cut -d' ' -f2-"), online);
 
@@ -362,7 +367,7 @@ fn files_are_checked_restored_defragmented_and_hashed(judges: Option<judge::Judg
 }
 
 #[test]
-fn checks_delete_their_keys() {
+fn check_perf_deletes_its_keys_and_checks_refuse_used_prefixes() {
     let (_server, shell) = single(&["--unsafe-no-fsync"]);
     let keys = "etcdctl get --prefix --keys-only --limit=1 ''";
     let mut perf = shell.start("exec etcdctl check perf");

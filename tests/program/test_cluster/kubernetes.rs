@@ -71,7 +71,8 @@ fn explore_refuses_a_control_plane() {
 
 #[test]
 fn the_mix_spares_the_start_of_each_control_plane_and_goes_on_after_one_has_failed() {
-    // On a busy machine, the last plane can start in the calm of a minute that follows the first round of faults.
+    // `--timeout` is long because, on a busy machine, the last plane can start in the calm of a minute that follows the
+    // first round of faults.
     let output = script(
         r#""$KVORUM" test-cluster run --members=1 --faults=lose-response --seed=0 --timeout=10m -- sh -c '
             plane() { "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do sleep 0.2; done"; }
