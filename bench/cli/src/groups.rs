@@ -78,7 +78,11 @@ pub static GROUPS: [Spec; 25] = [
     spec(Group::ManyClients, "many-clients", "puts of up to 1,000 clients and connections"),
     spec(Group::Requests, "requests", "gets, transactions, leases and watches with 10,000 keys"),
     spec(Group::Lists, "lists", "lists and memory with 50,000 and 100,000 keys of 1 KiB"),
-    spec(Group::Watch, "watch", "1,000 watchers, and the watchers of an unknown client"),
+    spec(
+        Group::Watch,
+        "watch",
+        "1,000 watchers, a stop under load, and the watchers of an unknown client",
+    ),
     spec(Group::Cluster, "cluster", "three members; processor time and memory are sums"),
     Spec {
         baseline: Baseline::None,

@@ -157,6 +157,7 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
         Group::Watch => vec![
             (single::EVENTS, P99, AtMost(0.8)),
             (single::EVENTS, Cpu, AtMost(0.5)),
+            (single::STOP, Amount, Below(5_000.0)),
             (single::EVENTS_UNKNOWN, P50, AtMost(1.0)),
             (single::WATCHED_UNKNOWN, Rate, AtLeast(1.35)),
         ],

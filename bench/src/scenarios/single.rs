@@ -1,8 +1,11 @@
 //! The usual requests on a single member. Each function starts an empty server.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
 
 use crate::error::Failure;
+use crate::load::paced::{self, Paced};
 use crate::load::watchers::Watchers;
 use crate::load::workload::{Kind, Load, USUAL_KEYS, VALUE_BYTES};
 use crate::load::{fill, usage};
@@ -22,6 +25,7 @@ pub const WATCHED: &str = "put to 1,000 watchers";
 pub const EVENTS: &str = "put to event, 1,000 watchers at 50,000 events/s";
 pub const WATCHED_UNKNOWN: &str = "put to 1,000 watchers, unknown client";
 pub const EVENTS_UNKNOWN: &str = "put to event, 10,000 watchers, unknown client";
+pub const STOP: &str = "SIGTERM under load to exit";
 
 const WATCHERS: usize = 1_000;
 
@@ -62,17 +66,22 @@ pub async fn requests(plan: &Plan, side: usize, figures: &mut Figures) -> Result
     run_all(&server, &runs, figures).await
 }
 
-/// The time from a put to its events, with [`WATCHERS`] watchers. Then the watches of an unknown client, which
-/// gets each message in a frame of its own.
+/// The time from a put to its events, with [`WATCHERS`] watchers, and the time of a stop with these watchers and
+/// puts. Then the watches of an unknown client, which gets each message in a frame of its own.
 pub async fn watch(plan: &Plan, side: usize, figures: &mut Figures) -> Result<(), Failure> {
-    let server = plan.server(side).await?;
+    let mut server = plan.server(side).await?;
     let mut watchers = Watchers::connect(server.endpoint(), server.pid(), true).await?;
     watchers.grow_to(plan.scaled(WATCHERS)).await?;
     // The first events allocate buffers.
     watchers.run(Duration::ZERO).await?;
     figures.run(EVENTS, watchers.run(plan.duration).await?)?;
     figures.memory("memory, 1,000 watchers", &[server.pid()])?;
-    drop((watchers, server));
+    let puts = Paced::puts(server.endpoint(), paced::RATE, None).await?;
+    tokio::time::sleep(SETTLING).await;
+    let signalled = Instant::now();
+    server.end(Signal::TERM).await?;
+    figures.time(STOP, signalled.elapsed());
+    drop((puts, watchers, server));
 
     let server = plan.server(side).await?;
     let mut watchers = Watchers::connect(server.endpoint(), server.pid(), false).await?;
