@@ -1,4 +1,6 @@
-//! Captures what the thread of a unit test logs, while other tests run beside it.
+//! Captures what the thread of a test logs, while other tests run beside it.
+//!
+//! The black-box tests include this file too, so it uses nothing else of the crate.
 
 use std::io;
 use std::sync::Arc;
@@ -6,6 +8,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
+
+/// What a server logs if its clients have delayed its shutdown for as long as they can.
+pub(crate) const SHUTDOWN_TIMED_OUT: &str = "did not finish before the shutdown timeout";
 
 /// The log of the current thread, until this value is dropped.
 pub(crate) struct TestLog {

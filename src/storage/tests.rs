@@ -12,6 +12,8 @@ use super::*;
 use crate::os::file_lock::{self, FileLock};
 
 const LAYOUTS: [Layout; 2] = [Layout::Sled, Layout::File];
+/// Longer than any operation in these tests takes on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 type Records = Vec<(Vec<u8>, Bytes)>;
 
@@ -459,7 +461,13 @@ fn only_one_at_a_time_has_a_checkpoint_open() {
     // A waiting open succeeds when the checkpoint is released. Closing sled syncs, which can take longer than an open
     // waits. So the test holds the lock of sled's file itself.
     let path = checkpoint(&dir);
-    let lock = FileLock::acquire(&path.join("db")).unwrap().unwrap();
+    let dropped_at = Instant::now();
+    let lock = loop {
+        if let Some(lock) = FileLock::acquire(&path.join("db")).unwrap() {
+            break lock;
+        }
+        assert!(dropped_at.elapsed() < PATIENCE, "sled has not released its file");
+    };
     let waiting = std::thread::spawn(move || SledStorage::open(&path).map(|_| ()));
     std::thread::sleep(2 * file_lock::RETRY);
     assert!(!waiting.is_finished(), "the open must wait for the lock");

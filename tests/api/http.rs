@@ -12,9 +12,9 @@ use tempfile::TempDir;
 use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
 use crate::common::server::{TestServer, kvorum};
+use crate::common::test_log::SHUTDOWN_TIMED_OUT;
 use crate::common::wait::{PATIENCE, until_blocking};
 use crate::common::{http, judge};
-use crate::rig::SHUTDOWN_TIMED_OUT;
 
 /// The requests whose answers are compared: method, path.
 const REQUESTS: &[(&str, &str)] = &[
@@ -91,7 +91,8 @@ fn plain_endpoints_answer_as_etcd_does_on_both_listeners() {
 
 /// controller-runtime's envtest: sorted flags, no name, no cluster, and the default
 /// `--initial-advertise-peer-urls` although peers are listened for elsewhere. `tests/durability/crash/orderly.rs`
-/// checks that such a start does not wait for an election.
+/// checks that such a start does not wait for an election. The benchmarks limit the time of a stop, as
+/// "SIGTERM under load to exit".
 #[test]
 fn envtest_starts_it_and_finds_it_healthy() {
     let directory = TempDir::new().unwrap();

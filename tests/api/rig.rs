@@ -31,9 +31,6 @@ pub(crate) use crate::common::wait::{soon, until};
 /// An election timeout that a busy machine does not reach. A member's other timeouts grow with it.
 pub(crate) const LONG_ELECTION_TIMEOUT_MS: u64 = 10_000;
 
-/// What a server logs if its clients have delayed its shutdown for as long as they can.
-pub(crate) const SHUTDOWN_TIMED_OUT: &str = "did not finish before the shutdown timeout";
-
 /// Lets time pass for everything that waits on the runtime's clock, which includes leases.
 pub(crate) async fn pass(time: Duration) {
     tokio::time::pause();

@@ -170,11 +170,12 @@ fn snapshots_are_saved_under_mutual_tls() {
         // Nobody's system trusts this CA.
         (&[], "certificate"),
     ];
-    // A refused client retries until its timeout, so all of them run at once.
+    // A refused client retries until its timeout, so all of them run at once. It can name the reason only if a
+    // handshake has ended by then, and the default timeout is too short for that on a busy machine.
     std::thread::scope(|scope| {
         for (files, reason) in refusals {
             scope.spawn(move || {
-                let refused = save(files);
+                let refused = save(&[files, &["--dial-timeout=10s"]].concat());
                 let told = String::from_utf8_lossy(&refused.stderr).into_owned();
                 assert_eq!(refused.status.code(), Some(5), "{files:?}: {told}");
                 assert!(told.starts_with("Error: ") && told.contains(reason), "{files:?}: {told}");

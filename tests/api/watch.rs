@@ -9,7 +9,7 @@ use kvorum::pb::etcdserverpb::watch_create_request::FilterType;
 use kvorum::pb::mvccpb::event::EventType;
 use tokio::time::Instant;
 
-use crate::common::wait::PATIENCE;
+use crate::common::frozen_clock::FrozenClock;
 use crate::rig::{
     Watches, delete_op, mod_revision_is, put_op, seen, soon, start, start_with, watch_prefix,
 };
@@ -226,10 +226,7 @@ async fn progress_is_told_at_once() {
     watches.request_progress().await;
     watches.create(watch_prefix("a/", 0)).await;
 
-    // The paused clock stands still while a blocking task runs. So no timer fires before `PATIENCE` is over.
-    tokio::time::pause();
-    let (_hold, held) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || held.recv_timeout(PATIENCE));
+    let _clock = FrozenClock::new();
     for _ in 0..10 {
         let revision = rig.put("b", "v").await;
         let asked = Instant::now();

@@ -14,9 +14,9 @@ use crate::common::accepted::JSON_ERROR_TEXT;
 use crate::common::mask::Identity;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
+use crate::common::test_log::SHUTDOWN_TIMED_OUT;
 use crate::common::wait::{soon, until_blocking};
 use crate::common::{http, judge};
-use crate::rig::SHUTDOWN_TIMED_OUT;
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 

@@ -1,6 +1,11 @@
 //! Stops tokio's clock, so that the timeouts of a test's runtime do not depend on the speed of the machine.
 
-use std::sync::mpsc;
+#![allow(dead_code, reason = "tests/embed includes this file by itself, and uses a part of it")]
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinHandle;
 
 use super::wait::PATIENCE;
 
@@ -9,10 +14,7 @@ use super::wait::PATIENCE;
 /// So a call with a short timeout cannot time out, and a call that ends has not waited for a timeout. The runtime must
 /// have one thread.
 pub(crate) async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Output {
-    tokio::time::pause();
-    // A paused clock jumps to the next timer when the runtime is idle, but not while a blocking task runs.
-    let (_running, ended) = mpsc::channel::<()>();
-    let limit = tokio::task::spawn_blocking(move || ended.recv_timeout(PATIENCE));
+    let (_running, limit) = freeze();
     let output = tokio::select! {
         biased;
         _ = limit => panic!("waited {PATIENCE:?} for {what}, with a frozen clock"),
@@ -20,4 +22,49 @@ pub(crate) async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Ou
     };
     tokio::time::resume();
     output
+}
+
+/// Until this is dropped, only [`FrozenClock::advance`] ends a timer. The runtime must have one thread.
+pub(crate) struct FrozenClock {
+    frozen_at: Instant,
+    /// Dropping this ends the blocking task.
+    _running_task: mpsc::Sender<()>,
+}
+
+impl FrozenClock {
+    pub(crate) fn new() -> FrozenClock {
+        let frozen_at = Instant::now();
+        let (sender, limit) = freeze();
+        tokio::spawn(async {
+            // A test that waits in vain must still reach its timeout.
+            if matches!(limit.await, Ok(Err(RecvTimeoutError::Timeout))) {
+                tokio::time::advance(PATIENCE).await;
+            }
+        });
+        FrozenClock { frozen_at, _running_task: sender }
+    }
+
+    /// Ends the timers that are due within this time.
+    pub(crate) async fn advance(&self, time: Duration) {
+        // tokio rounds each deadline up to the next millisecond.
+        tokio::time::advance(time + Duration::from_millis(1)).await;
+    }
+}
+
+impl Drop for FrozenClock {
+    fn drop(&mut self) {
+        tokio::time::resume();
+        // After the limit of the blocking task, the test may have passed because of a timer that it has not ended.
+        if !std::thread::panicking() {
+            assert!(self.frozen_at.elapsed() < PATIENCE, "waited {PATIENCE:?} with a frozen clock");
+        }
+    }
+}
+
+/// Pauses the clock, and keeps it still until the returned task ends: with the sender, or after [`PATIENCE`].
+fn freeze() -> (mpsc::Sender<()>, JoinHandle<Result<(), RecvTimeoutError>>) {
+    tokio::time::pause();
+    // A paused clock jumps to the next timer when the runtime is idle, but not while a blocking task runs.
+    let (sender, receiver) = mpsc::channel();
+    (sender, tokio::task::spawn_blocking(move || receiver.recv_timeout(PATIENCE)))
 }

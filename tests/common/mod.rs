@@ -50,6 +50,8 @@ pub(crate) mod scrape;
 pub(crate) mod scratch;
 pub(crate) mod server;
 pub(crate) mod slow_link;
+#[path = "../../src/os/test_log.rs"]
+pub(crate) mod test_log;
 pub(crate) mod wait;
 
 /// The position of the last byte that is not zero. Log segments end with megabytes of zeros, which a

@@ -92,6 +92,21 @@ async fn tick_until_confirmation_expires(server: &Server, config: &Config) {
     }
 }
 
+/// Waits until a follower has received so many messages from its leader, one after the other, that they must be
+/// periodic heartbeats. The calls of the test cause only a few.
+async fn receive_heartbeats(follower: &Server, leader: u64) {
+    const HEARTBEATS: usize = 20;
+    const POLL: Duration = Duration::from_millis(20);
+    let from_peers = &follower.engine().metrics().network_peer_received_bytes_total;
+    let received_bytes = from_peers.with_label_values(&[format!("{leader:x}")]);
+    for _ in 0..HEARTBEATS {
+        let before = received_bytes.get();
+        while received_bytes.get() == before {
+            sleep(POLL).await;
+        }
+    }
+}
+
 #[tokio::test]
 async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
     let cheap = |config| Config { bcrypt_cost: 4, ..config };
@@ -135,7 +150,11 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
     };
     renew_and_probe().await;
     let members = servers.iter().zip(&configs);
-    join_all(members.map(|(server, config)| tick_until_confirmation_expires(server, config))).await;
+    let ticks = members.map(|(server, config)| tick_until_confirmation_expires(server, config));
+    let followers = servers.iter().filter(|server| server.engine().member_id() != before.leader);
+    let heartbeats = followers.map(|follower| receive_heartbeats(follower, before.leader));
+    let (_, heard) = tokio::join!(join_all(ticks), timeout(PATIENCE, join_all(heartbeats)));
+    assert_eq!(heard.expect("heartbeats reach the followers").len(), 2);
     // The first renewal now needs a round of heartbeats.
     renew_and_probe().await;
     assert!(waiting.try_join_next().is_none(), "these calls need the state");

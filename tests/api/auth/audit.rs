@@ -1,49 +1,28 @@
 //! The audit log: who changed users, roles or members, and who was denied a request.
 
-use std::io;
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kvorum::pb::authpb::Permission;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Error, Server};
-use parking_lot::Mutex;
 use tonic::transport::Endpoint;
-use tracing::Dispatch;
-use tracing::subscriber::NoSubscriber;
 
 use crate::auth::rig::{Caller, denied, put};
+use crate::common::test_log::TestLog;
 use crate::common::wait::{soon, until};
 
 /// What is logged on the thread of the test, on which the server runs too.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
+struct Log(TestLog);
 
 impl Log {
-    fn start(&self) -> tracing::subscriber::DefaultGuard {
-        // While tracing knows only one subscriber, the first thread that reaches a log statement decides for all
-        // threads whether it is enabled. That may be the thread of another test, which has no subscriber.
-        static SECOND: OnceLock<Dispatch> = OnceLock::new();
-        SECOND.get_or_init(|| Dispatch::new(NoSubscriber::new()));
-        let log = self.clone();
-        let lines = tracing_subscriber::fmt().with_ansi(false).with_writer(move || log.clone());
-        tracing::subscriber::set_default(lines.finish())
+    fn capture() -> Log {
+        Log(TestLog::capture())
     }
 
     /// The lines of the audit log with these words.
     fn lines(&self, words: &str) -> Vec<String> {
-        let log = String::from_utf8(self.0.lock().clone()).unwrap();
+        let log = self.0.text();
         let lines = log.lines().filter(|line| line.contains("kvorum::audit"));
         lines.filter(|line| line.contains(words)).map(str::to_owned).collect()
     }
@@ -64,8 +43,7 @@ async fn start() -> Server {
 
 #[tokio::test]
 async fn each_change_and_each_denied_request_has_a_line_with_its_user() {
-    let log = Log::default();
-    let _logged = log.start();
+    let log = Log::capture();
     let server = start().await;
     let url = server.client_urls()[0].to_string();
     let anyone = Caller::new(Endpoint::from_shared(url).unwrap().connect_lazy());
@@ -96,8 +74,7 @@ async fn each_change_and_each_denied_request_has_a_line_with_its_user() {
 
 #[tokio::test]
 async fn the_line_of_a_permission_has_its_type_and_range() {
-    let log = Log::default();
-    let _logged = log.start();
+    let log = Log::capture();
     let server = start().await;
     let (engine, role) = (server.engine(), || "app".to_owned());
     engine.role_add(AuthRoleAddRequest { name: role() }).await.unwrap();
@@ -114,8 +91,7 @@ async fn the_line_of_a_permission_has_its_type_and_range() {
 
 #[tokio::test]
 async fn a_change_whose_client_has_gone_has_a_line() {
-    let log = Log::default();
-    let _logged = log.start();
+    let log = Log::capture();
     let server = start().await;
     {
         let request = AuthRoleAddRequest { name: "new".to_owned() };
@@ -133,8 +109,7 @@ async fn a_change_whose_client_has_gone_has_a_line() {
 
 #[tokio::test]
 async fn a_change_with_an_unknown_result_has_a_line_that_says_so() {
-    let log = Log::default();
-    let _logged = log.start();
+    let log = Log::capture();
     let server = start().await;
     let engine = server.engine().clone();
     server.shutdown().await.unwrap();

@@ -3,9 +3,9 @@
 use kvorum::client::{Guard, KeyValue, Session};
 use kvorum::{Client, Error};
 
-use super::clock::StoppedClock;
 use super::proxy::{Call, RESET, TXN, WATCH};
 use super::rig::{Rig, TTL, TTL_SECS, deadline_exceeded, result};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::{soon, until};
 
 const NAME: &str = "job";
@@ -115,7 +115,7 @@ async fn a_late_removal_of_a_late_put_spares_the_next_lock() {
     let orphan = queue(&rig).await.remove(0);
 
     // The removal is not retried while the clock is stopped, so the next lock takes the key over.
-    let _clock = StoppedClock::new();
+    let _clock = FrozenClock::new();
     late_removal.interrupt(RESET);
     let guard = soon("the next lock", contender.lock()).await.unwrap();
     assert_eq!(guard.revision(), orphan.create_revision);
@@ -144,7 +144,7 @@ async fn a_release_without_an_answer_ends_the_session() {
     let rig = Rig::start(1).await;
     let contender = Contender::new(&rig).await;
     let guard = soon("the lock", contender.lock()).await.unwrap();
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (_silent, release) = rig.proxy.hold(TXN, guard.release()).await;
     assert!(!contender.session.is_lost());
     clock.advance(TTL).await;

@@ -4,9 +4,9 @@ use kvorum::pb::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGr
 use kvorum::{Client, Error};
 use tonic::{Code, Status};
 
-use super::clock::StoppedClock;
 use super::proxy::{AUTHENTICATE, PUT, RESET};
 use super::rig::{Rig, TIMEOUT, result, status};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::soon;
 
 const ROOT: &str = "root";
@@ -89,7 +89,7 @@ async fn a_late_refusal_of_the_old_token_causes_no_second_login() {
 #[tokio::test]
 async fn a_login_leaves_a_silent_endpoint() {
     let rig = start_with_authentication(2).await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (silent, connect) = rig.proxy.hold(AUTHENTICATE, rig.connect().user(ROOT, PASSWORD)).await;
     rig.proxy.silence(silent.endpoint());
     drop(clock);
@@ -105,7 +105,7 @@ async fn a_write_whose_login_has_no_answer_fails_without_ambiguity() {
     let login = rig.proxy.catch(AUTHENTICATE);
     call.end(invalid_token());
     let _silent = login.await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     clock.advance(TIMEOUT).await;
     let error = result(put).await.unwrap_err();
     assert!(!error.is_ambiguous(), "{error}");

@@ -2,11 +2,10 @@
 //!
 //! A [`proxy`] between the client and a real server hands chosen calls to the test, which decides what happens to each
 //! message. No test depends on how long anything takes. The client's timeout is an hour, and a test stops the client's
-//! [`clock`] while a timer could change the order of its calls.
+//! clock while a timer could change the order of its calls.
 //!
 //! The tests in `tests/cluster/library` have the faults of whole members.
 
-mod clock;
 mod locks;
 mod logins;
 mod proxy;

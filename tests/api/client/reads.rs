@@ -3,9 +3,9 @@
 use kvorum::Error;
 use tonic::Code;
 
-use super::clock::StoppedClock;
 use super::proxy::{BREAKS, Break, MEMBER_LIST, RANGE, RESET, SNAPSHOT, STATUS, TIME_TO_LIVE, TXN};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, result, status, without_response};
+use crate::common::frozen_clock::FrozenClock;
 
 #[tokio::test]
 async fn each_kind_of_read_is_retried_after_a_reset() {
@@ -35,7 +35,7 @@ async fn a_read_is_retried_however_its_response_is_lost() {
         let rig = Rig::start(endpoints).await;
         for how in BREAKS {
             let client = rig.client().await;
-            let clock = StoppedClock::new();
+            let clock = FrozenClock::new();
             let (mut call, get) = rig.proxy.hold(RANGE, client.get("key")).await;
             call.apply().await;
             let put = rig.direct.put("key", "").await.unwrap();
@@ -65,7 +65,7 @@ async fn a_read_is_retried_if_only_the_status_of_its_response_is_lost() {
 async fn a_read_that_the_server_refuses_for_good_is_not_retried() {
     let rig = Rig::start(2).await;
     let client = rig.client().await;
-    let _clock = StoppedClock::new();
+    let _clock = FrozenClock::new();
     let (mut call, get) = rig.proxy.hold(RANGE, client.get("key")).await;
     call.end(status(Code::PermissionDenied, Error::PermissionDenied));
     assert_eq!(result(get).await, Err(Error::PermissionDenied));
@@ -76,7 +76,7 @@ async fn a_read_that_the_server_refuses_for_good_is_not_retried() {
 async fn a_read_leaves_a_silent_endpoint() {
     let rig = Rig::start(2).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (silent, get) = rig.proxy.hold(RANGE, client.get("key")).await;
     rig.proxy.silence(silent.endpoint());
     drop(clock);
@@ -88,7 +88,7 @@ async fn a_read_leaves_a_silent_endpoint() {
 async fn a_read_without_an_answer_times_out_and_the_next_one_uses_a_new_connection() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (silent, get) = rig.proxy.hold(RANGE, client.get("key")).await;
     clock.advance(TIMEOUT).await;
     assert_eq!(result(get).await, Err(Error::Timeout));

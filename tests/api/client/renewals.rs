@@ -8,11 +8,12 @@ use kvorum::client::Lease;
 use kvorum::{Client, Error};
 use tokio::task::JoinHandle;
 
-use super::clock::StoppedClock;
 use super::proxy::{BREAKS, Call, KEEP_ALIVE};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, result};
+use crate::common::frozen_clock::FrozenClock;
 
-/// The client opens another stream when a renewal has had no answer for this time, and again after each such time.
+/// If a renewal has no answer, the client opens another stream at the latest after this time, and again after each
+/// such time.
 const LATE: Duration = Duration::from_millis(500);
 
 fn renew(lease: &Lease) -> JoinHandle<Result<i64, Error>> {
@@ -38,7 +39,7 @@ async fn renewals_are_retried_however_their_stream_breaks() {
     for how in BREAKS {
         let client = rig.client().await;
         let other = client.lease_grant(2 * TTL_SECS).await.unwrap();
-        let clock = StoppedClock::new();
+        let clock = FrozenClock::new();
         let (mut stream, lease) = open_stream(&rig, &client).await;
         let renewals = [renew(&lease), renew(&other)];
         stream.apply_next().await;
@@ -56,7 +57,7 @@ async fn the_first_renewal_of_a_stream_is_retried_however_its_answer_is_lost() {
     let rig = Rig::start(1).await;
     for how in BREAKS {
         let lease = rig.client().await.lease_grant(TTL_SECS).await.unwrap();
-        let clock = StoppedClock::new();
+        let clock = FrozenClock::new();
         let stream = rig.proxy.catch(KEEP_ALIVE);
         let renewal = renew(&lease);
         let mut stream = stream.await;
@@ -71,7 +72,7 @@ async fn the_first_renewal_of_a_stream_is_retried_however_its_answer_is_lost() {
 async fn renewals_leave_a_silent_stream_and_then_a_silent_connection() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut first, lease) = open_stream(&rig, &client).await;
     let renewals = [renew(&lease), renew(&lease)];
     first.apply_next().await;
@@ -93,7 +94,7 @@ async fn renewals_leave_a_silent_stream_and_then_a_silent_connection() {
 async fn a_renewal_without_an_answer_times_out() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut silent, lease) = open_stream(&rig, &client).await;
     rig.proxy.silence(silent.endpoint());
     let renewal = renew(&lease);
@@ -106,7 +107,7 @@ async fn a_renewal_without_an_answer_times_out() {
 async fn a_slow_stream_is_kept_if_it_answers_before_the_new_one() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut slow, lease) = open_stream(&rig, &client).await;
     let renewal = renew(&lease);
     let late_answer = slow.apply_next().await;
@@ -127,7 +128,7 @@ async fn answers_in_another_order_reach_their_own_leases() {
     let client = rig.client().await;
     let revoked = client.lease_grant(TTL_SECS).await.unwrap();
     revoked.revoke().await.unwrap();
-    let _clock = StoppedClock::new();
+    let _clock = FrozenClock::new();
     let (mut stream, lease) = open_stream(&rig, &client).await;
     let of_revoked = renew(&revoked);
     let first_answer = stream.apply_next().await;
@@ -144,7 +145,7 @@ async fn answers_in_another_order_reach_their_own_leases() {
 async fn a_renewal_does_not_get_the_late_answer_to_an_earlier_one() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let _clock = StoppedClock::new();
+    let _clock = FrozenClock::new();
     let (mut stream, lease) = open_stream(&rig, &client).await;
     let abandoned = renew(&lease);
     let late_answer = stream.apply_next().await;

@@ -11,13 +11,13 @@ use kvorum::{Client, Config, Error};
 use prost::Message as _;
 use tonic::Code;
 
-use super::clock::StoppedClock;
 use super::proxy::{Call, GRANT, KEEP_ALIVE};
 use super::rig::{Rig, TTL, TTL_SECS, deadline_exceeded, result, status};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::{soon, until};
 
 /// Starts a session, and advances the clock to its first renewal. The server has not seen that renewal.
-async fn first_renewal(rig: &Rig, client: &Client, clock: &StoppedClock) -> (Call, Session) {
+async fn first_renewal(rig: &Rig, client: &Client, clock: &FrozenClock) -> (Call, Session) {
     let session = client.session(TTL_SECS).await.unwrap();
     // The task of the session has set its timer by the end of another call.
     client.get("key").await.unwrap();
@@ -39,7 +39,7 @@ async fn pass_another_renewal(stream: &mut Call, client: &Client) {
 async fn a_session_renews_again_after_a_temporary_error() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, session) = first_renewal(&rig, &client, &clock).await;
     let next = rig.proxy.catch(KEEP_ALIVE);
     stream.end(deadline_exceeded());
@@ -52,7 +52,7 @@ async fn a_session_renews_again_after_a_temporary_error() {
 async fn a_session_renews_again_after_its_user_was_refused() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, session) = first_renewal(&rig, &client, &clock).await;
     stream.end(status(Code::PermissionDenied, Error::PermissionDenied));
     // The client opens a stream for this renewal only after it has passed the refusal to the session.
@@ -73,11 +73,17 @@ async fn a_session_renews_again_after_its_user_was_refused() {
 async fn a_session_without_answers_is_lost_a_tenth_of_its_ttl_early() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (silent, session) = first_renewal(&rig, &client, &clock).await;
     rig.proxy.silence(silent.endpoint());
+    // The session also subtracts the real time since its grant, which the test keeps below a tenth of the TTL.
+    let before_the_loss = tokio::time::sleep(TTL - TTL / 5);
+    clock.advance(TTL - TTL / 5).await;
+    // Each earlier timer has fired with this one, and the task of the session runs during the yield.
+    before_the_loss.await;
+    tokio::task::yield_now().await;
     assert!(!session.is_lost());
-    clock.advance(TTL - TTL / 10).await;
+    clock.advance(TTL / 10).await;
     soon("the loss", session.lost()).await;
     assert!(session.is_lost());
 }
@@ -87,7 +93,7 @@ async fn a_session_counts_from_its_renewal_and_not_from_the_late_answer() {
     const DELAY: Duration = Duration::from_millis(400);
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, session) = first_renewal(&rig, &client, &clock).await;
     let answer = stream.apply_next().await;
     // Only real time counts here. A longer delay makes the next renewal due even earlier.

@@ -1,8 +1,8 @@
 //! A view continues after temporary errors of its watch and of its read.
 
-use super::clock::StoppedClock;
 use super::proxy::{RANGE, RESET, WATCH};
 use super::rig::{Rig, TIMEOUT, deadline_exceeded};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::soon;
 
 #[tokio::test]
@@ -14,7 +14,7 @@ async fn a_view_watches_again_after_its_watch_has_timed_out() {
     let silent = rig.proxy.catch(WATCH);
     let view = view.share();
     let _silent = silent.await;
-    StoppedClock::new().advance(TIMEOUT).await;
+    FrozenClock::new().advance(TIMEOUT).await;
     soon("the change", view.wait_for(put.revision)).await.unwrap();
     assert_eq!(view.get("key").unwrap().unwrap().value, "new");
 }
@@ -25,7 +25,7 @@ async fn a_view_whose_lost_events_are_compacted_reads_again_until_that_succeeds(
     let client = rig.client().await;
     rig.direct.put("key/deleted", "").await.unwrap();
     let view = client.view("key/").await.unwrap();
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let stream = rig.proxy.catch(WATCH);
     let view = view.share();
     let mut stream = stream.await;

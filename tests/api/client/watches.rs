@@ -7,9 +7,9 @@ use kvorum::pb::etcdserverpb::WatchResponse;
 use kvorum::{Client, Error};
 use prost::Message as _;
 
-use super::clock::StoppedClock;
 use super::proxy::{BREAKS, Call, RANGE, RESET, WATCH};
 use super::rig::{Rig, TIMEOUT, deadline_exceeded, result};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::soon;
 
 /// Starts the first watch of a client. Returns it with the stream, on which nothing moves after the confirmation.
@@ -37,7 +37,7 @@ async fn a_watch_continues_after_its_last_event_however_its_stream_breaks() {
     for how in BREAKS {
         println!("{how:?}");
         let client = rig.client().await;
-        let clock = StoppedClock::new();
+        let clock = FrozenClock::new();
         let (mut stream, mut watcher) = watch(&rig, &client, "key").await;
         let received = put(&rig, "key").await;
         let event = stream.take_response().await;
@@ -58,7 +58,7 @@ async fn a_watch_without_events_continues_after_its_first_confirmation() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
     put(&rig, "key").await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut first, mut watcher) = watch(&rig, &client, "key").await;
     let missed = put(&rig, "key").await;
     let second = rig.proxy.catch(WATCH);
@@ -90,7 +90,7 @@ async fn a_new_watch_is_retried_however_its_confirmation_is_lost() {
 async fn a_running_watch_outlasts_a_failed_attempt_to_open_its_next_stream() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, mut watcher) = watch(&rig, &client, "key").await;
     let missed = put(&rig, "key").await;
     let attempts = [rig.proxy.catch(WATCH), rig.proxy.catch(WATCH)];
@@ -107,7 +107,7 @@ async fn a_running_watch_outlasts_a_failed_attempt_to_open_its_next_stream() {
 async fn a_watch_leaves_a_silent_endpoint_and_misses_nothing() {
     let rig = Rig::start(2).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (silent, mut watcher) = watch(&rig, &client, "key").await;
     rig.proxy.silence(silent.endpoint());
     let missed = put(&rig, "key").await;
@@ -119,7 +119,7 @@ async fn a_watch_leaves_a_silent_endpoint_and_misses_nothing() {
 async fn a_new_watch_without_a_confirmation_times_out_and_a_running_one_does_not() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, mut running) = watch(&rig, &client, "key").await;
     let new = tokio::spawn(client.watch("other").into_future());
     let late_confirmation = stream.apply_next().await;
@@ -136,7 +136,7 @@ async fn a_new_watch_without_a_confirmation_times_out_and_a_running_one_does_not
 async fn confirmations_in_another_order_reach_their_own_watches() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let _clock = StoppedClock::new();
+    let _clock = FrozenClock::new();
     let (mut stream, _first) = watch(&rig, &client, "first").await;
     // With the second watch, the client learns that it may choose the IDs, and so create several watches at once.
     let second = tokio::spawn(client.watch("second").into_future());
@@ -161,7 +161,7 @@ async fn confirmations_in_another_order_reach_their_own_watches() {
 async fn a_watch_whose_lost_events_are_compacted_ends_instead_of_skipping_them() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut stream, mut watcher) = watch(&rig, &client, "key").await;
     put(&rig, "key").await;
     rig.direct.compact(put(&rig, "key").await).await.unwrap();
@@ -175,7 +175,7 @@ async fn a_member_that_is_behind_is_not_taken_for_a_restored_cluster() {
     let rig = Rig::start(1).await;
     let client = rig.client().await;
     let seen = put(&rig, "key").await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     let (mut first, mut watcher) = watch(&rig, &client, "key").await;
     let second = rig.proxy.catch(WATCH);
     first.interrupt(RESET);

@@ -6,9 +6,9 @@ use h2::Reason;
 use kvorum::Error;
 use kvorum::client::{Compare, KeyValue};
 
-use super::clock::StoppedClock;
 use super::proxy::{BREAKS, Break, COMPACT, DELETE, GRANT, PUT, RANGE, RESET, REVOKE, TXN};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, deadline_exceeded, result, without_response};
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::wait::soon;
 
 /// The client sends a write without a health check to an endpoint that has worked within this time.
@@ -104,7 +104,7 @@ async fn a_write_without_an_answer_times_out_with_an_ambiguous_error() {
     let rig = Rig::start(2).await;
     let (mut call, put) = rig.proxy.hold(PUT, rig.client().await.put("key", "")).await;
     call.apply().await;
-    let clock = StoppedClock::new();
+    let clock = FrozenClock::new();
     clock.advance(TIMEOUT).await;
     assert_eq!(result(put).await, Err(Error::Timeout));
     assert_eq!(rig.proxy.count(PUT), 1);

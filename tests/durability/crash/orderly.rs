@@ -8,6 +8,7 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::storage::Layout;
 
 use crate::common::server::{TestServer, kvorum};
+use crate::common::test_log::SHUTDOWN_TIMED_OUT;
 use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
@@ -17,8 +18,9 @@ use crate::crash::{seeded, watcher};
 /// The longest election timeout that a server accepts. A busy machine does not delay a start for so long.
 const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
 
-in_each_layout!(sigterm_under_load_stops_soon_and_loses_nothing);
-async fn sigterm_under_load_stops_soon_and_loses_nothing(layout: Layout) {
+in_each_layout!(sigterm_under_load_ends_all_calls_and_loses_nothing);
+/// The benchmarks limit the time, as "SIGTERM under load to exit".
+async fn sigterm_under_load_ends_all_calls_and_loses_nothing(layout: Layout) {
     let mut rng = seeded("sigterm");
     let directory = tempfile::tempdir().unwrap();
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10", &cache_flag(layout)];
@@ -35,8 +37,7 @@ async fn sigterm_under_load_stops_soon_and_loses_nothing(layout: Layout) {
         load.stop().await;
         println!("round {round}: {} acknowledged", history.acknowledged());
         assert!(status.success(), "{status}");
-        let timed_out = "did not finish before the shutdown timeout";
-        assert!(!node.log().contains(timed_out), "the load has delayed the stop");
+        assert!(!node.log().contains(SHUTDOWN_TIMED_OUT), "the load has delayed the stop");
     }
     node.serve();
     history.verify(node.channel(), &mut rng).await;

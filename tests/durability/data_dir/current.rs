@@ -10,10 +10,9 @@ use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::storage::{Batch, DiskGenerations, Generations as _, Table};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
-use tracing::Dispatch;
-use tracing::subscriber::NoSubscriber;
 
 use crate::common::last_used;
+use crate::common::test_log::TestLog;
 use crate::data_dir::rig::{
     checkpoint, config, copy_dir, everything, files_below, hash, named, put, soon,
 };
@@ -238,15 +237,7 @@ async fn one_that_the_log_does_not_reach_back_to_costs_nothing() {
 
 /// Opens a member, and returns what was logged.
 fn opened(data_dir: &Path) -> (Result<i64, String>, String) {
-    // While tracing knows only one subscriber, the first thread that reaches a log statement decides for all threads
-    // whether it is enabled. That may be the thread of another test, which has no subscriber.
-    let _second = Dispatch::new(NoSubscriber::new());
-    let said = tempfile::NamedTempFile::new().unwrap();
-    let file = said.reopen().unwrap();
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(move || file.try_clone().unwrap())
-        .finish();
+    let log = TestLog::capture();
     let place = DataLocation::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false };
     let alone = Bootstrap {
         initial_cluster: vec![("default".to_owned(), vec!["http://localhost:2380".to_owned()])],
@@ -255,9 +246,9 @@ fn opened(data_dir: &Path) -> (Result<i64, String>, String) {
         cluster_version: "3.7.0".to_owned(),
         ..Bootstrap::default()
     };
-    let result = tracing::subscriber::with_default(subscriber, || recover::open(&place, &alone));
+    let result = recover::open(&place, &alone);
     let result = result.map(|recovery| recovery.state.store().revision());
-    (result.map_err(|error| error.to_string()), fs::read_to_string(said.path()).unwrap())
+    (result.map_err(|error| error.to_string()), log.text())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

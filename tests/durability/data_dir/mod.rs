@@ -4,7 +4,7 @@
 //! * [`repair`]: a member of a cluster whose checkpoint is damaged gets the state from a peer.
 //! * [`mutated`]: random damage to the directory of a single member. It is refused
 //!   with an error that names the file, or no data is lost. `KVORUM_MUTATION_SEEDS=7..8` repeats
-//!   one.
+//!   one. `just test` keeps the versions in sled, so a seed with the version file needs `just test-long`.
 //! * [`current`]: `CURRENT`, which names the checkpoint in use, is written again, or the start is
 //!   refused.
 //! * [`etcds`]: an etcd that is started there by mistake exits and changes nothing.

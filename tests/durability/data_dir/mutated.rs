@@ -265,7 +265,7 @@ async fn check(remains: &[Remains; 2], layout: Layout, seed: u64) -> Outcome {
     copy_dir(&whole.dir.path().join("data"), &data_dir);
     let what = mutate(&data_dir, &other.dir.path().join("data"), layout, &mut rng);
     let what = format!(
-        "KVORUM_MUTATION_SEEDS={seed}..{}: {what} (truncated: {})",
+        "KVORUM_MUTATION_SEEDS={seed}..{}: {what} (layout: {layout:?}, truncated: {})",
         seed + 1,
         whole.truncates
     );
@@ -307,12 +307,12 @@ async fn check_seeds(layout: Layout, default_seeds: Range<u64>) {
     let outcomes: Vec<Outcome> = checks.buffer_unordered(SEEDS_AT_ONCE).collect().await;
     let [refused, repaired, unharmed] = [Outcome::Refused, Outcome::Repaired, Outcome::Unharmed]
         .map(|counted| outcomes.iter().filter(|outcome| **outcome == counted).count());
-    eprintln!("{refused} refused, {repaired} repaired, {unharmed} without harm");
+    eprintln!("{layout:?}: {refused} refused, {repaired} repaired, {unharmed} without harm");
     if seeds == default_seeds {
         let all = outcomes.len();
         assert!(
             refused > all / 4 && repaired > all / 40 && unharmed > all / 40,
-            "the seeds are one-sided"
+            "the seeds are one-sided for {layout:?}"
         );
     }
 }

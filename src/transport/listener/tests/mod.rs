@@ -27,7 +27,7 @@ use super::connection::raised;
 use super::socket::Socket;
 use super::*;
 use crate::os::task;
-use crate::os::test_log::TestLog;
+use crate::os::test_log::{SHUTDOWN_TIMED_OUT, TestLog};
 use crate::os::test_ports::free_port;
 use crate::tls::tests::TestCa;
 use crate::tls::{RELOAD_CHECK_INTERVAL, Tls, TlsSettings, common_name};
@@ -428,6 +428,7 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
 
 #[tokio::test]
 async fn shutdown_drops_requests_that_do_not_end() {
+    let log = TestLog::capture();
     let options =
         ServeOptions { drain_timeout: Duration::from_millis(50), ..ServeOptions::default() };
     let mut server = Server::start("http://127.0.0.1:0", None, options);
@@ -437,6 +438,8 @@ async fn shutdown_drops_requests_that_do_not_end() {
     server.stop();
     timeout(PATIENCE, &mut server.task).await.unwrap().unwrap();
     timeout(PATIENCE, stuck).await.unwrap().unwrap().expect_err("dropped");
+    // Other tests rely on this text: they assert that a server has not logged it.
+    assert!(log.text().contains(SHUTDOWN_TIMED_OUT), "{}", log.text());
 }
 
 #[tokio::test]
