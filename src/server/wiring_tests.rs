@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 
 use super::Server;
-use super::corruption_tests::{configs, start};
+use super::corruption_tests::{configs, put, start};
 use crate::config::Config;
 use crate::log::{BOOTSTRAP, Identity};
 use crate::os::test_ports::free_port;
@@ -146,6 +146,9 @@ async fn the_only_voter_waits_for_no_successor_when_it_stops() {
     let url = format!("http://127.0.0.1:{}", free_port());
     let learner = MemberAddRequest { peer_ur_ls: vec![url], is_learner: true };
     server.engine().member_add(learner).await.unwrap();
+    // Raft has the new member before it takes this write.
+    put(&server, "key").await.unwrap();
+    assert!(!server.engine().is_lone_leader());
 
     let stopped = timeout(ELECTION_TIMEOUT, server.shutdown()).await;
     stopped.expect("it waits for no election timeout").unwrap();
