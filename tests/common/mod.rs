@@ -14,6 +14,7 @@
 //! * [`mask`]: removes the parts of an answer that two correct servers cannot have in common.
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`frozen_clock`]: keeps the timeouts of a runtime from ending.
+//! * [`test_log`]: captures the log of a server in this process.
 //! * [`scrape`]: reads `/metrics`.
 //! * [`scratch`]: a temporary directory in memory.
 //! * [`disk`], [`slow_link`]: a file system that can be filled or frozen, and a proxy with a limited rate.
