@@ -291,7 +291,7 @@ async fn check(remains: &[Remains; 2], layout: Layout, seed: u64) -> Outcome {
             eprintln!("{what}: {error}");
             assert!(!is_nonsense, "{what}: the checkpoint was intact");
             assert_helpful(&error, &data_dir, &what);
-            if seed % WITH_BINARY == 0 {
+            if seed.is_multiple_of(WITH_BINARY) {
                 assert_refused_by_the_binary(&data_dir, &error, &what);
             }
             Outcome::Refused
