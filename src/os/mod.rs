@@ -6,6 +6,7 @@ pub(crate) mod dns;
 pub(crate) mod file_lock;
 pub(crate) mod files;
 pub(crate) mod large_file;
+pub(crate) mod listening;
 pub(crate) mod localhost;
 pub(crate) mod memory;
 pub(crate) mod paused_clock;

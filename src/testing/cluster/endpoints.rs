@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
+use crate::os::listening::Listening;
 use crate::os::task;
 use crate::testing::error::Error;
 use crate::testing::faults::named_clients::{Names, UNNAMED};
@@ -219,15 +220,15 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    fn listen(&self) -> io::Result<TcpListener> {
+    fn listen(&self) -> io::Result<Listening<TcpListener>> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseport(true)?;
         socket.set_reuseaddr(true)?;
         socket.bind((Ipv4Addr::LOCALHOST, self.port.number).into())?;
-        socket.listen(BACKLOG)
+        Ok(Listening::Exclusive(socket.listen(BACKLOG)?))
     }
 
-    async fn serve(self: Arc<Self>, listener: TcpListener) {
+    async fn serve(self: Arc<Self>, listener: Listening<TcpListener>) {
         let mut listener = Some(listener);
         loop {
             if let Some(open) = &listener

@@ -14,6 +14,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::cleaner::{Cleaner, PREFIX, remove_abandoned};
 use crate::os::disk_space::DiskSpace;
+use crate::os::listening::Listening;
 
 /// The memory of the machine as a file system.
 const MEMORY: &str = "/dev/shm";
@@ -171,9 +172,11 @@ impl Port {
     /// Reserves a port that the user has chosen; 0 for any free one. Another cluster that listens on it would
     /// share it.
     pub(crate) fn reserve_given(number: u16) -> io::Result<Port> {
-        std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, number)).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
-        })?;
+        let probe =
+            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, number)).map_err(|error| {
+                io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
+            })?;
+        drop(Listening::Exclusive(probe));
         Port::reserve(number)
     }
 

@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use url::Url;
 
+use crate::os::listening::Listening;
 use crate::os::localhost;
 use crate::tls::Tls;
 
@@ -93,7 +94,7 @@ pub(super) enum Security {
 
 #[derive(Debug)]
 pub(super) enum Socket {
-    Tcp(TcpListener),
+    Tcp(Listening<TcpListener>),
     /// An inherited socket has no path here: its file belongs to the program that made it.
     Unix {
         listener: UnixListener,
@@ -152,6 +153,7 @@ impl Listener {
         };
 
         let mut local = url.clone();
+        let has_any_port = url.port() == Some(0);
         let socket = if url.scheme().starts_with("unix") {
             let path = unix_path(url).ok_or_else(|| invalid("the socket path is missing"))?;
             bind_unix(&path).map_err(explain)?
@@ -160,9 +162,14 @@ impl Listener {
             let listener = bind_tcp(url, port, options).map_err(explain)?;
             let port = listener.local_addr()?.port();
             local.set_port(Some(port)).map_err(|()| invalid("this URL cannot have a port"))?;
-            Socket::Tcp(listener)
+            if has_any_port {
+                // See `Listener::spare`.
+                Socket::Tcp(Listening::Shared(listener))
+            } else {
+                Socket::Tcp(Listening::Exclusive(listener))
+            }
         };
-        Ok(Listener { socket, security, url: local, has_any_port: url.port() == Some(0) })
+        Ok(Listener { socket, security, url: local, has_any_port })
     }
 
     /// Uses a socket that already listens. `tls` is required if its clients use TLS.
@@ -189,7 +196,7 @@ impl Listener {
         };
         let (socket, url) = match local.as_socket() {
             Some(address) => (
-                Socket::Tcp(TcpListener::from_std(socket.into())?),
+                Socket::Tcp(Listening::Shared(TcpListener::from_std(socket.into())?)),
                 format!("{scheme}://{}", canonical(address)),
             ),
             None => {
@@ -213,7 +220,7 @@ impl Listener {
     /// Another descriptor of a TCP socket. A fixed port has none, because the next server needs that port.
     pub(crate) fn spare(&self) -> Option<Spare> {
         let (Socket::Tcp(listener), true) = (&self.socket, self.has_any_port) else { return None };
-        let socket = SockRef::from(listener).try_clone().ok()?;
+        let socket = SockRef::from(&**listener).try_clone().ok()?;
         Some(Spare { socket, security: self.security.clone() })
     }
 

@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::sender::{self, Connection, Sockets};
+use crate::os::listening::Listening;
 use crate::os::task;
 use crate::testing::faults::network::Network;
 use crate::testing::wait::PAUSE;
@@ -67,7 +68,7 @@ impl Proxies {
         let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = std::net::TcpListener::bind(address(port))?;
         listener.set_nonblocking(true)?;
-        let listener = TcpListener::from_std(listener)?;
+        let listener = Listening::Exclusive(TcpListener::from_std(listener)?);
         let (proxies, behind) = (self.clone(), address(behind));
         Ok(async move {
             let mut connections = JoinSet::new();

@@ -471,7 +471,7 @@ async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
     let url = Url::parse("http://127.0.0.1:0").unwrap();
     let listener = Listener::bind(&url, None, &SocketOptions::default()).unwrap();
     let Socket::Tcp(socket) = &listener.socket else { panic!("not a TCP socket") };
-    let socket = SockRef::from(socket).try_clone().unwrap();
+    let socket = SockRef::from(&**socket).try_clone().unwrap();
     let url = listener.local_url().clone();
     let options = ServeOptions { max_connections: 1, ..ServeOptions::default() };
     let task = serve(listener, router(), options, std::future::pending());
