@@ -87,6 +87,9 @@ async fn a_snapshot_from_a_peer_is_synced_before_it_replaces_the_log() {
     let [behind, others @ ..] = &mut members;
     for layout in [Layout::File, Layout::Sled] {
         behind.stop();
+        // A leader can keep its log for a minute for a member that it has sent a snapshot. A restart ends that.
+        others.iter_mut().for_each(Rig::stop);
+        serve(others);
         others[0].put("missed").await;
         let missed_index = others[0].status().await.raft_applied_index;
         for rig in others.iter_mut() {
