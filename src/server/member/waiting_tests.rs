@@ -92,8 +92,8 @@ async fn tick_until_confirmation_expires(server: &Server, config: &Config) {
     }
 }
 
-/// Waits until a follower has received so many messages from its leader, one after the other, that they must be
-/// periodic heartbeats. The calls of the test cause only a few.
+/// Waits until a follower has received many separate messages from its leader. The calls of the test cause only a few,
+/// so the others are periodic heartbeats.
 async fn receive_heartbeats(follower: &Server, leader: u64) {
     const HEARTBEATS: usize = 20;
     const POLL: Duration = Duration::from_millis(20);
