@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::data::copy;
-use super::kv::{SortOrder, SortTarget};
 use super::queue::{Guard, Queue};
 use super::session::Session;
 use super::view::View;
@@ -61,8 +60,7 @@ impl Election {
     /// # Errors
     /// Those of a read.
     pub async fn leader(&self) -> Result<Option<KeyValue>, Error> {
-        let candidates = self.0.client.get_prefix(&self.0.prefix);
-        Ok(candidates.sort(SortTarget::Create, SortOrder::Ascend).limit(1).await?.kvs.pop())
+        Ok(self.0.first().await?.kvs.pop())
     }
 
     /// Follows the elected candidates and their values.

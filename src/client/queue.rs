@@ -6,6 +6,13 @@
 //! A task puts and deletes the key, so that a caller that is dropped at any point leaves none. A key that
 //! nobody uses must not have a lease that is renewed, because it would block the queue for ever. So if
 //! the task cannot delete its key, it ends the session. `late_put` handles a put whose outcome is unknown.
+//!
+//! A call of the Lock or Election service can use the session's lease, and so the same key. This file therefore follows
+//! the two rules of `api::services::concurrency::waiter`: a waiter succeeds only if its key is first, and a waiter that
+//! leaves does not delete a key that another call has written or may hold.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
@@ -13,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::data::copy;
-use super::kv::{Put, SortOrder, SortTarget};
+use super::kv::{GetPrefix, Put, SortOrder, SortTarget};
 use super::session::{Session, Use};
 use super::txn::{Compare, OpResponse};
 use super::{Client, RETRY_PAUSE};
@@ -55,7 +62,7 @@ impl Queue {
             }
         })
         .await?;
-        if place.is_lost() { Err(Error::SessionLost) } else { Ok(place) }
+        place.into_holder()
     }
 
     /// Like [`Queue::acquire`], but leaves the queue if another key is before the session's.
@@ -64,8 +71,7 @@ impl Queue {
         let place = unless(session.lost(), self.enter(session, Bytes::new(), turn)).await?;
         match unless(place.lost(), self.previous(&place)).await? {
             Some(_) => place.release().await.map(|()| None),
-            None if place.is_lost() => Err(Error::SessionLost),
-            None => Ok(Some(place)),
+            None => place.into_holder().map(Some),
         }
     }
 
@@ -80,14 +86,18 @@ impl Queue {
         value: Bytes,
         turn: OwnedMutexGuard<()>,
     ) -> Result<Guard, Error> {
-        let place =
-            Place { client: self.client.clone(), session: session.clone(), key: self.key(session) };
+        let place = Place {
+            queue: self.clone(),
+            session: session.clone(),
+            key: self.key(session),
+            is_holder: Arc::default(),
+        };
         let (answer, answered) = oneshot::channel();
         let (deleted, is_deleted) = watch::channel(false);
         let task =
             session.runtime.spawn(task::boxed(place.clone().keep(value, answer, deleted, turn)));
-        let revision = answered.await.map_err(|_| Error::Stopped)??;
-        Ok(Guard { place, revision, is_deleted, task })
+        let written = answered.await.map_err(|_| Error::Stopped)??;
+        Ok(Guard { place, written, is_deleted, task })
     }
 
     /// Returns `true` if the guard is the first one, or `false` after the one before it has left.
@@ -96,17 +106,44 @@ impl Queue {
         deletion(&self.client, previous.key, revision).await.map(|()| false)
     }
 
-    /// The key before that of the guard, and the revision of this read.
+    /// The key before that of the guard, and the revision of this read. After `None`, no other call can delete the
+    /// guard's key by leaving.
     async fn previous(&self, guard: &Guard) -> Result<Option<(KeyValue, i64)>, Error> {
-        let earlier = self.client.get_prefix(&self.prefix).max_create_revision(guard.revision - 1);
+        let client = &self.client;
+        let earlier = client.get_prefix(&self.prefix).max_create_revision(guard.revision() - 1);
         let last = earlier.sort(SortTarget::Create, SortOrder::Descend).limit(1).keys_only();
         // The guard's own key may have been deleted during the wait.
-        let mut read = self.client.txn().when(guard.is_held()).then(last).await?;
-        match read.responses.pop() {
-            Some(OpResponse::Get(mut found)) => Ok(found.kvs.pop().map(|kv| (kv, read.revision))),
-            _ => Err(Error::SessionLost),
+        let read =
+            client.txn().when(guard.is_held()).then(last).then(client.get(guard.key())).await?;
+        let mut found = found_keys(read.responses);
+        let own = found.pop().ok_or(Error::SessionLost)?;
+        if let Some(previous) = found.pop() {
+            return Ok(Some((previous, read.revision)));
+        }
+        if own.mod_revision != guard.written.mod_revision {
+            let touch = client.put(guard.key(), "").ignore_value().ignore_lease();
+            if !client.txn().when(guard.is_held()).then(touch).await?.succeeded {
+                return Err(Error::SessionLost);
+            }
+        }
+        Ok(None)
+    }
+
+    /// A read of the first key.
+    pub(super) fn first(&self) -> GetPrefix {
+        self.client.get_prefix(&self.prefix).sort(SortTarget::Create, SortOrder::Ascend).limit(1)
+    }
+}
+
+/// The keys that the reads of a transaction have found, in their order.
+fn found_keys(responses: Vec<OpResponse>) -> Vec<KeyValue> {
+    let mut found = Vec::new();
+    for response in responses {
+        if let OpResponse::Get(read) = response {
+            found.extend(read.kvs);
         }
     }
+    found
 }
 
 /// A lock that is held, or an election that was won. Dropping it releases it in a task.
@@ -116,13 +153,19 @@ impl Queue {
 #[must_use = "dropping the guard releases the lock"]
 pub struct Guard {
     place: Place,
-    revision: i64,
+    written: Written,
     /// Dropping this lets the task delete the key.
     is_deleted: watch::Receiver<bool>,
     task: JoinHandle<Result<(), Error>>,
 }
 
 impl Guard {
+    /// Makes a waiter whose key is first the holder.
+    fn into_holder(self) -> Result<Guard, Error> {
+        self.place.is_holder.store(true, Ordering::SeqCst);
+        if self.is_lost() { Err(Error::SessionLost) } else { Ok(self) }
+    }
+
     /// Its key: the name, a slash, and the lease's ID in hexadecimal.
     pub fn key(&self) -> &Bytes {
         &self.place.key
@@ -131,14 +174,14 @@ impl Guard {
     /// The fencing token: the create revision of its key. Each later holder has a higher one. Send it with
     /// writes to another system, which must refuse a lower token than the highest that it has seen.
     pub fn revision(&self) -> i64 {
-        self.revision
+        self.written.create_revision
     }
 
     /// A condition for [`Txn::when`](super::Txn::when) that is true only while this guard holds the lock.
     /// It also protects a write of a process that was paused. The transaction needs a write or a linearizable
     /// read: as in etcd, one without them uses the member's own state, which can be stale.
     pub fn is_held(&self) -> Compare {
-        self.place.created_at(self.revision)
+        self.place.created_at(self.revision())
     }
 
     /// Whether the lock is [lost](Guard::lost).
@@ -165,7 +208,7 @@ impl Guard {
     /// # Errors
     /// [`Error::SessionLost`], and those of a put.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<(), Error> {
-        let client = &self.place.client;
+        let client = self.place.client();
         let put = client.put(self.key(), copy(value)).ignore_lease();
         let written = client.txn().when(self.is_held()).then(put).await?;
         if written.succeeded { Ok(()) } else { Err(Error::SessionLost) }
@@ -182,44 +225,75 @@ impl Guard {
     }
 }
 
+/// The write with which a waiter has entered its queue.
+#[derive(Debug, Clone, Copy)]
+struct Written {
+    create_revision: i64,
+    mod_revision: i64,
+    /// The key was already first before the write, so a call of the Lock or Election service may hold it.
+    was_first: bool,
+}
+
+impl Written {
+    fn created(revision: i64) -> Written {
+        Written { create_revision: revision, mod_revision: revision, was_first: false }
+    }
+}
+
 /// A session's key in a queue.
 #[derive(Debug, Clone)]
 struct Place {
-    client: Client,
+    queue: Queue,
     session: Session,
     key: Bytes,
+    /// Whether the caller has got the guard. Shared with the task.
+    is_holder: Arc<AtomicBool>,
 }
 
 impl Place {
+    fn client(&self) -> &Client {
+        &self.queue.client
+    }
+
     fn created_at(&self, revision: i64) -> Compare {
         Compare::create_revision(&self.key).equal(revision)
     }
 
-    /// Puts the key and answers with its create revision. Deletes it when `deleted` has no receiver.
+    /// Puts the key and answers with that write. Leaves the queue when `deleted` has no receiver.
     async fn keep(
         self,
         value: Bytes,
-        answer: oneshot::Sender<Result<i64, Error>>,
+        answer: oneshot::Sender<Result<Written, Error>>,
         deleted: watch::Sender<bool>,
         _turn: OwnedMutexGuard<()>,
     ) -> Result<(), Error> {
         let put = self.put(value).await;
         // An error means that the caller was dropped.
         let _ = answer.send(put.clone());
-        let revision = put?;
+        let written = put?;
         tokio::select! {
             biased;
-            () = deleted.closed() => self.delete(revision).await,
-            () = self.deleted(revision) => {
+            () = deleted.closed() => self.leave(written).await,
+            () = self.deleted(written.create_revision) => {
                 deleted.send_replace(true);
                 Ok(())
             }
         }
     }
 
-    /// Returns the create revision of the key.
-    async fn put(&self, value: Bytes) -> Result<i64, Error> {
-        let put = self.client.put(&self.key, value).lease(self.session.lease_id());
+    async fn leave(&self, written: Written) -> Result<(), Error> {
+        if self.is_holder.load(Ordering::SeqCst) {
+            self.delete_if(self.created_at(written.create_revision)).await
+        } else if written.was_first {
+            // If the key is from a late put of this session, `late_put` deletes it.
+            Ok(())
+        } else {
+            self.delete_if(Compare::mod_revision(&self.key).equal(written.mod_revision)).await
+        }
+    }
+
+    async fn put(&self, value: Bytes) -> Result<Written, Error> {
+        let put = self.client().put(&self.key, value).lease(self.session.lease_id());
         let created = match self.session.usage {
             Use::Once => self.put_if_missing(put).await,
             Use::Repeated => self.put_or_resolve(put).await,
@@ -238,10 +312,10 @@ impl Place {
     }
 
     /// Puts the key. If the outcome is unknown, a second attempt finds out whether the key exists.
-    async fn put_or_resolve(&self, put: Put) -> Result<i64, Error> {
+    async fn put_or_resolve(&self, put: Put) -> Result<Written, Error> {
         match self.create_or_adopt(&put).await {
             Err(error) if error.is_ambiguous() => {
-                self.session.expect_late_put(&self.client, &self.key);
+                self.session.expect_late_put(self.client(), &self.key);
                 self.create_or_adopt(&put).await
             }
             created => created,
@@ -250,42 +324,48 @@ impl Place {
 
     /// The key can exist already: from an attempt with an unknown outcome, or from the Lock service. Each write has a
     /// condition, so a late one can create the key again, but cannot change the key of a guard.
-    async fn create_or_adopt(&self, put: &Put) -> Result<i64, Error> {
+    async fn create_or_adopt(&self, put: &Put) -> Result<Written, Error> {
         for _ in 0..ADOPTIONS_MAX {
-            let create = self.client.txn().when(self.created_at(0)).then(put.clone());
-            let mut done = create.otherwise(self.client.get(&self.key)).await?;
+            let create = self.client().txn().when(self.created_at(0)).then(put.clone());
+            let mut done = create.otherwise(self.client().get(&self.key)).await?;
             let Some(OpResponse::Get(mut found)) = done.responses.pop() else {
-                return Ok(done.revision);
+                return Ok(Written::created(done.revision));
             };
             let existing = found.kvs.pop().ok_or(Error::Corrupt)?;
             // The write also makes a late delete of `late_put` miss the key.
             let is_unchanged = Compare::mod_revision(&self.key).equal(existing.mod_revision);
-            if self.client.txn().when(is_unchanged).then(put.clone()).await?.succeeded {
-                return Ok(existing.create_revision);
+            let adopt = self.client().txn().when(is_unchanged).then(put.clone());
+            let adopted = adopt.then(self.queue.first().keys_only()).await?;
+            if adopted.succeeded {
+                let first = found_keys(adopted.responses).pop().ok_or(Error::Corrupt)?;
+                return Ok(Written {
+                    create_revision: existing.create_revision,
+                    mod_revision: adopted.revision,
+                    was_first: first.create_revision == existing.create_revision,
+                });
             }
         }
         Err(Error::TooManyConflicts)
     }
 
     /// This request can be repeated after a failure of its server, because it creates the key only once.
-    async fn put_if_missing(&self, put: Put) -> Result<i64, Error> {
-        let txn = self.client.txn().when(self.created_at(0)).then(put);
-        let mut done = txn.otherwise(self.client.get(&self.key)).run_idempotent().await?;
-        match done.responses.pop() {
-            Some(OpResponse::Get(mut found)) => {
-                found.kvs.pop().map(|kv| kv.create_revision).ok_or(Error::Corrupt)
-            }
-            _ => Ok(done.revision),
+    async fn put_if_missing(&self, put: Put) -> Result<Written, Error> {
+        let txn = self.client().txn().when(self.created_at(0)).then(put);
+        let done = txn.otherwise(self.client().get(&self.key)).run_idempotent().await?;
+        if done.succeeded {
+            return Ok(Written::created(done.revision));
         }
+        let existing = found_keys(done.responses).pop().ok_or(Error::Corrupt)?;
+        Ok(Written::created(existing.create_revision))
     }
 
     /// Waits until somebody else has deleted the key.
     async fn deleted(&self, created: i64) {
         let mut seen = created;
-        while deletion(&self.client, self.key.clone(), seen).await.is_err() {
+        while deletion(self.client(), self.key.clone(), seen).await.is_err() {
             sleep(RETRY_PAUSE).await;
-            let read = self.client.txn().when(self.created_at(created));
-            match read.then(self.client.get(&self.key)).await {
+            let read = self.client().txn().when(self.created_at(created));
+            match read.then(self.client().get(&self.key)).await {
                 Ok(read) if read.succeeded => seen = read.revision,
                 Ok(_) => return,
                 // The guard knows that it is lost.
@@ -295,9 +375,9 @@ impl Place {
         }
     }
 
-    async fn delete(&self, created: i64) -> Result<(), Error> {
-        let delete = self.client.txn().when(self.created_at(created));
-        let delete = delete.then(self.client.delete(&self.key));
+    async fn delete_if(&self, condition: Compare) -> Result<(), Error> {
+        let delete = self.client().txn().when(condition);
+        let delete = delete.then(self.client().delete(&self.key));
         let attempts = async {
             loop {
                 match delete.clone().await {

@@ -40,6 +40,7 @@ pub(crate) mod disk;
 pub(crate) mod frozen_clock;
 pub(crate) mod grpc;
 pub(crate) mod http;
+pub(crate) mod json_call;
 pub(crate) mod judge;
 pub(crate) mod mask;
 pub(crate) mod member;

@@ -61,7 +61,7 @@ use super::http::is_websocket;
 use super::intercept::grpc_timeout;
 use crate::invariant::Must as _;
 use crate::os::task;
-use crate::transport::half_closed::Endless;
+use crate::transport::half_closed::{Answering, Endless};
 use crate::transport::listener::Connection;
 pub use certificates::without_certificates;
 pub(crate) use stop::until_stopped;
@@ -175,6 +175,7 @@ fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
             is_endless: ["Watch", "Observe"].contains(&method.name()),
+            enters_queue: ["Lock", "Campaign"].contains(&method.name()),
         };
         routes.insert(path, Arc::new(call));
     }
@@ -198,6 +199,8 @@ struct Call {
     server_streaming: bool,
     /// Whether its responses go on until the client leaves.
     is_endless: bool,
+    /// Whether other clients would wait behind it after its client has left.
+    enters_queue: bool,
 }
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
@@ -229,6 +232,11 @@ impl Gateway {
     }
 
     async fn answer(&self, call: &Arc<Call>, request: Request) -> Response {
+        if call.enters_queue
+            && let Some(connection) = request.extensions().get::<Answering>()
+        {
+            connection.end_on_disconnect();
+        }
         let result = if call.server_streaming {
             self.stream(call, request).await
         } else {

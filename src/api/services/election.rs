@@ -1,14 +1,11 @@
 //! The Election service: leader election with a queue of keys (see [`super::concurrency`]).
 //!
-//! The leader is the session with the oldest key under `<name>/`. The value of this key is the
+//! The leader is the candidate with the oldest key under `<name>/`. The value of this key is the
 //! value that the leader proclaims. `Campaign` waits until the caller's key is the oldest.
 //! `Observe` returns the values of the current leader and of later leaders.
 //!
-//! As in etcd, a campaign without a lease gets a lease of 60 seconds that is not renewed. Also as
-//! in etcd, a campaign that has waited does not check whether its own key still exists. A client
-//! that must be sure compares `rev` when it acts as the leader.
+//! As in etcd, a campaign without a lease gets a lease of 60 seconds that is not renewed.
 
-use bytes::Bytes;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,12 +14,11 @@ use tonic::body::Body;
 
 use super::call::{Call, Method, answer};
 use super::concurrency::{
-    Failure, Queue, Session, Watcher, delete_if, enter, first_kv, put_if, read_kv, revision,
+    CallLease, Failure, Queue, Watcher, acquire, delete_if, first_kv, put_if, revision,
 };
 use super::pieces::{self, InPieces, encode};
 use crate::api::status::lock_status;
 use crate::engine::Engine;
-use crate::error::Error;
 use crate::os::task;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
 use crate::pb::mvccpb;
@@ -46,8 +42,16 @@ pub(super) fn method(name: &str) -> Option<Method> {
 }
 
 async fn campaign(call: Call) -> Result<Body, Status> {
-    let (engine, request) = call.request().await?;
-    encode(&stand(&engine, request).await?)
+    let (engine, CampaignRequest { name, lease, value }) = call.request().await?;
+    let acquired = match acquire(engine, Queue::new(&name), lease, Some(value)).await {
+        Ok(acquired) => acquired,
+        // Clients of elections know this text for a key that is gone.
+        Err(Failure::SessionExpired) => return Err(Failure::NotLeader.into()),
+        Err(failure) => return Err(failure.into()),
+    };
+    let leader =
+        LeaderKey { name, key: acquired.key, rev: acquired.create_revision, lease: acquired.lease };
+    encode(&CampaignResponse { header: acquired.header, leader: Some(leader) })
 }
 
 async fn proclaim(call: Call) -> Result<Body, Status> {
@@ -69,69 +73,19 @@ async fn resign(call: Call) -> Result<Body, Status> {
     encode(&ResignResponse { header: response.header })
 }
 
-async fn stand(engine: &Engine, request: CampaignRequest) -> Result<CampaignResponse, Failure> {
-    let mut session = Session::open(engine, request.lease).await?;
-    let queue = Queue::new(&request.name);
-    let lease = session.lease();
-    let key = queue.key(lease);
-    let txn = enter(&key, request.value.clone(), lease, None);
-    let entered = match engine.txn(txn).await {
-        Ok(entered) => entered,
-        Err(error) => {
-            session.leave().await;
-            return Err(error.into());
-        }
-    };
-    let own = read_kv(&entered, 0)?;
-    let rev = match &own {
-        Some(own) => own.create_revision,
-        None => entered.header.as_ref().map_or(0, |header| header.revision),
-    };
-    session.entered(key.clone(), rev);
-    let leader = LeaderKey { name: request.name, key, rev, lease };
-    // The session already campaigns. Change its value.
-    if own.is_some_and(|own| own.value != request.value)
-        && let Err(failure) = announce(engine, &leader, lease, request.value).await
-    {
-        session.leave().await;
-        return Err(failure);
-    }
-    if let Err(failure) = queue.wait_for_deletes(engine, rev - 1).await {
-        match failure {
-            // As in etcd. Otherwise a client that does not try again would be elected without knowing it.
-            Failure::Engine(Error::Stopped) => session.leave().await,
-            // With the client's own lease, the key keeps its place in the queue for the next attempt.
-            _ => session.leave_if_granted().await,
-        }
-        return Err(failure);
-    }
-    session.keep();
-    Ok(CampaignResponse { header: entered.header, leader: Some(leader) })
-}
-
-async fn announce(
-    engine: &Engine,
-    leader: &LeaderKey,
-    lease: i64,
-    value: Bytes,
-) -> Result<Option<ResponseHeader>, Failure> {
-    let response = engine.txn(put_if(&leader.key, leader.rev, value, lease)).await?;
-    if response.succeeded { Ok(response.header) } else { Err(Failure::NotLeader) }
-}
-
 async fn say(engine: &Engine, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
     let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
-    let session = Session::open(engine, leader.lease).await?;
-    match announce(engine, &leader, session.lease(), request.value).await {
-        Ok(header) => {
-            session.keep();
-            Ok(ProclaimResponse { header })
+    let lease = CallLease::open(engine, leader.lease).await?;
+    let failure = match engine.txn(put_if(&leader.key, leader.rev, request.value, lease.id())).await
+    {
+        Ok(response) if response.succeeded => {
+            return Ok(ProclaimResponse { header: response.header });
         }
-        Err(failure) => {
-            session.leave().await;
-            Err(failure)
-        }
-    }
+        Ok(_) => Failure::NotLeader,
+        Err(error) => error.into(),
+    };
+    lease.revoke_if_granted(engine).await;
+    Err(failure)
 }
 
 async fn observe(call: Call) -> Result<Body, Status> {

@@ -9,10 +9,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, Method, answer};
-use super::concurrency::{Failure, Queue, Session, enter, first_kv, get, read_kv};
+use super::concurrency::{Queue, acquire};
 use super::pieces::encode;
 use crate::api::status::lock_status;
-use crate::engine::Engine;
 use crate::pb::etcdserverpb::DeleteRangeRequest;
 use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
@@ -25,8 +24,9 @@ pub(super) fn method(name: &str) -> Option<Method> {
 }
 
 async fn lock(call: Call) -> Result<Body, Status> {
-    let (engine, request) = call.request().await?;
-    encode(&acquire(&engine, request).await?)
+    let (engine, LockRequest { name, lease }) = call.request().await?;
+    let acquired = acquire(engine, Queue::new(&name), lease, None).await?;
+    encode(&LockResponse { header: acquired.header, key: acquired.key })
 }
 
 async fn unlock(call: Call) -> Result<Body, Status> {
@@ -34,45 +34,4 @@ async fn unlock(call: Call) -> Result<Body, Status> {
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     let response = engine.delete_range(delete).await.map_err(lock_status)?;
     encode(&UnlockResponse { header: response.header })
-}
-
-async fn acquire(engine: &Engine, request: LockRequest) -> Result<LockResponse, Failure> {
-    let mut session = Session::open(engine, request.lease).await?;
-    match wait(engine, &Queue::new(&request.name), &mut session).await {
-        Ok(response) => {
-            session.keep();
-            Ok(response)
-        }
-        Err(failure) => {
-            session.leave().await;
-            Err(failure)
-        }
-    }
-}
-
-async fn wait(
-    engine: &Engine,
-    queue: &Queue,
-    session: &mut Session,
-) -> Result<LockResponse, Failure> {
-    let key = queue.key(session.lease());
-    let txn = enter(&key, Default::default(), session.lease(), Some(queue.oldest()));
-    let entered = engine.txn(txn).await?;
-    // The key was created by this transaction or by an earlier call.
-    let created = match read_kv(&entered, 0)? {
-        Some(own) => own.create_revision,
-        None => entered.header.as_ref().map_or(0, |header| header.revision),
-    };
-    session.entered(key.clone(), created);
-    let holder = read_kv(&entered, 1)?;
-    if holder.is_none_or(|holder| holder.create_revision == created) {
-        return Ok(LockResponse { header: entered.header, key });
-    }
-    queue.wait_for_deletes(engine, created - 1).await?;
-    // The lease may have ended during the wait.
-    let own = engine.range(get(&key)).await?;
-    match first_kv(&own)? {
-        Some(_) => Ok(LockResponse { header: own.header, key }),
-        None => Err(Failure::SessionExpired),
-    }
 }

@@ -285,6 +285,7 @@ impl ListenerState {
             let offered = next.clone();
             let service = service_fn(move |mut request: http::Request<Incoming>| {
                 request.extensions_mut().insert(offered.clone());
+                request.extensions_mut().insert(answering.clone());
                 let (begun, answer) = (answering.begin(), answer(request));
                 async move {
                     let response = answer.await;

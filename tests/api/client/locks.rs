@@ -217,3 +217,24 @@ async fn an_ambiguous_put_of_a_command_ends_its_session_and_leaves_no_key() {
     drop(contender);
     until_queue_is_empty(&rig).await;
 }
+
+#[tokio::test]
+async fn a_dropped_lock_spares_a_key_with_which_a_call_of_the_lock_service_holds_it() {
+    let rig = Rig::start(1).await;
+    let contender = Contender::new(&rig).await;
+    let lease = contender.session.lease_id();
+    rig.direct.put(format!("{NAME}/{lease:x}"), "").lease(lease).await.unwrap();
+    let held = queue(&rig).await.remove(0);
+
+    let (create, lock) = rig.proxy.hold(TXN, contender.lock()).await;
+    let adoption = rig.proxy.catch(TXN);
+    create.release();
+    let adoption = adoption.await;
+    lock.abort();
+    assert!(lock.await.unwrap_err().is_cancelled());
+    adoption.release();
+
+    // The session's next lock begins after the dropped one has ended.
+    let guard = soon("the next lock", contender.lock()).await.unwrap();
+    assert_eq!(guard.revision(), held.create_revision);
+}

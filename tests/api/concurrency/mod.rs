@@ -1,5 +1,9 @@
 //! The Lock and Election services.
 
+mod disconnects;
+mod outages;
+mod shared_lease;
+
 use kvorum::pb::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use kvorum::pb::v3electionpb::election_client::ElectionClient;
 use kvorum::pb::v3electionpb::{
@@ -68,9 +72,11 @@ async fn a_free_lock_is_taken_at_once_under_the_name_of_the_lease() {
     assert_eq!(held.header.unwrap().revision, 2);
     assert_eq!(rig.get(&format!("jobs/{lease:x}")).await.unwrap().lease, lease);
 
-    // The same session has it already.
+    // The same lease has it already. The call writes the key, so that no other call deletes it.
     let again = done(lock(&rig, "jobs", lease)).await.unwrap();
-    assert_eq!((again.key, again.header.unwrap().revision), (held.key.clone(), 2));
+    assert_eq!((again.key, again.header.unwrap().revision), (held.key.clone(), 3));
+    let key = rig.get(&format!("jobs/{lease:x}")).await.unwrap();
+    assert_eq!((key.create_revision, key.lease), (2, lease));
 
     unlock(&rig, &held.key).await;
     queue(&rig, "jobs", 0).await;
@@ -256,8 +262,10 @@ async fn the_first_to_campaign_leads_and_the_next_follows_when_it_resigns() {
     assert!(!follower.is_finished());
 
     resign(&rig, Some(leader.clone())).await.unwrap();
-    let next = done(follower).await.unwrap().leader.unwrap();
-    assert_eq!(next.lease, two);
+    let elected = done(follower).await.unwrap();
+    let next = elected.leader.unwrap();
+    assert_eq!((next.lease, next.rev), (two, 3));
+    assert_eq!(elected.header.unwrap().revision, 5, "the revision at which its key is first");
     assert_eq!(leader_value(&rig).await.unwrap(), "two");
 
     refused(proclaim(&rig, Some(leader.clone()), "x").await, Code::Unknown, "election: not leader");

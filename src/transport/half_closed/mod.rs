@@ -4,7 +4,12 @@
 //! If this check is disabled, the library does not detect disconnected clients, and their watches
 //! and locks would remain. This module therefore hides the end of the data from the library while a
 //! request is being answered, but for at most [`HALF_CLOSED_MAX`] after the last write, because it
-//! cannot know whether the client still reads.
+//! does not know whether the client still reads.
+//!
+//! A lock must not go to a client that has left. So for such a request, a [`Probe`] finds that out. Other requests get
+//! no probe, because a client may send a write and close its connection without reading the response.
+
+mod probe;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -18,6 +23,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use self::probe::Probe;
+
 /// Time limit for a response after the client has closed its sending side. After that, the client
 /// counts as disconnected and its request is dropped.
 /// etcd tells its handlers at once, and they may give up.
@@ -30,7 +37,7 @@ pub(crate) struct Endless;
 
 /// Counts the requests of a connection that are being answered.
 #[derive(Clone, Default)]
-pub(super) struct Answering(Arc<Mutex<State>>);
+pub(crate) struct Answering(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -38,6 +45,8 @@ struct State {
     /// The last response may not be written yet. Until then, the library would treat the end of the
     /// data as an error.
     is_unsent: bool,
+    /// The current request needs a client that reads, and its response has not begun.
+    needs_probe: bool,
     /// The task to wake when all requests are answered.
     reader: Option<Waker>,
 }
@@ -47,6 +56,21 @@ impl Answering {
     pub(super) fn begin(&self) -> Request {
         self.0.lock().requests += 1;
         Request(self.clone())
+    }
+
+    /// Lets the current request end as soon as its client has closed the whole connection.
+    pub(crate) fn end_on_disconnect(&self) {
+        let mut state = self.0.lock();
+        state.needs_probe = true;
+        if let Some(reader) = state.reader.take() {
+            reader.wake();
+        }
+    }
+
+    /// After a pipelined request, a probe could fall into the previous response.
+    fn may_probe(&self) -> bool {
+        let state = self.0.lock();
+        state.needs_probe && !state.is_unsent
     }
 
     /// Records that the library has written all its data.
@@ -75,6 +99,7 @@ pub(super) struct Request(Answering);
 impl Request {
     /// Counts the request as answered at the end of this response, or at once if it is [`Endless`].
     pub(super) fn answer(self, response: http::Response<Body>) -> http::Response<Body> {
+        self.0.0.lock().needs_probe = false;
         match response.extensions().get::<Endless>() {
             Some(Endless) => response,
             None => response.map(|body| self.until_sent(body)),
@@ -106,11 +131,21 @@ pub(super) struct HalfClosed<S> {
     /// The client has closed its sending side.
     is_closed: bool,
     timeout: Option<Pin<Box<Sleep>>>,
+    /// The library has not flushed its last write, so it may be in the middle of an interim response.
+    is_writing: bool,
+    probe: Probe,
 }
 
 impl<S> HalfClosed<S> {
     pub(super) fn new(stream: S, answering: Answering) -> HalfClosed<S> {
-        HalfClosed { stream, answering, is_closed: false, timeout: None }
+        HalfClosed {
+            stream,
+            answering,
+            is_closed: false,
+            timeout: None,
+            is_writing: false,
+            probe: Probe::default(),
+        }
     }
 
     /// Restarts the timeout after a write, because the client may still read.
@@ -121,7 +156,7 @@ impl<S> HalfClosed<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for HalfClosed<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -134,6 +169,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
             this.is_closed = buf.filled().len() == before && buf.remaining() > 0;
         }
         if this.is_closed && this.answering.poll_is_busy(cx) {
+            if !this.is_writing
+                && this.answering.may_probe()
+                && let Poll::Ready(error) = this.probe.poll_error(cx, Pin::new(&mut this.stream))
+            {
+                return Poll::Ready(Err(error));
+            }
             let timeout = this.timeout.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_MAX)));
             ready!(timeout.as_mut().poll(cx));
         }
@@ -143,13 +184,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf));
-        self.postpone();
-        Poll::Ready(written)
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
@@ -157,6 +196,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.is_writing = true;
+        let skipped = self.probe.skip_sent(bufs.iter().map(|buf| buf.len()).sum());
+        if skipped > 0 {
+            return Poll::Ready(Ok(skipped));
+        }
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs));
         self.postpone();
         Poll::Ready(written)
@@ -169,6 +213,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+        if std::mem::take(&mut self.is_writing) && self.is_closed {
+            // A probe may have waited for this flush.
+            cx.waker().wake_by_ref();
+        }
         self.answering.flushed();
         Poll::Ready(Ok(()))
     }
@@ -179,50 +227,4 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::os::task;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_end_is_reported_after_the_answer_is_sent() {
-        let (near, mut far) = tokio::io::duplex(64);
-        far.write_all(b"ask").await.unwrap();
-        far.shutdown().await.unwrap();
-        let answering = Answering::default();
-        let stream = HalfClosed::new(near, answering.clone());
-        let (mut reading, mut writing) = tokio::io::split(stream);
-        let request = answering.begin();
-        assert_eq!(reading.read(&mut [0; 8]).await.unwrap(), 3);
-        let began = Instant::now();
-        task::spawn(async move {
-            sleep(HALF_CLOSED_MAX / 4).await;
-            drop(request.until_sent(Body::empty()));
-            sleep(HALF_CLOSED_MAX / 4).await;
-            writing.flush().await.unwrap();
-        });
-        assert_eq!(reading.read(&mut [0; 8]).await.unwrap(), 0);
-        assert_eq!(began.elapsed(), HALF_CLOSED_MAX / 2);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_that_is_gone_is_not_waited_for() {
-        let (near, far) = tokio::io::duplex(64);
-        drop(far);
-        let answering = Answering::default();
-        let mut stream = HalfClosed::new(near, answering.clone());
-        let began = Instant::now();
-        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
-        assert_eq!(began.elapsed(), Duration::ZERO, "nothing was asked");
-        let watch = http::Response::builder().extension(Endless).body(Body::empty()).unwrap();
-        let _watch = answering.begin().answer(watch);
-        stream.flush().await.unwrap();
-        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
-        assert_eq!(began.elapsed(), Duration::ZERO, "a watch ends at once");
-        let _request = answering.begin();
-        assert_eq!(stream.read(&mut [0; 8]).await.unwrap(), 0);
-        assert_eq!(began.elapsed(), HALF_CLOSED_MAX);
-    }
-}
+mod tests;

@@ -1,0 +1,31 @@
+//! The watches of the Lock and Election services.
+
+use super::failure::Failure;
+use crate::engine::{Engine, WatchStream};
+use crate::error::Error;
+use crate::pb::etcdserverpb::watch_request::RequestUnion;
+use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+
+/// A watch of one range with its own stream. Dropping it ends the watch.
+pub(crate) struct Watcher {
+    stream: WatchStream,
+}
+
+impl Watcher {
+    pub(crate) async fn open(engine: &Engine, create: WatchCreateRequest) -> Result<Self, Failure> {
+        let stream = engine.watch()?;
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        stream.requests.send(request).await.map_err(|_| Error::Stopped)?;
+        Ok(Watcher { stream })
+    }
+
+    /// Returns the next response, or `None` if the start revision is compacted.
+    pub(crate) async fn next(&mut self) -> Result<Option<WatchResponse>, Failure> {
+        let response = self.stream.responses.recv().await.ok_or(Error::Stopped)?;
+        match response {
+            WatchResponse { canceled: false, .. } => Ok(Some(response)),
+            WatchResponse { compact_revision: 1.., .. } => Ok(None),
+            WatchResponse { cancel_reason, .. } => Err(Failure::WatchRefused(cancel_reason)),
+        }
+    }
+}

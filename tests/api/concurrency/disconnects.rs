@@ -1,0 +1,40 @@
+//! JSON clients that close their connection, or only its sending side.
+
+use serde_json::json;
+
+use super::{done, lock, queue, unlock};
+use crate::common::json_call::JsonCall;
+use crate::rig::{soon, start, until};
+
+/// The member waits equally long for each half-closed client. So a client that has closed its connection later leaves
+/// first only if the member tells the two apart.
+#[tokio::test]
+async fn a_client_that_has_closed_leaves_the_queue_and_one_that_still_reads_gets_its_turn() {
+    for path in ["lock/lock", "election/campaign"] {
+        let rig = start().await;
+        let address = rig.server.client_urls()[0].authority().to_owned();
+        let holder = done(lock(&rig, "jobs", 0)).await.unwrap();
+        let leaves = JsonCall::enter(&address, path, "jobs", rig.grant(100).await).await;
+        queue(&rig, "jobs", 2).await;
+        let lease = rig.grant(100).await;
+        let mut reads = JsonCall::enter(&address, path, "jobs", lease).await;
+        queue(&rig, "jobs", 3).await;
+
+        reads.half_close().await;
+        drop(leaves);
+        assert!(queue(&rig, "jobs", 2).await.contains(&format!("jobs/{lease:x}")));
+        unlock(&rig, &holder.key).await;
+        let response = soon("the response", reads.response()).await;
+        assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+        assert!(response.contains(r#""key":"#), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_put_is_applied_although_its_client_reads_no_response() {
+    let rig = start().await;
+    let address = rig.server.client_urls()[0].authority().to_owned();
+    // The key is "k".
+    drop(JsonCall::send(&address, "kv/put", &json!({ "key": "aw==" })).await);
+    until("the key", || rig.get("k")).await;
+}

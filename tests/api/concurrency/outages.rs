@@ -1,0 +1,123 @@
+//! Calls that are abandoned while their member cannot commit.
+
+use std::time::Duration;
+
+use kvorum::client::KeyValue;
+use kvorum::pb::v3lockpb::LockRequest;
+use kvorum::pb::v3lockpb::lock_client::LockClient;
+use kvorum::testing::Cluster;
+
+use super::{Locking, done};
+use crate::common::cluster::{address, get_page};
+use crate::rig::{LONG_ELECTION_TIMEOUT_MS, until};
+
+const NAME: &str = "jobs";
+const TTL_SECS: i64 = 600;
+
+fn lock(cluster: &Cluster, member: usize, lease: i64) -> Locking {
+    let mut locks = LockClient::new(cluster.channel(member));
+    tokio::spawn(async move {
+        let request = LockRequest { name: NAME.into(), lease };
+        locks.lock(request).await.map(tonic::Response::into_inner)
+    })
+}
+
+async fn queue(cluster: &Cluster, member: usize, length: usize) -> Vec<KeyValue> {
+    until("the queue's length", || async {
+        let keys = cluster.client(member).get_prefix(NAME).await.ok()?.kvs;
+        (keys.len() == length).then_some(keys)
+    })
+    .await
+}
+
+async fn metric(cluster: &Cluster, member: usize, name: &str) -> u64 {
+    let (_, page) = get_page(address(cluster, member), "/metrics").await.unwrap();
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    value.unwrap_or_else(|| panic!("no metric {name}"))
+}
+
+async fn until_pending(cluster: &Cluster, member: usize, proposals: u64) {
+    until("the pending proposals", || async {
+        let pending = metric(cluster, member, "etcd_server_proposals_pending").await;
+        (pending == proposals).then_some(())
+    })
+    .await;
+}
+
+/// Three members, with the leader and a follower.
+async fn steady_cluster() -> (Cluster, usize, usize) {
+    let builder = Cluster::builder().members(3).kvorum_errors();
+    let builder = builder.config(|config| config.election_timeout = LONG_ELECTION_TIMEOUT_MS);
+    let cluster = builder.start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    (cluster, leader, (leader + 1) % 3)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_late_delete_of_an_abandoned_call_spares_the_lock_of_its_retry() {
+    let (cluster, leader, follower) = steady_cluster().await;
+    let client = cluster.client(leader);
+    let holder = done(lock(&cluster, leader, 0)).await.unwrap();
+    let lease = client.lease_grant(TTL_SECS).await.unwrap().id();
+    let first = lock(&cluster, follower, lease);
+    queue(&cluster, follower, 2).await;
+
+    cluster.isolate(follower).await.unwrap();
+    first.abort();
+    until_pending(&cluster, follower, 1).await;
+    client.delete(&holder.key).await.unwrap();
+    let held = done(lock(&cluster, leader, lease)).await.unwrap();
+    cluster.heal().await.unwrap();
+    until_pending(&cluster, follower, 0).await;
+    assert!(client.get(&held.key).await.unwrap().is_some(), "the holder has lost its key");
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_is_abandoned_before_its_key_is_committed_leaves_no_key() {
+    let (cluster, leader, follower) = steady_cluster().await;
+    let client = cluster.client(leader);
+    done(lock(&cluster, leader, 0)).await.unwrap();
+    let lease = client.lease_grant(TTL_SECS).await.unwrap().id();
+
+    // The proposal reaches the leader, but the follower does not learn of its commit.
+    cluster.cut(leader, follower).await.unwrap();
+    let call = lock(&cluster, follower, lease);
+    queue(&cluster, leader, 2).await;
+    call.abort();
+    assert!(call.await.unwrap_err().is_cancelled());
+    cluster.heal().await.unwrap();
+    queue(&cluster, leader, 1).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_that_has_left_is_removed_after_a_partition_that_outlasts_the_request_timeout() {
+    const FAILED: &str = "etcd_server_proposals_failed_total";
+    let cluster = Cluster::builder().members(3).kvorum_errors().start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    let client = cluster.client(leader);
+    let holder = client.lease_grant(TTL_SECS).await.unwrap().id();
+    let lease = client.lease_grant(TTL_SECS).await.unwrap().id();
+    done(lock(&cluster, leader, holder)).await.unwrap();
+    let call = lock(&cluster, follower, lease);
+    queue(&cluster, follower, 2).await;
+
+    cluster.isolate(follower).await.unwrap();
+    // Without a leader, the delete is not even sent.
+    until("the loss of the leader", || async {
+        (metric(&cluster, follower, "etcd_server_has_leader").await == 0).then_some(())
+    })
+    .await;
+    let failed = metric(&cluster, follower, FAILED).await;
+    call.abort();
+    until("the timeout of the delete", || async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        (metric(&cluster, follower, FAILED).await > failed).then_some(())
+    })
+    .await;
+    cluster.heal().await.unwrap();
+    queue(&cluster, leader, 1).await;
+    cluster.shutdown().await.unwrap();
+}
