@@ -26,6 +26,7 @@ mod library;
 mod lost_directory;
 mod membership;
 mod no_leader;
+mod one_holder;
 mod peer_log;
 mod peer_urls;
 mod ports;

@@ -1,0 +1,48 @@
+//! Checks the promises of locks and elections with random clients, and without etcd as the judge:
+//!
+//! - One lease holds a lock at a time, and keeps the first key of the queue until it releases the lock.
+//! - Nobody waits behind a client that has left.
+//!
+//! Clients lock, campaign, give up, and retry on other members, alone or with several calls for one lease. Members are
+//! partitioned meanwhile. `KVORUM_HOLDER_SEEDS=7..8` repeats the steps of a seed, but not their timing.
+
+mod calls;
+mod round;
+
+use std::ops::Range;
+
+use kvorum::testing::Cluster;
+
+use self::round::Round;
+use crate::common::cluster::steady_three;
+
+fn seeds(usual: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("KVORUM_HOLDER_SEEDS") else { return usual };
+    let (start, end) = text.split_once("..").expect("KVORUM_HOLDER_SEEDS is like 0..100");
+    start.trim().parse().unwrap()..end.trim().parse().unwrap()
+}
+
+async fn run(cluster: &Cluster, seeds: Range<u64>) {
+    let mut holders = 0;
+    for seed in seeds.clone() {
+        println!("KVORUM_HOLDER_SEEDS={seed}..{}", seed + 1);
+        holders += Round::run(cluster, seed).await;
+    }
+    assert!(holders > seeds.count(), "the locks have hardly changed hands");
+}
+
+/// The leader stays, so that no write has an unknown outcome, after which a key may remain.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_has_one_holder_and_nobody_waits_behind_a_client_that_has_left() {
+    let (cluster, _) = steady_three().await;
+    run(&cluster, seeds(0..3)).await;
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long: just test-long"]
+async fn more_seeds_keep_the_promises_of_locks() {
+    let (cluster, _) = steady_three().await;
+    run(&cluster, seeds(3..18)).await;
+    cluster.shutdown().await.unwrap();
+}
