@@ -6,10 +6,12 @@ use super::data::{Data, copy};
 use super::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
 use super::{prefix_range, range, revision};
 use crate::error::Error;
+use crate::invariant::Must as _;
 use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::response_op::Response;
-use crate::pb::etcdserverpb::{self as pb, RequestOp, TxnRequest};
+use crate::pb::etcdserverpb::{self as pb, RangeRequest, RequestOp, TxnRequest};
+use crate::state::check;
 
 request! {
     /// The request of [`Client::txn`](super::Client::txn): if all conditions added by `when` hold,
@@ -17,6 +19,9 @@ request! {
     ///
     /// Each method call adds one condition or request. Requests are executed in order, and a read
     /// sees the writes before it. A key can be written only once.
+    ///
+    /// Conditions are linearizable, also in a transaction without requests, and also on etcd. They can
+    /// be stale only if the transaction has requests, and all of them are `serializable()` reads.
     ///
     /// The call fails with [`Error::DuplicateKey`], [`Error::TooManyOps`] or the error of one of
     /// its requests. It then changes nothing.
@@ -48,7 +53,22 @@ impl Txn {
     }
 
     async fn run(self) -> Result<TxnResponse, Error> {
+        if check::txn_only_compares(&self.request) {
+            return self.run_comparisons().await;
+        }
         TxnResponse::decode(self.connection.txn(self.request).await?)
+    }
+
+    /// Sends a transaction that only compares. etcd would answer it from one member's state, which can be stale,
+    /// so this adds a linearizable read and drops its response.
+    async fn run_comparisons(mut self) -> Result<TxnResponse, Error> {
+        // A read of a compared key needs no further permission.
+        let key = self.request.compare.first().must("the transaction compares").key.clone();
+        let read = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+        self.request.failure.push(RequestOp { request: Some(Request::RequestRange(read)) });
+        let mut response = self.connection.txn(self.request).await?;
+        response.responses.clear();
+        TxnResponse::decode(response)
     }
 }
 

@@ -111,6 +111,9 @@ impl Engine {
 
     /// Evaluates the comparisons and then runs one of the two operation lists, all in one revision.
     ///
+    /// A transaction is linearizable, also if it only compares. The exceptions are one whose operations are all ranges
+    /// with `serializable`, and an empty one, which returns this member's revision.
+    ///
     /// # Errors
     /// An invalid request, an error of an operation in the chosen branch (then nothing changes),
     /// [`Error::NoSpace`], [`Error::ResponseTooLarge`], or no response from the cluster.
@@ -136,7 +139,9 @@ impl Engine {
 
     /// Runs a read-only transaction on this member, without a log entry.
     async fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.before_read(check::is_txn_serializable(request)).await?;
+        let may_compare_locally =
+            check::txn_only_compares(request) && !self.parts.shared.policies.linearize_comparisons;
+        self.before_read(check::is_txn_serializable(request) || may_compare_locally).await?;
         let began = Instant::now();
         // Compares run under the state's lock, so the values that they need are loaded into the page cache first.
         self.prefetch(request).await;

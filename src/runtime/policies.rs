@@ -15,6 +15,8 @@ pub(crate) struct Policies {
     pub retry_proposals_after_leader_change: bool,
     /// Let a pending linearizable read continue with the new leader. Otherwise it fails with `leader changed`.
     pub retry_reads_after_leader_change: bool,
+    /// Make a transaction that only compares linearizable. Otherwise it compares this member's state, which can be stale.
+    pub linearize_comparisons: bool,
     /// Move a call that only the leader can answer, such as a lease renewal, to a newly elected leader. Otherwise the
     /// call waits for the unresponsive one until it times out.
     pub abandon_unresponsive_leader: bool,
@@ -40,6 +42,7 @@ impl Default for Policies {
         Policies {
             retry_proposals_after_leader_change: true,
             retry_reads_after_leader_change: true,
+            linearize_comparisons: true,
             abandon_unresponsive_leader: true,
             confirm_lease_renewals: true,
             checkpoint_lease_ttls: true,

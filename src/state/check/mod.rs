@@ -107,10 +107,18 @@ pub(crate) fn is_txn_read_only(request: &TxnRequest) -> bool {
     both_branches(request).all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }
 
+/// Whether a transaction has comparisons, and no operation in either branch.
+pub(crate) fn txn_only_compares(request: &TxnRequest) -> bool {
+    !request.compare.is_empty() && both_branches(request).next().is_none()
+}
+
 /// Whether a read-only transaction may be answered from this member's local state: every range is
-/// serializable. As in etcd, this includes a transaction without operations, although its compares
-/// then see possibly stale state.
+/// serializable. An empty transaction qualifies too, because it reads no key.
 pub(crate) fn is_txn_serializable(request: &TxnRequest) -> bool {
+    // Unlike in etcd, comparisons are serializable only beside a range that asks for it.
+    if txn_only_compares(request) {
+        return false;
+    }
     both_branches(request)
         .all(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.serializable))
 }

@@ -195,9 +195,12 @@ fn transactions_are_told_apart_for_reading() {
     let serializable = || {
         range_with(RangeRequest { key: bytes("k"), serializable: true, ..RangeRequest::default() })
     };
+    let comparing = |request| TxnRequest { compare: vec![Default::default()], ..request };
     // (request, read only, serializable)
     let table = [
         (txn(vec![], vec![]), true, true),
+        (comparing(txn(vec![], vec![])), true, false),
+        (comparing(txn(vec![], vec![serializable()])), true, true),
         (txn(vec![range("k")], vec![]), true, false),
         (txn(vec![serializable()], vec![serializable()]), true, true),
         (txn(vec![serializable()], vec![range("k")]), true, false),

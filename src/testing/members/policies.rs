@@ -12,6 +12,7 @@ pub(super) fn policies(has_etcd_errors: bool, gate: &Gate) -> Policies {
     Policies {
         retry_proposals_after_leader_change: false,
         retry_reads_after_leader_change: false,
+        linearize_comparisons: false,
         abandon_unresponsive_leader: false,
         confirm_lease_renewals: false,
         checkpoint_lease_ttls: false,

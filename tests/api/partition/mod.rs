@@ -3,6 +3,7 @@
 //! Such a member does not know what the majority has committed. So a read must not be answered there, unless it
 //! asks for the state of that member. An RPC without an entry in the [`table`] fails the test.
 
+mod comparisons;
 mod drain;
 mod table;
 

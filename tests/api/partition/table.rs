@@ -105,7 +105,8 @@ fn keys() -> Vec<Case> {
     cases
 }
 
-/// As in etcd, a transaction is serializable if all operations of both branches are serializable ranges.
+/// As in etcd, a transaction is serializable if all operations of both branches are serializable ranges. Unlike in
+/// etcd, one that only compares is not.
 fn transactions() -> Vec<Case> {
     let linearizable = || Operation::RequestRange(range("key", ""));
     let stale = || Operation::RequestRange(serializable(range("key", "")));
@@ -117,10 +118,13 @@ fn transactions() -> Vec<Case> {
         (TimesOut, vec![write()], vec![]),
         (TimesOut, vec![stale()], vec![write()]),
         (TimesOut, vec![Operation::RequestTxn(txn(vec![stale()]))], vec![]),
+        (TimesOut, vec![Operation::RequestTxn(txn(vec![]))], vec![]),
+        (TimesOut, vec![], vec![]),
         (Answers, vec![stale()], vec![stale()]),
-        (Answers, vec![], vec![]),
+        (Answers, vec![stale()], vec![]),
     ];
-    let mut cases = Vec::new();
+    // Without comparisons and operations, a transaction reads no key.
+    let mut cases = vec![case("KV/Txn", Answers, TxnRequest::default())];
     for (outcome, one, other) in rows {
         let (one, other) = (txn(one).success, txn(other).success);
         // Each branch is the one that runs in one request, and the one that does not in another.
