@@ -82,9 +82,12 @@ changes! {
 impl Engine {
     /// Whether authentication is enabled, and the auth revision, as this member knows them.
     pub fn auth_status(&self) -> AuthStatusResponse {
-        let auth = &self.outline().auth;
-        let (enabled, auth_revision) = (auth.is_enabled(), auth.revision());
-        AuthStatusResponse { header: Some(self.header()), enabled, auth_revision }
+        let outline = self.outline();
+        AuthStatusResponse {
+            header: Some(self.header_at(outline.revision)),
+            enabled: outline.auth.is_enabled(),
+            auth_revision: outline.auth.revision(),
+        }
     }
 
     /// Like [`Engine::auth_status`], but linearizable. Needs no permission, but as in etcd, an invalid token is
@@ -259,8 +262,8 @@ impl Engine {
         request: AuthUserGetRequest,
     ) -> Result<AuthUserGetResponse, Error> {
         let roles = |auth: &AuthStore| Ok(auth.user(&request.name)?.roles.clone());
-        let roles = self.read_auth(Access::ThisUser(&request.name), roles).await?;
-        Ok(AuthUserGetResponse { header: Some(self.header()), roles })
+        let (header, roles) = self.read_auth(Access::ThisUser(&request.name), roles).await?;
+        Ok(AuthUserGetResponse { header, roles })
     }
 
     /// Lists all users.
@@ -269,8 +272,8 @@ impl Engine {
     /// No response from the cluster.
     pub async fn user_list(&self, _: AuthUserListRequest) -> Result<AuthUserListResponse, Error> {
         let names = |auth: &AuthStore| Ok(auth.users().map(|user| text(&user.name)).collect());
-        let users = self.read_auth(Access::Root, names).await?;
-        Ok(AuthUserListResponse { header: Some(self.header()), users })
+        let (header, users) = self.read_auth(Access::Root, names).await?;
+        Ok(AuthUserListResponse { header, users })
     }
 
     /// Returns the permissions of a role. A user without the role root may ask only for its roles.
@@ -282,8 +285,8 @@ impl Engine {
         request: AuthRoleGetRequest,
     ) -> Result<AuthRoleGetResponse, Error> {
         let permissions = |auth: &AuthStore| auth.permissions_of_role(&request.role);
-        let perm = self.read_auth(Access::Role(&request.role), permissions).await?;
-        Ok(AuthRoleGetResponse { header: Some(self.header()), perm })
+        let (header, perm) = self.read_auth(Access::Role(&request.role), permissions).await?;
+        Ok(AuthRoleGetResponse { header, perm })
     }
 
     /// Lists all roles.
@@ -292,19 +295,21 @@ impl Engine {
     /// No response from the cluster.
     pub async fn role_list(&self, _: AuthRoleListRequest) -> Result<AuthRoleListResponse, Error> {
         let names = |auth: &AuthStore| Ok(auth.roles().map(|role| text(&role.name)).collect());
-        let roles = self.read_auth(Access::Root, names).await?;
-        Ok(AuthRoleListResponse { header: Some(self.header()), roles })
+        let (header, roles) = self.read_auth(Access::Root, names).await?;
+        Ok(AuthRoleListResponse { header, roles })
     }
 
-    /// Runs `read` as a linearizable read of the users and roles, if the client has `access`.
+    /// Runs `read` as a linearizable read of the users and roles, if the client has `access`. Returns the header of
+    /// the response with the result.
     async fn read_auth<T>(
         &self,
         access: Access<'_>,
         read: impl FnOnce(&AuthStore) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+    ) -> Result<(Option<ResponseHeader>, T), Error> {
         self.linearizable_barrier().await?;
         self.authorize(access)?;
-        read(&self.outline().auth)
+        let outline = self.outline();
+        Ok((Some(self.header_at(outline.revision)), read(&outline.auth)?))
     }
 
     /// Proposes a change on behalf of `identity`, waits until it is applied, and writes it to the audit log. Returns

@@ -13,13 +13,13 @@ use tokio::task::coop::consume_budget;
 use super::commit::response;
 use super::{Engine, spans};
 use crate::error::Error;
-use crate::lease;
+use crate::lease::{self, Lease};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{Identity, command::Request};
 use crate::peer::{Client, refusal};
 use crate::state::{Access, check};
 
-/// Leases listed per hold of the state's lock.
+/// Leases whose keys are checked for permissions per hold of the state's lock.
 const LEASES_PER_STEP: usize = 1024;
 
 impl Engine {
@@ -71,16 +71,16 @@ impl Engine {
         self.check_tasks_running()?;
         let _span = self.span("lease_renew", || spans::lease(id));
         let identity = self.authorize_lease(Access::WriteLease(id)).await?;
-        // As in etcd, the header is taken before the renewal. A later one could have a revision at which the lease is
-        // already revoked.
-        let header = Some(self.header());
+        // As in etcd, the header of a renewal is taken before it. A later one could have a revision at which the lease
+        // is already revoked.
+        let before = self.header();
         Error::check_runtime()?;
         let shared = &self.parts.shared;
         // Fast path: a leader that a quorum has recently confirmed renews the lease without waiting.
         let at_once = || shared.leases.keep_alive_at_once(id, &self.parts.proposer);
         if let Some(ttl) = shared.fatal.guard("leases", at_once)? {
             shared.metrics.debugging_lease_renewed_total.inc();
-            return Ok(LeaseKeepAliveResponse { header, id, ttl });
+            return Ok(LeaseKeepAliveResponse { header: Some(before), id, ttl });
         }
         let forward = |mut client: Client| async move {
             refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
@@ -89,7 +89,10 @@ impl Engine {
         let response =
             Box::pin(self.run_on_leader(identity.as_ref(), || self.keep_alive_here(id), forward))
                 .await?;
-        Ok(LeaseKeepAliveResponse { header, ..response })
+        // A lease that is gone may still have its keys at the earlier revision. A follower that is behind does not
+        // wait for the revocation, because that would delay the renewals of other leases on the same stream.
+        let header = if response.ttl > 0 { before } else { self.header() };
+        Ok(LeaseKeepAliveResponse { header: Some(header), ..response })
     }
 
     /// Renews a lease if this member is the leader. A TTL of 0 in the response means that the lease does not exist.
@@ -121,14 +124,20 @@ impl Engine {
         let local = || self.time_to_live_here(request);
         let pending = self.run_on_leader(identity.as_ref(), local, forward);
         // `self.call` is set if `--drain-after-leader-loss` may refuse the client's call, which ends the wait.
-        let response = match &self.call {
+        let mut response = match &self.call {
             None => pending.await?,
             Some(call) => call.unless_refused(pending).await?,
         };
-        if identity.is_some() && !response.keys.is_empty() {
-            // The leader may know more keys, users and roles than this member did. Catch up, and check that the
-            // client may read each returned key.
+        // The header keeps the leader's revision, at which the lease had these keys.
+        self.fill_header(&mut response.header);
+        let is_behind = response.header.is_some_and(|header| header.revision > self.revision());
+        let must_check_keys = identity.is_some() && !response.keys.is_empty();
+        if is_behind || must_check_keys {
+            // The client may read at the header's revision next. And the leader may know more keys, users and roles
+            // than this member did.
             self.linearizable_barrier().await?;
+        }
+        if must_check_keys {
             let allowed = self.parts.shared.read(|state| {
                 let may = |access| state.authorize(identity.as_ref(), access);
                 // Root may read all keys, so only other users need a check of each key.
@@ -138,7 +147,7 @@ impl Engine {
             });
             allowed.await.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
         }
-        Ok(LeaseTimeToLiveResponse { header: Some(self.header()), ..response })
+        Ok(response)
     }
 
     /// The access that a client needs for a `LeaseTimeToLive` request.
@@ -156,13 +165,10 @@ impl Engine {
         // A new leader must first set the deadlines of all leases.
         self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await?;
         let id = request.id;
-        let mut response = LeaseTimeToLiveResponse {
-            header: Some(self.header()),
-            id,
-            ttl: -1,
-            ..Default::default()
-        };
         let read = self.parts.shared.read(|state| {
+            let header = Some(self.header_at(state.store().revision()));
+            let mut response =
+                LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() };
             if let Some(lease) = state.lessor().get(id) {
                 // Only the leader has deadlines, so a missing one is treated as a loss of leadership.
                 let remaining =
@@ -188,10 +194,14 @@ impl Engine {
     ) -> Result<LeaseLeasesResponse, Error> {
         consume_budget().await;
         let identity = self.authorize(Access::User)?;
-        let mut ids = Vec::new();
-        while self.list_leases(identity.as_ref(), &mut ids).await? {
-            // Let other tasks on this thread run first.
-            tokio::task::yield_now().await;
+        // The IDs are copied under one hold of the state's lock, so that they are those of one revision.
+        let listed = self.parts.shared.read(|state| {
+            let ids: Vec<i64> = state.lessor().iter_after(None).map(Lease::id).collect();
+            Ok((ids, state.store().revision()))
+        });
+        let (ids, revision) = listed.await?;
+        if let Some(identity) = &identity {
+            self.authorize_lease_list(identity, &ids).await?;
         }
         // Look up each lease separately and without the state's lock, so that keepalives and writes
         // can continue.
@@ -199,26 +209,21 @@ impl Engine {
         let mut leases: Vec<(Option<Duration>, i64)> = ids.into_iter().map(remaining).collect();
         leases.sort_unstable();
         let leases = leases.into_iter().map(|(_, id)| LeaseStatus { id }).collect();
-        Ok(LeaseLeasesResponse { header: Some(self.header()), leases })
+        Ok(LeaseLeasesResponse { header: Some(self.header_at(revision)), leases })
     }
 
-    /// Appends the next leases to `ids`, if the client may read all their keys. Returns whether there
-    /// may be more.
-    async fn list_leases(
-        &self,
-        identity: Option<&Identity>,
-        ids: &mut Vec<i64>,
-    ) -> Result<bool, Error> {
-        let listed = self.parts.shared.read(|state| {
-            let next = state.lessor().iter_after(ids.last().copied());
-            let before = ids.len();
-            for lease in next.take(LEASES_PER_STEP) {
-                state.authorize(identity, Access::ReadLease(lease.id()))?;
-                ids.push(lease.id());
-            }
-            Ok(ids.len() - before == LEASES_PER_STEP)
-        });
-        listed.await.inspect_err(|error| self.log_denied(error, identity))
+    /// Checks that the client may read all keys of these leases. Writes continue between the steps.
+    async fn authorize_lease_list(&self, identity: &Identity, ids: &[i64]) -> Result<(), Error> {
+        for step in ids.chunks(LEASES_PER_STEP) {
+            let allowed = self.parts.shared.read(|state| {
+                step.iter()
+                    .try_for_each(|id| state.authorize(Some(identity), Access::ReadLease(*id)))
+            });
+            allowed.await.inspect_err(|error| self.log_denied(error, Some(identity)))?;
+            // Let other tasks on this thread run first.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
     }
 }
 

@@ -70,7 +70,7 @@ impl Engine {
         let checkpoint_bytes = *self.parts.shared.published.checkpoint_bytes.borrow();
         let checkpoint_bytes = i64::try_from(checkpoint_bytes).unwrap_or(i64::MAX);
         Ok(StatusResponse {
-            header: Some(self.header()),
+            header: Some(self.header_at(outline.revision)),
             version: self.parts.versions.server.to_owned(),
             // Never 0, because etcdctl divides by it.
             db_size: checkpoint_bytes.max(in_use).max(1),
@@ -106,10 +106,14 @@ impl Engine {
         // `rest` is the checksum of everything except the keys. `after` combines it with that of the keys.
         let (job, rest) = begun.await?;
         let keys = self.compute_hash(job).await?;
-        Ok(HashResponse { header: Some(self.header()), hash: rest.after(keys.hash) })
+        Ok(HashResponse {
+            header: Some(self.header_at(keys.revision)),
+            hash: rest.after(keys.hash),
+        })
     }
 
-    /// etcd's checksum of the keys at a revision; 0 means the current revision.
+    /// etcd's checksum of the keys at a revision; 0 means the current revision. As in etcd, the header has the
+    /// revision that was current when the hash began.
     ///
     /// # Errors
     /// [`Error::Compacted`], [`Error::FutureRevision`].
@@ -119,23 +123,24 @@ impl Engine {
         let began = Instant::now();
         // The hashes of recent compactions are stored, so their revisions need no scan.
         let cached = self.parts.hashes.get(request.revision).await;
-        let KeyValueHash { hash, compact_revision, revision } = match cached {
-            Some(cached) => cached,
+        let (KeyValueHash { hash, compact_revision, revision }, current_revision) = match cached {
+            Some(cached) => (cached, self.revision()),
             None => self.hash_keys(request.revision).await?,
         };
         let durations = &self.parts.shared.metrics.mvcc_hash_rev_duration_seconds;
         durations.observe(began.elapsed().as_secs_f64());
         Ok(HashKvResponse {
-            header: Some(self.header()),
+            header: Some(self.header_at(current_revision)),
             hash,
             compact_revision,
             hash_revision: revision,
         })
     }
 
-    /// Computes the hash of the keys at `revision`; 0 means the current revision.
-    async fn hash_keys(&self, revision: i64) -> Result<KeyValueHash, Error> {
-        let job = self.parts.shared.read(|state| {
+    /// Computes the hash of the keys at `revision`; 0 means the current revision. Also returns the revision that
+    /// was current at the beginning.
+    async fn hash_keys(&self, revision: i64) -> Result<(KeyValueHash, i64), Error> {
+        let begun = self.parts.shared.read(|state| {
             let store = state.store();
             let at = if revision == 0 { store.revision() } else { revision };
             // etcd accepts a negative revision and hashes nothing.
@@ -145,9 +150,10 @@ impl Engine {
             if at > store.revision() {
                 return Err(Error::FutureRevision);
             }
-            Ok(HashJob::new(store.hash_kv_begin(at), &self.parts.shared.pins))
+            Ok((HashJob::new(store.hash_kv_begin(at), &self.parts.shared.pins), store.revision()))
         });
-        self.compute_hash(job.await?).await
+        let (job, current_revision) = begun.await?;
+        Ok((self.compute_hash(job).await?, current_revision))
     }
 
     /// Computes a hash on a thread that may block. A version that cannot be read from disk stops the member.

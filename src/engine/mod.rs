@@ -255,10 +255,16 @@ impl Engine {
 
     /// The header for a response that is sent now.
     pub fn header(&self) -> ResponseHeader {
+        self.header_at(self.revision())
+    }
+
+    /// The header for a response that describes the state at `revision`. Take the revision together with the
+    /// response's data, because a write can come between two reads of the state.
+    fn header_at(&self, revision: i64) -> ResponseHeader {
         ResponseHeader {
             cluster_id: self.parts.shared.identity.cluster_id,
             member_id: self.parts.shared.identity.member_id,
-            revision: self.revision(),
+            revision,
             raft_term: self.parts.shared.published.applied_term(),
         }
     }

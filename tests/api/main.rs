@@ -19,6 +19,7 @@ mod cluster;
 mod concurrency;
 mod frames;
 mod framing;
+mod headers;
 mod http;
 mod kubernetes;
 mod lease;
