@@ -320,15 +320,16 @@ impl Rig {
         tokio::time::sleep(moment).await;
         self.within += u64::from(self.path(&part("file")).exists());
         self.source.kill();
-        let status = client.ended();
         writer.abort();
         let _ = writer.await;
+        // A save whose snapshot has not begun waits for its server to return, so the server starts first.
+        self.source.serve();
+        let status = client.ended();
         assert!(!self.path(&part("file")).exists(), "a part is left");
         assert_eq!(self.path("file").exists(), status.success());
         if status.success() {
             self.assert_whole("file");
         }
-        self.source.serve();
         assert_eq!(hash_kv(self.source.channel(), before.1).await, before);
         let (told, found) =
             (self.acknowledged.load(Ordering::Relaxed), written(self.source.channel()).await);
