@@ -125,9 +125,8 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    /// Starts without deadlines. The new leader then calls [`Expiry::schedule`] for every lease, with the
-    /// election timeout as `extend`, in as many steps as it likes. Until then, a lease cannot be renewed and
-    /// does not expire.
+    /// Starts without deadlines. The new leader then calls [`Expiry::schedule`] for every lease, in as many steps
+    /// as it likes. Until then, a lease cannot be renewed and does not expire.
     ///
     /// `checkpoint_interval` is the longest time between two remaining TTLs of a lease that
     /// [`Expiry::due_checkpoints`] reports. Zero disables them.
@@ -219,9 +218,13 @@ impl Expiry {
         self.entries.get(&id).is_some_and(|entry| entry.deadline <= now)
     }
 
-    /// Whether the lease exists, and has a remaining TTL that no keepalive has cancelled.
-    pub(crate) fn has_active_checkpoint(&self, id: i64) -> bool {
-        self.entries.get(&id).is_some_and(Entry::has_active_checkpoint)
+    /// Whether this remaining TTL can be committed without ending the lease early: it reaches the deadline, and the
+    /// next keepalive will cancel it.
+    pub(crate) fn allows_checkpoint(&self, id: i64, remaining_secs: i64, now: Duration) -> bool {
+        self.entries.get(&id).is_some_and(|entry| {
+            entry.has_active_checkpoint()
+                && entry.deadline <= now.saturating_add(secs(remaining_secs))
+        })
     }
 
     /// Whether any lease has expired, reported or not.

@@ -17,7 +17,7 @@
 //! ```
 //!
 //! A leader change never ends a lease early. A new leader resets every deadline, either to the
-//! whole TTL plus an election timeout, or to the remaining TTL that was last committed
+//! whole TTL plus an extension, or to the remaining TTL that was last committed
 //! ([`Lessor::set_remaining`]). So a keepalive must cancel a committed remaining TTL before it is
 //! answered: see [`Renewal::CommitFirst`].
 //!

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::leases::extension;
 use super::proposer::Proposer;
 use super::shared::MemberHandles;
 use crate::error::Error;
@@ -30,7 +31,7 @@ pub(crate) struct LeaseDuty {
     pub shared: MemberHandles,
     /// Proposes the revocations.
     pub proposer: Arc<Proposer>,
-    /// Added to every lease's deadline when this member becomes leader.
+    /// Determines the [`extension`] of each lease when this member becomes leader.
     pub election_timeout: Duration,
 }
 
@@ -68,7 +69,8 @@ impl LeaseDuty {
                     continue;
                 }
                 let MemberHandles { leases, state, .. } = &self.shared;
-                leases.take_over(role.term, state, self.election_timeout).await;
+                let extend = extension(self.election_timeout, &self.proposer.policies);
+                leases.take_over(role.term, state, extend).await;
                 led_term = Some(role.term);
             }
             self.expire(role.term).await;
@@ -119,8 +121,7 @@ impl LeaseDuty {
         if !skips_read_barrier {
             self.proposer.read_barrier().await?;
         }
-        // In the meantime, a client may have revoked a lease and granted a new one with the same
-        // ID. The new lease has a new deadline, so only the IDs that are still expired are kept.
+        // The barrier also succeeds through a new leader, and clients may have revoked leases in the meantime.
         self.shared.leases.retain_due(term, &mut ids);
         if ids.is_empty() {
             return Ok(());

@@ -244,7 +244,8 @@ impl Proposer {
                 }
                 Answer::Lost(error) => return Err(error),
                 Answer::Refused(Refused::Full) => return Err(Error::TooManyRequests),
-                // Another configuration change is pending. The condition is never true, so the whole backoff passes.
+                // Another configuration change is pending, or the revocation of a lease with the ID of this grant. The
+                // condition is never true, so the whole backoff passes.
                 Answer::Refused(Refused::Busy) => self.back_off(deadline, |_| false).await?,
                 Answer::Refused(Refused::NotLeader) => {
                     if self.retries_after_leader_change(origin) {
@@ -414,19 +415,12 @@ impl Proposer {
         index.map_err(|_| Error::Stopped)
     }
 
-    /// Confirms that this member was the leader of `term` recently, before a lease renewal is answered. A leader that
-    /// was suspended may not know that a new one was elected, so its responses can be stale.
-    ///
-    /// An earlier confirmation is reused for half an election timeout, so a deposed leader may still renew leases
-    /// without a commit for that time. That is safe, because the new leader adds a whole election timeout to the
-    /// deadline of each such lease.
+    /// Confirms with a quorum that this member is the leader of `term`. A leader that was suspended or partitioned may
+    /// not know that a new one was elected.
     ///
     /// # Errors
     /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
     pub(crate) async fn confirm_leadership(&self, term: u64) -> Result<(), Error> {
-        if self.is_confirmed_in(term) {
-            return Ok(());
-        }
         if self.published.leading_term() != Some(term) {
             return Err(Error::NotLeader);
         }
@@ -434,16 +428,6 @@ impl Proposer {
         self.read_index(Instant::now() + self.request_timeout()).await?;
         // ReadIndex also succeeds through a new leader, so the role is checked again.
         if self.published.leading_term() == Some(term) { Ok(()) } else { Err(Error::NotLeader) }
-    }
-
-    /// Whether [`Proposer::confirm_leadership`] can succeed without a ReadIndex round.
-    /// That is the case if this member leads in `term`, and is a lone leader or was recently confirmed by a quorum.
-    pub(super) fn is_confirmed_in(&self, term: u64) -> bool {
-        let confirmation_age_max = self.election_timeout / 2;
-        let is_confirmed = self.published.is_lone_leader()
-            || self.published.confirmed_ago().is_some_and(|ago| ago < confirmation_age_max);
-        // The term is read last, so that the confirmation cannot be that of a later term.
-        is_confirmed && self.published.leading_term() == Some(term)
     }
 
     /// Transfers leadership to another voter, and waits until that member is the leader.

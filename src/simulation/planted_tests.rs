@@ -107,19 +107,25 @@ fn finds_leases_that_are_ended_by_stale_leaders() {
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_renewals_from_the_deadlines_of_an_earlier_term() {
-    finds(Planted::Lease(Bug::StaleDeadlines), 7);
+    finds(Planted::Lease(Bug::StaleDeadlines), 8);
 }
 
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_renewals_without_a_confirmation_of_leadership() {
-    finds(Planted::Lease(Bug::NoConfirmation), 5);
+    finds(Planted::Lease(Bug::NoConfirmation), 6);
 }
 
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_renewals_that_are_confirmed_in_a_later_term() {
-    finds(Planted::Lease(Bug::ConfirmationOfLaterTerm), 45);
+    finds(Planted::Lease(Bug::ConfirmationOfLaterTerm), 8);
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn finds_renewals_that_a_leader_with_a_shorter_election_timeout_does_not_cover() {
+    finds(Planted::Lease(Bug::UnboundedReuse), 80);
 }
 
 #[test]
@@ -143,7 +149,7 @@ fn finds_a_file_that_is_emptied_while_it_is_read() {
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_quick_turns_that_overtake_waiting_inputs() {
-    finds(Planted::QuickTurnsOvertake, 4);
+    finds(Planted::QuickTurnsOvertake, 58);
 }
 
 #[test]

@@ -6,6 +6,9 @@
 //! applied proposal ends the lease. Before proposing, the leader confirms that it still leads: it may have been
 //! suspended for minutes without noticing (etcd #15247).
 //!
+//! A client can revoke a lease and grant another one with the same ID at any time. So the leader's decisions are
+//! checked again when they are appended ([`append`]), and a keepalive waits for the [`revocations`] of its lease.
+//!
 //! The *remaining TTL* of a lease is the time until its deadline. For leases that are not renewed, the leader commits
 //! it periodically, and before it stops gracefully. So leases expire even if no leader lasts as long as their TTL. As
 //! in etcd, a remaining TTL in the log is a *lease checkpoint*, which is unrelated to the checkpoint on disk. The
@@ -15,20 +18,25 @@
 //! A new leader *takes over* by giving each existing lease a deadline. A *read barrier* is a ReadIndex request,
 //! followed by a wait until this member has applied that index.
 
+mod append;
 mod deadlines;
+mod revocations;
 mod unconfirmed;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 // The same as std's, except in tests that control time.
 use tokio::time::Instant;
 
 use self::deadlines::TermDeadlines;
-use self::unconfirmed::Unconfirmed;
+use self::revocations::Revocations;
+pub(super) use self::unconfirmed::extension;
+use self::unconfirmed::{Unconfirmed, is_confirmed_in};
 use super::proposer::Proposer;
 use super::published::Published;
 use crate::error::Error;
@@ -58,6 +66,8 @@ pub(crate) enum Bug {
     NoConfirmation,
     /// The confirmation of a keepalive may be for a later term than its renewal.
     ConfirmationOfLaterTerm,
+    /// A confirmation is reused for half of the leader's election timeout, however long that is.
+    UnboundedReuse,
 }
 
 #[cfg(test)]
@@ -75,6 +85,8 @@ pub(crate) struct LeaseClock {
     /// How far a test has advanced the clock, in microseconds.
     advanced_micros: AtomicU64,
     deadlines: TermDeadlines,
+    /// Locked before `deadlines`, if both are needed.
+    revocations: Mutex<Revocations>,
     /// Wakes waiting keepalives: a lease was revoked, or this member finished taking over.
     changed: watch::Sender<()>,
     /// Held while lease checkpoints are in flight, so that a keepalive's reset is committed after them.
@@ -90,6 +102,7 @@ impl LeaseClock {
             runtime: OnceLock::new(),
             advanced_micros: AtomicU64::new(0),
             deadlines: TermDeadlines::new(Arc::clone(&published)),
+            revocations: Mutex::default(),
             changed: watch::Sender::new(()),
             checkpoint_lock: AsyncMutex::new(()),
             published,
@@ -170,7 +183,7 @@ impl LeaseClock {
     /// wait for that.
     ///
     /// A lease with a checkpoint gets the remaining TTL of that checkpoint. Any other lease gets its full TTL plus
-    /// `extend`, an election timeout, which covers keepalives that the previous leader may still acknowledge.
+    /// `extend`, which covers keepalives that the previous leader may still acknowledge.
     pub(super) async fn take_over(&self, term: u64, state: &StateLock, extend: Duration) {
         self.deadlines.begin(term, Expiry::new(CHECKPOINT_INTERVAL));
         // The leases are scheduled in batches, in ID order, so that the locks are held briefly. `after` is the last
@@ -206,7 +219,10 @@ impl LeaseClock {
     pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
         // Check before renewing. Otherwise the fallback would renew the lease a second time, and distort the
         // measured interval of the client's keepalives.
-        if !proposer.is_confirmed_in(self.published.leading_term()?) {
+        let term = self.published.leading_term()?;
+        if !is_confirmed_in(term, proposer)
+            || self.revocation_to_await(term, id, proposer).is_some()
+        {
             return None;
         }
         match self.try_renew(id)? {
@@ -235,6 +251,11 @@ impl LeaseClock {
     /// Renews a lease, and retries until it is renewed or known not to exist. The caller must confirm leadership
     /// before the result goes to the client.
     pub(crate) async fn renew(&self, id: i64, proposer: &Proposer) -> Result<Unconfirmed, Error> {
+        if let Some(term) = self.published.leading_term()
+            && let Some(index) = self.revocation_to_await(term, id, proposer)
+        {
+            self.wait_until_applied(index, proposer).await?;
+        }
         let mut subscription = None;
         let mut is_up_to_date = false;
         loop {
@@ -264,6 +285,16 @@ impl LeaseClock {
                 },
             }
         }
+    }
+
+    /// The index of a revocation of this lease that must be applied before a renewal. A follower may have acknowledged
+    /// it already, and also the grant of another lease with this ID and a shorter TTL.
+    fn revocation_to_await(&self, term: u64, id: i64, proposer: &Proposer) -> Option<u64> {
+        // Like etcd, a leader without this policy renews leases even if it can commit nothing.
+        if !proposer.policies.confirm_lease_renewals {
+            return None;
+        }
+        self.unapplied_revocations(term).last(id)
     }
 
     /// Renews a lease in the deadlines of the current term, and returns that term with the result. `None` if
@@ -330,15 +361,9 @@ impl LeaseClock {
         deadlines.expiry.expired(self.now(), max)
     }
 
-    /// Keeps only the leases that are still expired; none if this member no longer leads in `term`. Since `ids` was
-    /// collected, a client may have revoked a lease and granted a new one with the same ID.
+    /// Keeps only the leases that still exist and are expired; none if this member no longer leads in `term`.
     pub(super) fn retain_due(&self, term: u64, ids: &mut Vec<i64>) {
-        let Some(deadlines) = self.deadlines.of_term(term) else {
-            ids.clear();
-            return;
-        };
-        let now = self.now();
-        ids.retain(|id| deadlines.expiry.is_due(*id, now));
+        self.retain_valid(term, ids, |expiry, id| expiry.is_due(*id, self.now()));
     }
 
     /// Commits one batch of the lease checkpoints that are due. Returns whether any were due.
@@ -354,7 +379,7 @@ impl LeaseClock {
         if due.is_empty() {
             return false;
         }
-        if let Err(error) = self.commit_checkpoints(term, due, proposer).await {
+        if let Err(error) = commit_checkpoints(term, due, proposer).await {
             tracing::warn!(
                 %error,
                 "failed to save the remaining time of leases; will retry within minutes"
@@ -379,38 +404,8 @@ impl LeaseClock {
             };
             let Some((last, _)) = remaining_ttls.last() else { return Ok(()) };
             after = Some(*last);
-            self.commit_checkpoints(term, remaining_ttls, proposer).await?;
+            commit_checkpoints(term, remaining_ttls, proposer).await?;
         }
-    }
-
-    /// Commits lease checkpoints in one log entry. `remaining_ttls` has pairs of lease ID and seconds, as measured by
-    /// the leader of `term`. Does nothing if this member no longer leads in that term.
-    async fn commit_checkpoints(
-        &self,
-        term: u64,
-        remaining_ttls: Vec<(i64, i64)>,
-        proposer: &Proposer,
-    ) -> Result<(), Error> {
-        // Through another member, a client may have revoked a lease and granted a new one with the same ID. The new
-        // lease must not get the remaining TTL of the old one. After the read barrier, this member has applied that
-        // grant. The new lease has no active checkpoint, so the filter below drops its ID.
-        proposer.read_barrier().await?;
-        let checkpoints: Vec<LeaseCheckpoint> = match self.deadlines.of_term(term) {
-            Some(deadlines) => remaining_ttls
-                .into_iter()
-                .filter(|(id, _)| deadlines.expiry.has_active_checkpoint(*id))
-                .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
-                .collect(),
-            None => return Ok(()),
-        };
-        if !checkpoints.is_empty() {
-            // The state machine ignores this command if its entry has another term than `term`, because a later
-            // leader may have renewed the leases.
-            proposer
-                .propose(Request::LeaseRemainders(LeaseRemainders { term, checkpoints }))
-                .await?;
-        }
-        Ok(())
     }
 
     /// Waits until every lease has its deadline, shortly after this member became leader.
@@ -435,16 +430,49 @@ impl LeaseClock {
     /// Waits until a lease is revoked or a takeover ends, unless that has happened since the subscription or its last
     /// wait. Fails if this member does not lead, if it stops, or at the subscription's deadline.
     async fn wait_for_change(&self, subscription: &mut Subscription) -> Result<(), Error> {
+        self.wait_while_leading(subscription.changed.changed(), subscription.deadline).await
+    }
+
+    /// Waits until the entry at `index` is applied. Fails like [`LeaseClock::wait_for_change`].
+    async fn wait_until_applied(&self, index: u64, proposer: &Proposer) -> Result<(), Error> {
+        let deadline = Instant::now() + proposer.request_timeout();
+        let mut applied = self.published.applied.subscribe();
+        let reached = async { applied.wait_for(|applied| *applied >= index).await.map(drop) };
+        self.wait_while_leading(reached, deadline).await
+    }
+
+    async fn wait_while_leading(
+        &self,
+        event: impl Future<Output = Result<(), watch::error::RecvError>>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let mut role = self.published.role.subscribe();
         let mut stopped = self.published.stopped.subscribe();
         tokio::select! {
             biased;
-            seen = subscription.changed.changed() => seen.map_err(|_| Error::Stopped),
+            seen = event => seen.map_err(|_| Error::Stopped),
             _ = role.wait_for(|role| !role.is_leader) => Err(Error::NoLeader),
             _ = stopped.wait_for(|stopped| *stopped) => Err(Error::Stopped),
-            () = tokio::time::sleep_until(subscription.deadline) => Err(Error::Timeout),
+            () = tokio::time::sleep_until(deadline) => Err(Error::Timeout),
         }
     }
+}
+
+/// Commits lease checkpoints in one log entry. `remaining_ttls` has pairs of lease ID and seconds, as measured by the
+/// leader of `term`.
+async fn commit_checkpoints(
+    term: u64,
+    remaining_ttls: Vec<(i64, i64)>,
+    proposer: &Proposer,
+) -> Result<(), Error> {
+    let checkpoints = remaining_ttls
+        .into_iter()
+        .map(|(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl })
+        .collect();
+    // The state machine ignores this command if its entry has another term than `term`, because a later leader may
+    // have renewed the leases.
+    proposer.propose(Request::LeaseRemainders(LeaseRemainders { term, checkpoints })).await?;
+    Ok(())
 }
 
 /// A subscription to changes of the deadlines.

@@ -9,11 +9,12 @@ use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
 use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
-use crate::pb::kvorumpb::Command;
-use crate::raft::Role;
+use crate::pb::kvorumpb::{Command, LeaseExpire};
+use crate::raft::{Refused, Role};
 use crate::runtime::lease_duty::LeaseDuty;
 use crate::runtime::mailbox::{Inbox, mailbox};
 use crate::runtime::messages::{Proposal, RaftInput};
+use crate::runtime::policies::Policies;
 use crate::runtime::shared::MemberHandles;
 use crate::state::{Effects, Response};
 
@@ -58,6 +59,25 @@ fn grant(state: &mut StateMachine, index: u64, id: i64, ttl: i64) {
 fn apply(state: &mut StateMachine, index: u64, request: Request) {
     let command = Command { request: Some(request), ..Command::default() };
     state.apply(LogId { index, term: 3 }, command, &mut Effects::default()).unwrap();
+}
+
+fn grant_of(id: i64) -> Request {
+    Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })
+}
+
+fn revocation_of(id: i64) -> Request {
+    Request::LeaseRevoke(LeaseRevokeRequest { id })
+}
+
+fn expiry_of(ids: &[i64]) -> Request {
+    Request::LeaseExpire(LeaseExpire { term: LEADER.term, ids: ids.to_vec() })
+}
+
+/// A checkpoint of these pairs of lease ID and seconds.
+fn checkpoint_of(remaining_ttls: &[(i64, i64)]) -> Request {
+    let checkpoint = |&(id, remaining_ttl)| LeaseCheckpoint { id, remaining_ttl };
+    let checkpoints = remaining_ttls.iter().map(checkpoint).collect();
+    Request::LeaseRemainders(LeaseRemainders { term: LEADER.term, checkpoints })
 }
 
 /// Fails the test when called: there is no other leader.
@@ -123,6 +143,18 @@ impl Rig {
             panic!("unexpected request to raft")
         };
         Some(Command::decode(proposal.command).unwrap())
+    }
+
+    /// Appends a request at `index`, as the raft thread does. Returns the request of the entry.
+    fn append(&self, index: u64, request: Request) -> Result<Request, Refused> {
+        let term = self.shared.published.leading_term().expect("it leads");
+        let command = Command { request: Some(request), ..Command::default() };
+        let mut entry = None;
+        self.shared.leases.append(term, command.encode_to_vec().into(), |command| {
+            entry = Command::decode(command).unwrap().request;
+            Ok(index)
+        })?;
+        Ok(entry.expect("it was appended"))
     }
 
     /// Applies the command.
@@ -262,7 +294,6 @@ async fn what_takes_a_remainder_back_comes_after_it_in_the_log() {
             async move { duty.shared.leases.commit_due_checkpoints(3, &duty.proposer).await },
         );
     settle().await;
-    rig.confirm(3);
     let asked = rig.keep_alive(UNKNOWN).await;
     let remainder = rig.proposed().expect("a remainder");
     assert_eq!(rig.proposed(), None, "the reset waits for the remainder");
@@ -311,8 +342,6 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
     tokio::time::advance(Duration::from_secs(20)).await;
     let stopping = checkpoint_before_transfer(&rig);
     settle().await;
-    rig.confirm(2);
-    settle().await;
     let left = rig.proposed().expect("remainders");
     let Some(Request::LeaseRemainders(said)) = &left.request else { panic!("{left:?}") };
     let checkpoint = |id, remaining_ttl| LeaseCheckpoint { id, remaining_ttl };
@@ -331,18 +360,150 @@ async fn what_is_left_is_committed_before_a_leader_stops() {
 async fn a_lease_does_not_get_the_remaining_time_of_an_earlier_one_of_its_id() {
     let rig = rig();
     rig.take_over();
+    rig.grant(3, UNKNOWN, 60);
     tokio::time::advance(Duration::from_secs(50)).await;
-    let duty = rig.duty();
-    let commit =
-        task::spawn(
-            async move { duty.shared.leases.commit_due_checkpoints(3, &duty.proposer).await },
-        );
-    settle().await;
-    // Another member has acknowledged both entries before this one applies them.
-    rig.confirm(4);
+    let leases = &rig.shared.leases;
+    let due = || {
+        let mut deadlines = leases.deadlines.of_term(LEADER.term).unwrap();
+        deadlines.expiry.due_checkpoints(leases.now(), CHECKPOINTS_PER_ENTRY)
+    };
+    let decided = checkpoint_of(&due());
+    assert_eq!(decided, checkpoint_of(&[(LONG, 10), (UNKNOWN, 10)]));
+    assert_eq!(rig.append(4, decided.clone()), Ok(decided.clone()));
+    rig.shared.published.set_applied(4, 3);
+
+    rig.append(5, revocation_of(LONG)).unwrap();
+    rig.append(6, grant_of(LONG)).unwrap();
+    let of_other_lease = Ok(checkpoint_of(&[(UNKNOWN, 10)]));
+    assert_eq!(rig.append(7, decided.clone()), of_other_lease, "the grant is only in the log");
+    rig.end(LONG);
+    rig.shared
+        .leases
+        .apply_changes(&[LeaseChange::Granted(LONG)], rig.shared.state.blocking_read().lessor());
+    rig.shared.published.set_applied(7, 3);
+    assert_eq!(rig.append(8, decided.clone()), of_other_lease, "the grant is applied");
+    tokio::time::advance(Duration::from_secs(30)).await;
+    assert_eq!(due(), [(LONG, 30)]);
+    assert_eq!(rig.append(9, decided), of_other_lease, "the new lease has a checkpoint too");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_leaves_out_a_lease_that_the_log_has_replaced() {
+    let rig = rig();
+    rig.take_over();
+    rig.append(3, revocation_of(LONG)).unwrap();
+    rig.append(4, grant_of(LONG)).unwrap();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    let decided = || expiry_of(&[LONG, OVERDUE]);
+    assert_eq!(rig.append(5, decided()), Ok(expiry_of(&[OVERDUE])), "neither entry is applied");
+    // Each further attempt is like a retry of the proposal.
+    rig.end(LONG);
+    rig.shared.published.set_applied(3, 3);
+    assert_eq!(rig.append(6, decided()), Ok(expiry_of(&[OVERDUE])), "the revocation is applied");
     rig.grant_again(3, LONG);
-    assert!(commit.await.unwrap(), "the remaining time of the old lease was due");
-    assert_eq!(rig.proposed(), None);
+    assert_eq!(rig.append(7, decided()), Ok(expiry_of(&[OVERDUE])), "both are applied");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_expiry_does_not_end_a_lease_that_was_granted_after_the_first_one() {
+    let rig = rig();
+    rig.take_over();
+    assert_eq!(rig.append(3, expiry_of(&[OVERDUE])), Ok(expiry_of(&[OVERDUE])));
+    assert_eq!(rig.append(4, grant_of(OVERDUE)), Err(Refused::Busy));
+    rig.end(OVERDUE);
+    rig.shared.published.set_applied(3, 3);
+    rig.append(4, grant_of(OVERDUE)).unwrap();
+    assert_eq!(rig.append(5, expiry_of(&[OVERDUE])), Ok(expiry_of(&[])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_grants_and_revocations_do_not_keep_a_lease_from_expiring() {
+    let rig = rig();
+    rig.take_over();
+    rig.append(3, revocation_of(LONG)).unwrap();
+    rig.append(4, grant_of(LONG)).unwrap();
+    rig.append(5, grant_of(OVERDUE)).unwrap();
+    rig.append(6, grant_of(UNKNOWN)).unwrap();
+    rig.append(7, revocation_of(LONG)).unwrap();
+    tokio::time::advance(Duration::from_secs(60)).await;
+    assert_eq!(rig.append(8, grant_of(LONG)), Err(Refused::Busy));
+    // The first revocation is denied.
+    rig.shared.published.set_applied(3, 3);
+    assert_eq!(rig.append(8, expiry_of(&[LONG, OVERDUE])), Ok(expiry_of(&[LONG, OVERDUE])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keepalive_waits_for_a_revocation_that_a_follower_may_have_acknowledged() {
+    let rig = rig();
+    rig.take_over();
+    rig.grant(3, UNKNOWN, 600);
+    rig.append(4, revocation_of(UNKNOWN)).unwrap();
+    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, &rig.proposer);
+    assert_eq!([LONG, UNKNOWN].map(at_once), [Some(60), None]);
+    let asked = rig.keep_alive(UNKNOWN).await;
+    assert!(!asked.is_finished());
+    rig.grant_again(4, UNKNOWN);
+    assert_eq!(asked.await.unwrap(), Ok(60), "the TTL of the new lease");
+
+    // This revocation is denied, and the keepalive does not wait for the next one.
+    rig.append(6, revocation_of(LONG)).unwrap();
+    let asked = rig.keep_alive(LONG).await;
+    rig.append(7, revocation_of(LONG)).unwrap();
+    rig.shared.published.set_applied(6, 3);
+    assert_eq!(asked.await.unwrap(), Ok(60));
+
+    // The second revocation is never committed.
+    let asked = rig.keep_alive(LONG).await;
+    rig.shared.published.role.send_replace(FOLLOWER);
+    assert_eq!(asked.await.unwrap(), Err(Error::NoLeader));
+    rig.shared.published.role.send_replace(LEADER_AGAIN);
+    rig.take_over();
+    assert_eq!(at_once(LONG), Some(60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_confirmations_a_keepalive_waits_for_no_revocation_as_in_etcd() {
+    let mut rig = rig();
+    let policies = Policies { confirm_lease_renewals: false, ..Policies::default() };
+    Arc::get_mut(&mut rig.proposer).unwrap().policies = Arc::new(policies);
+    rig.take_over();
+    rig.append(3, revocation_of(LONG)).unwrap();
+    assert_eq!(rig.keep_alive(LONG).await.await.unwrap(), Ok(60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_extension_by_any_new_leader_covers_the_renewals_of_any_old_one() {
+    let timeouts = [5, 200, 1000, 3000, 50_000].map(Duration::from_millis);
+    for old in timeouts {
+        let mut rig = rig();
+        Arc::get_mut(&mut rig.proposer).unwrap().election_timeout = old;
+        rig.take_over();
+        let is_renewed_after = |age: Duration| {
+            rig.boot_micros.store(age.as_micros() as u64, Ordering::Relaxed);
+            rig.shared.leases.keep_alive_at_once(LONG, &rig.proposer).is_some()
+        };
+        for new in timeouts {
+            assert!(!is_renewed_after(extension(new, &Policies::default())), "{old:?}, {new:?}");
+        }
+        assert!(!is_renewed_after(old / 2), "{old:?}");
+        assert!(is_renewed_after((old / 3).min(Duration::from_millis(499))), "{old:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_election_timeout_is_the_extension_only_if_renewals_are_not_confirmed() {
+    for (confirm_lease_renewals, expected_ms) in [(true, 60_600), (false, 60_200)] {
+        let mut rig = rig();
+        let policies = Policies { confirm_lease_renewals, ..Policies::default() };
+        Arc::get_mut(&mut rig.proposer).unwrap().policies = Arc::new(policies);
+        let election_timeout = Duration::from_millis(200);
+        let duty = task::spawn(LeaseDuty { election_timeout, ..rig.duty() }.run());
+        settle().await;
+        rig.confirm(2);
+        settle().await;
+        assert_eq!(rig.shared.leases.remaining(LONG), Some(Duration::from_millis(expected_ms)));
+        duty.abort();
+    }
 }
 
 // etcd #14087, etcd #14150: a former leader continues to send lease checkpoints; a lease is revoked

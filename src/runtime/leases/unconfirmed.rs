@@ -1,14 +1,53 @@
 //! The response to a keepalive, which is withheld until a quorum has confirmed the leader's term.
 //!
 //! A paused or partitioned leader may not know that it was deposed, and the new leader never learns of its
-//! renewals. Instead, a new leader extends each lease by an election timeout. That covers the renewals of a leader
-//! that a quorum had confirmed within the last half of an election timeout.
+//! renewals. Instead, a new leader extends each lease by at least [`EXTENSION_MIN`]. That covers the renewals of a
+//! leader that a quorum had confirmed within [`CONFIRMATION_AGE_MAX`]. Both are constants, because the two leaders
+//! can have different flags.
 //!
 //! The confirmation must follow the renewal, because the member can be paused at any point. Both must be in the
 //! same term, because the member can lose and regain leadership in between.
 
+use std::time::Duration;
+
 use crate::error::Error;
+use crate::runtime::policies::Policies;
 use crate::runtime::proposer::Proposer;
+
+/// Maximum time for which a confirmation of leadership is reused, from the start of its ReadIndex round. It is half of
+/// the default election timeout, and longer than a round trip between continents. On a still slower network, each
+/// renewal needs a round.
+///
+/// Members of all versions rely on this limit, so it must never be raised.
+const CONFIRMATION_AGE_MAX: Duration = Duration::from_millis(500);
+/// Minimum time by which a new leader extends each lease: [`CONFIRMATION_AGE_MAX`], and a fifth more for clock drift.
+const EXTENSION_MIN: Duration = Duration::from_millis(600);
+
+/// The time by which a new leader extends each lease. In etcd, that is always the election timeout.
+pub(crate) fn extension(election_timeout: Duration, policies: &Policies) -> Duration {
+    // If renewals are not confirmed, no extension can cover them.
+    if policies.confirm_lease_renewals {
+        election_timeout.max(EXTENSION_MIN)
+    } else {
+        election_timeout
+    }
+}
+
+/// Whether this member leads in `term`, and is a lone leader or was recently confirmed by a quorum.
+pub(super) fn is_confirmed_in(term: u64, proposer: &Proposer) -> bool {
+    let published = &proposer.published;
+    // A successor of an older version extends leases only by its election timeout, which is usually the same as here.
+    let age_max = (proposer.election_timeout / 2).min(CONFIRMATION_AGE_MAX);
+    #[cfg(test)]
+    let age_max = match super::PLANTED.get() {
+        Some(super::Bug::UnboundedReuse) => proposer.election_timeout / 2,
+        _ => age_max,
+    };
+    let is_confirmed =
+        published.is_lone_leader() || published.confirmed_ago().is_some_and(|ago| ago < age_max);
+    // The term is read last, so that the confirmation cannot be that of a later term.
+    is_confirmed && published.leading_term() == Some(term)
+}
 
 /// The result of a keepalive, which is only accessible through a confirmation of leadership.
 #[derive(Debug)]
@@ -49,12 +88,14 @@ impl Unconfirmed {
             Some(super::Bug::ConfirmationOfLaterTerm) => proposer.published.role.borrow().term,
             _ => term,
         };
-        proposer.confirm_leadership(term).await?;
+        if !is_confirmed_in(term, proposer) {
+            proposer.confirm_leadership(term).await?;
+        }
         Ok(self.ttl_secs.unwrap_or(0))
     }
 
     /// The TTL of a renewed lease, if a recent confirmation of leadership still holds.
     pub(super) fn confirm_at_once(self, proposer: &Proposer) -> Option<i64> {
-        if proposer.is_confirmed_in(self.term) { self.ttl_secs } else { None }
+        if is_confirmed_in(self.term, proposer) { self.ttl_secs } else { None }
     }
 }

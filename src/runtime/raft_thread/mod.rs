@@ -487,12 +487,15 @@ impl RaftThread {
     /// Appends a proposal if this member leads in `term`. The check of the term makes retries safe: once the proposer
     /// has applied an entry of a later term, this attempt can no longer be committed.
     fn propose(&mut self, proposal: Proposal, term: u64) -> Result<(), Refused> {
-        let node = &mut self.parts.node;
+        let RaftParts { node, shared, .. } = &mut self.parts;
         if node.term() != term {
             return Err(Refused::NotLeader);
         }
         match proposal.change {
-            None => node.propose(proposal.command),
+            None => shared.leases.append(term, proposal.command, |command| {
+                node.propose(command)?;
+                Ok(node.last_index())
+            }),
             Some(change) => node.propose_change(change, proposal.command),
         }?;
         if let Some(Traced { trace, .. }) = &proposal.traced {

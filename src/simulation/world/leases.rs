@@ -26,6 +26,10 @@ impl World {
         self.schedule(100 * MS, Event::Lease(LeaseEvent::Grant));
         let first_fault = self.random.between(1500, 3000) * MS;
         self.schedule(first_fault, Event::Lease(LeaseEvent::LoseLeader));
+        if self.nature.long_election_ticks.is_some() {
+            // The member with the long election timeout would never win an election.
+            self.schedule(first_fault - 500 * MS, Event::Lease(LeaseEvent::Return(0)));
+        }
     }
 
     pub(super) fn lease_event(&mut self, event: LeaseEvent) {

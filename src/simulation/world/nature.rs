@@ -6,6 +6,9 @@ use super::super::member::Timing;
 use super::super::random::Random;
 use super::{MS, SECOND, links};
 
+/// An election timeout that is several times as long as the usual ones.
+const LONG_ELECTION_TICKS: usize = 60;
+
 /// What the clients and the faults of a simulation are chosen for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::simulation) enum Focus {
@@ -23,6 +26,8 @@ pub(super) struct Nature {
     pub(super) focus: Focus,
     pub(super) members: usize,
     pub(super) timing: Timing,
+    /// The election timeout of the first member in ticks, if it differs from that of the others.
+    pub(super) long_election_ticks: Option<usize>,
     pub(super) chaos_us: u64,
     pub(super) loss: u64,
     pub(super) duplicates: u64,
@@ -57,6 +62,7 @@ impl Nature {
                 // A majority must remain without the leader.
                 members: nature.members.max(3),
                 chaos_us: random.between(8, 14) * SECOND,
+                long_election_ticks: random.chance(300).then_some(LONG_ELECTION_TICKS),
                 // Each further election would extend the leases, and hide one that is too short.
                 fault_us: 10 * SECOND,
                 op_us: 500 * MS,
@@ -87,7 +93,15 @@ impl Nature {
         }
     }
 
-    /// The election timeout.
+    /// The settings of the member on this machine.
+    pub(super) fn timing_of(&self, member: usize) -> Timing {
+        match self.long_election_ticks {
+            Some(election_ticks) if member == 0 => Timing { election_ticks, ..self.timing.clone() },
+            _ => self.timing.clone(),
+        }
+    }
+
+    /// The usual election timeout.
     pub(super) fn election_us(&self) -> u64 {
         self.timing.tick.as_micros() as u64 * self.timing.election_ticks as u64
     }
@@ -120,6 +134,7 @@ impl Nature {
                 // Not drawn at random, because another draw would change every seed from here on.
                 resume_ticks: snapshot_entries,
             },
+            long_election_ticks: None,
             chaos_us: random.between(3, 9) * SECOND,
             loss: if random.chance(500) { random.below(100) } else { 0 },
             duplicates: if random.chance(500) { random.below(100) } else { 0 },

@@ -25,7 +25,7 @@ impl World {
         machine.boots += 1;
         // Different for every run.
         let boot = scramble(machine.id ^ scramble(machine.boots)) ^ self.random.next();
-        let timing = &self.nature.timing;
+        let timing = &self.nature.timing_of(member);
         let faults = !self.calm;
         let begun =
             Life::begin(&machine.disk, boot, timing, self.planted, faults, &mut self.random);
