@@ -70,6 +70,10 @@ impl CompactionHashes {
     /// The hash of the compaction to `revision`, if it is one of the last. Waits while the hash is
     /// being computed.
     pub(crate) async fn get(&self, revision: i64) -> Option<KeyValueHash> {
+        // In a request, 0 means the current revision, even after a compaction to revision 0.
+        if revision == 0 {
+            return None;
+        }
         let mut kept = self.kept.subscribe();
         let settled = kept.wait_for(|kept| !kept.under_way.contains(&revision)).await.ok()?;
         settled.done.get(&revision).copied()

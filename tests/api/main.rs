@@ -17,6 +17,7 @@ mod certificates;
 mod client;
 mod cluster;
 mod concurrency;
+mod documented;
 mod frames;
 mod framing;
 mod headers;

@@ -79,6 +79,29 @@ pub(crate) const NO_KEYS: Accepted = Accepted {
              keys are concerned.",
 };
 
+/// etcd #22612.
+pub(crate) const SORT_WITHOUT_ORDER: Accepted = Accepted {
+    name: "sort-without-order",
+    reason: "A range with a `sort_target` and no `sort_order` returns the same as with `ASCEND`, \
+             and a streamed one is a single message. etcd sorts only the first keys up to the \
+             limit, or those of each message, so it returns wrong keys.",
+};
+
+/// etcd compares that revision with the compact revision.
+pub(crate) const NEGATIVE_REVISION_IN_TXN: Accepted = Accepted {
+    name: "negative-revision-in-txn",
+    reason: "A range with a negative revision reads the newest keys also in a transaction, as \
+             etcd's API documents. etcd fails the transaction with `required revision has been \
+             compacted`.",
+};
+
+/// etcd looks for a stored hash before it resolves the revision 0.
+pub(crate) const HASH_KV_AFTER_COMPACTION_TO_0: Accepted = Accepted {
+    name: "hashkv-after-compaction-to-0",
+    reason: "`HashKV` for revision 0 hashes the current revision. After a compaction to revision \
+             0, etcd returns the hash of that compaction, which covers no keys.",
+};
+
 /// All of them.
 pub(crate) const ACCEPTED: &[&Accepted] = &[
     &KEYS_ONLY_LEASE,
@@ -89,4 +112,7 @@ pub(crate) const ACCEPTED: &[&Accepted] = &[
     &SIMPLE_TOKENS_AFTER_RESTART,
     &DENIED_FIRST,
     &NO_KEYS,
+    &SORT_WITHOUT_ORDER,
+    &NEGATIVE_REVISION_IN_TXN,
+    &HASH_KV_AFTER_COMPACTION_TO_0,
 ];

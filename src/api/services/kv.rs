@@ -31,7 +31,8 @@ async fn delete_range(call: Call) -> Result<Body, Status> {
 }
 
 async fn txn(call: Call) -> Result<Body, Status> {
-    let (engine, request) = call.request().await?;
+    let (engine, mut request) = call.request().await?;
+    crate::state::txn::replace_negative_revisions(&mut request);
     pieces::respond(engine.txn(request).await.map_err(status)?)
 }
 

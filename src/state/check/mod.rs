@@ -15,13 +15,15 @@
 //! success: delete [a, c), delete b                           fine: the second finds nothing
 //! ```
 //!
-//! Two gaps of etcd's check are kept, because clients can see them: a delete whose `range_end` is
-//! `"\0"` (all keys from `key` on) never counts as a duplicate, and a nested transaction may delete
+//! Two gaps of etcd's check are kept, so that programs that work with etcd are not refused: a delete whose `range_end`
+//! is `"\0"` (all keys from `key` on) does not count as a duplicate, and a nested transaction may delete
 //! a key that an *earlier* nested transaction of the same branch has put. [`super::txn`] executes
-//! both correctly.
+//! both correctly. Only the case that has no correct result is refused: see [`open_deletes`].
 //!
 //! Cost: the smaller set of keys or intervals is always compared with, or merged into, the larger
 //! one. So a request with `n` operations takes O(n log² n), however it is nested.
+
+mod open_deletes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -58,10 +60,11 @@ pub(crate) fn check_range(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a streamed range: it must be ascending by key and have no revision filters.
+/// Checks a streamed range: it must be ascending by key and have no revision filters. As in etcd, any sort target is
+/// accepted with the sort order `NONE`.
 pub(crate) fn check_range_stream(request: &RangeRequest) -> Result<(), Error> {
     check_range(request)?;
-    if !has_default_order(request) {
+    if request.sort_order != SortOrder::None as i32 && !is_in_key_order(request) {
         return Err(Error::StreamSortUnsupported);
     }
     if has_revision_filters(request) {
@@ -98,7 +101,7 @@ pub(crate) fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<(), Erro
     // Collecting the changes of a branch fails on a duplicate key. The changes themselves are not needed.
     branch_changes(&request.success)?;
     branch_changes(&request.failure)?;
-    Ok(())
+    open_deletes::check(request)
 }
 
 /// Whether a transaction can be answered without a log entry: every operation in both branches is a
@@ -168,12 +171,9 @@ pub(crate) fn txn_write_cost(request: &TxnRequest) -> u64 {
     branch(&request.success).max(branch(&request.failure))
 }
 
-/// Whether the sort options let the range use the store's order, ascending by key, and stop at `limit`. With sort order
-/// `NONE` this holds for every sort target: without revision filters, etcd applies the limit first and then sorts.
-pub(crate) fn has_default_order(request: &RangeRequest) -> bool {
-    request.sort_order == SortOrder::None as i32
-        || (request.sort_order == SortOrder::Ascend as i32
-            && request.sort_target == SortTarget::Key as i32)
+/// Whether the sort options let the range use the store's order, ascending by key, and stop at `limit`.
+pub(crate) fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
 }
 
 /// Whether a range filters keys by revision.

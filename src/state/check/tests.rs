@@ -84,7 +84,7 @@ fn a_stream_is_by_key_and_unfiltered() {
     };
     assert_eq!(with(|_| ()), Ok(()));
     assert_eq!(with(|r| r.sort_order = SortOrder::Ascend as i32), Ok(()));
-    // etcd accepts a sort target without a sort order, and ignores it.
+    // etcd accepts a sort target without a sort order.
     assert_eq!(with(|r| r.sort_target = SortTarget::Mod as i32), Ok(()));
     assert_eq!(
         with(|r| r.sort_order = SortOrder::Descend as i32),
@@ -188,6 +188,33 @@ fn a_branch_changes_a_key_once() {
         assert_eq!(check_txn(&txn(ops.clone(), vec![]), MAX_OPS), Ok(()), "{ops:?}");
     }
     assert_eq!(check_txn(&txn(vec![put("a")], vec![put("a")]), MAX_OPS), Ok(()));
+}
+
+#[test]
+fn a_put_keeps_nothing_of_a_key_after_an_open_delete() {
+    let keep =
+        |key| put_with(PutRequest { key: bytes(key), ignore_value: true, ..PutRequest::default() });
+    let from = |key| delete(key, "\0");
+    let refused = [
+        vec![from("b"), keep("b")],
+        vec![from("a"), from("c"), keep("b")],
+        vec![from("a"), nested(vec![], vec![keep("b")])],
+        vec![nested(vec![from("c")], vec![from("a")]), keep("b")],
+    ];
+    for ops in refused {
+        let error = Err(Error::DuplicateKey);
+        assert_eq!(check_txn(&txn(ops.clone(), vec![]), MAX_OPS), error, "{ops:?}");
+        assert_eq!(check_txn(&txn(vec![], ops.clone()), MAX_OPS), error, "{ops:?}");
+    }
+    // etcd executes these.
+    let fine = [
+        vec![from("c"), keep("b")],
+        vec![keep("b"), from("a")],
+        vec![nested(vec![from("a")], vec![keep("b")])],
+    ];
+    for ops in fine {
+        assert_eq!(check_txn(&txn(ops.clone(), vec![]), MAX_OPS), Ok(()), "{ops:?}");
+    }
 }
 
 #[test]

@@ -12,12 +12,14 @@
 //! keys as it requested, and needs the header by then. So a message is sent only after one more key
 //! was found, or after the end of the range was reached.
 //!
-//! The merged messages equal the response of a unary range.
+//! The merged messages equal the response of a unary range. So a range that needs sorting is one message. etcd sorts
+//! each message by itself, and then repeats and skips keys.
 
 use prost::Message as _;
 use prost::encoding::encoded_len_varint;
 
 use super::answer::RangeAnswer;
+use super::check::is_in_key_order;
 use super::txn::{RangeScan, Reads, ScanProgress};
 use crate::pb::etcdserverpb::{RangeRequest, RangeResponse};
 
@@ -56,7 +58,8 @@ impl Chunks {
         max_request_bytes: usize,
     ) -> Result<Chunks, crate::error::Error> {
         // A negative limit means no limit. etcd then sends everything in one message.
-        let keys = if request.limit < 0 { usize::MAX } else { FIRST_KEYS };
+        let is_split = request.limit >= 0 && is_in_key_order(&request);
+        let keys = if is_split { FIRST_KEYS } else { usize::MAX };
         let scan = RangeScan::new(request, store.revision(), store.compact_revision())?;
         Ok(Chunks { scan, keys, target_bytes: max_request_bytes })
     }

@@ -20,6 +20,7 @@
 
 mod compare;
 mod needed;
+mod newest;
 mod range;
 mod rows;
 mod store;
@@ -28,6 +29,7 @@ use bytes::Bytes;
 
 use self::compare::holds;
 pub(crate) use self::needed::NeededValues;
+pub(crate) use self::newest::replace_negative_revisions;
 pub(crate) use self::range::{RangeScan, ScanProgress};
 use self::store::decode;
 use self::store::value_of;
@@ -202,7 +204,8 @@ fn check_path(
 }
 
 /// Checks the revision of a range in a transaction; 0 means the newest. Unlike in a plain range, a negative revision is
-/// compared with the compact revision, which starts at -1. So only -1 passes, and only until the first compaction.
+/// compared with the compact revision, which starts at -1. So only -1 passes, and only until the first compaction. Such
+/// revisions come only from entries that earlier versions have proposed: see [`replace_negative_revisions`].
 fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
     if revision == 0 {
         Ok(())
@@ -258,8 +261,8 @@ fn execute(write: &mut impl Writes, path: &Path<'_>) -> TxnAnswer {
 }
 
 /// Executes a put that has passed [`check_put`], which returned `kept`. If the same transaction has
-/// deleted the key since then, there is no value or lease to keep, and both are empty. (Only gaps in
-/// the duplicate key check allow this. etcd crashes in this case.)
+/// deleted the key since then, there is no value or lease to keep, and both are empty. (Only earlier
+/// versions propose such a transaction, and all members must apply it in the same way.)
 fn put(write: &mut impl Writes, request: &PutRequest, kept: &Bytes) -> PutAnswer {
     let mut value = request.value.clone();
     let mut lease = request.lease;

@@ -158,8 +158,7 @@ impl RangeScan {
     }
 
     /// Takes the first `max` rows found so far, to send them before the rest. Use it only for a
-    /// range that passed [`crate::state::check::check_range_stream`]. Other ranges are not sorted
-    /// yet.
+    /// range [in key order](crate::state::check::is_in_key_order). Other ranges are not sorted yet.
     pub(crate) fn take_kvs(&mut self, max: usize) -> Vec<Kv> {
         self.rows.take_kvs(max)
     }

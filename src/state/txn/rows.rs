@@ -14,7 +14,7 @@ use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::mvccpb::KeyValue;
 use crate::state::by_value::ByValue;
-use crate::state::check::{has_default_order, has_revision_filters};
+use crate::state::check::{has_revision_filters, is_in_key_order};
 use crate::values::Kv;
 
 /// Number of extra rows that a sorted range collects before it drops those that cannot be in the
@@ -46,9 +46,6 @@ pub(super) struct Rows {
 enum Order {
     /// In key order. Rows beyond the limit can be dropped at once.
     AsStored,
-    /// Sort order `NONE` with a sort target: etcd reads one row more than the limit in key order,
-    /// and sorts only these.
-    CutThenSort(SortTarget),
     /// Sort all rows, then apply the limit.
     SortThenCut { target: SortTarget, descending: bool },
 }
@@ -70,14 +67,9 @@ impl Rows {
         let filtered = has_revision_filters(&request);
         let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
         let descending = request.sort_order == SortOrder::Descend as i32;
-        // With sort order `NONE` and a target other than the key, etcd sorts ascending, but only the rows that it has
-        // read. It reads the whole range if there are filters, and otherwise one row beyond the limit.
-        let order = if has_default_order(&request) {
-            match target {
-                SortTarget::Key => Order::AsStored,
-                _ if filtered => Order::SortThenCut { target, descending: false },
-                _ => Order::CutThenSort(target),
-            }
+        // The sort order `NONE` means ascending. Unlike in etcd, it also sorts the keys beyond the limit.
+        let order = if is_in_key_order(&request) {
+            Order::AsStored
         } else {
             Order::SortThenCut { target, descending }
         };
@@ -102,12 +94,9 @@ impl Rows {
         }
         match self.order {
             Order::SortThenCut { .. } => usize::MAX,
-            Order::AsStored | Order::CutThenSort(_) if self.limit == usize::MAX => usize::MAX,
-            Order::AsStored if self.filtered => usize::MAX,
+            Order::AsStored if self.filtered || self.limit == usize::MAX => usize::MAX,
             // One row beyond the limit shows that there are more.
-            Order::AsStored | Order::CutThenSort(_) => {
-                self.limit.saturating_add(1).saturating_sub(self.taken)
-            }
+            Order::AsStored => self.limit.saturating_add(1).saturating_sub(self.taken),
         }
     }
 
@@ -124,11 +113,6 @@ impl Rows {
                 }
                 self.taken += 1;
                 self.kvs.push(self.row(key, version));
-            }
-            Order::CutThenSort(target) => {
-                self.taken += 1;
-                self.rank(target, key, version);
-                self.more = self.taken > self.limit;
             }
             Order::SortThenCut { target, .. } => {
                 self.taken = self.taken.saturating_add(1);

@@ -375,9 +375,8 @@ fn rows_are_sorted_by_any_target() {
         // Rows with equal sort keys stay in key order, ascending and descending.
         (Ascend, Version, 0, "b=2 d=0 a=4"),
         (Descend, Version, 0, "a=4 b=2 d=0"),
-        // With a limit, `NONE` sorts only the first rows in key order, plus one more. So d=0 is not
-        // in the result, although it is the smallest.
-        (None, Value, 1, "b=2"),
+        // `NONE` means ascending, also with a limit.
+        (None, Value, 1, "d=0"),
         (None, Value, 0, "d=0 b=2 a=4"),
         (Ascend, Value, 1, "d=0"),
     ];
@@ -624,7 +623,7 @@ fn before_any_compaction_revision_minus_one_is_now() {
 
 #[test]
 fn a_key_deleted_on_the_way_has_nothing_to_keep() {
-    // etcd's duplicate key check allows this, and etcd then crashes.
+    // The log can contain this transaction, because earlier versions proposed it.
     let mut store = sample();
     let ignoring = PutRequest { ignore_value: true, ignore_lease: true, ..put_request("b", "") };
     let request = TxnRequest {
@@ -634,7 +633,6 @@ fn a_key_deleted_on_the_way_has_nothing_to_keep() {
         ],
         ..TxnRequest::default()
     };
-    assert_eq!(super::super::check::check_txn(&request, 128), Ok(()));
     apply_txn(&mut store, &request, &no_lease).unwrap();
     assert_eq!(pairs(&range(&store, &all()).unwrap().kvs), ["b="]);
 }
@@ -745,9 +743,6 @@ fn plain_range(store: &Plain, request: &RangeRequest) -> RangeResponse {
         request.max_create_revision,
     ];
     let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
-    if request.sort_order == 0 && filters == [0; 4] {
-        kvs.truncate(limit.saturating_add(1));
-    }
     let keep = |revision: i64, min: i64, max: i64| {
         (min == 0 || revision >= min) && (max == 0 || revision <= max)
     };

@@ -16,7 +16,9 @@ use crate::common::accepted::{DECODE_ERROR_TEXT, HASH_KV_AFTER_RESTART};
 use crate::common::grpc::{RawClient, RawStream, Wire};
 use crate::common::mask::{self, Identity};
 use crate::common::server::TestServer;
-use crate::differential::accept::{accept_denied_first, accept_keys_only};
+use crate::differential::accept::{
+    accept_denied_first, accept_hash_of_revision_0, accept_keys_only, equivalent_for_etcd,
+};
 use crate::differential::generate::{Known, MAX_TXN_OPS, Op};
 use crate::differential::report::readable;
 use crate::differential::watches::Watches;
@@ -110,6 +112,8 @@ pub(crate) struct Pair {
     pub(crate) right: Side,
     pub(crate) known: Known,
     watches: Watches,
+    /// Whether both are the same program, and so have the same bugs.
+    is_same_program: bool,
 }
 
 impl Pair {
@@ -119,10 +123,11 @@ impl Pair {
         right: (&Path, &[&str]),
     ) -> Result<Pair, Mismatch> {
         let wire = Wire::new();
+        let is_same_program = left.0 == right.0;
         let left = Side::start(&wire, left.0, left.1).await;
         let right = Side::start(&wire, right.0, right.1).await;
         let watches = Watches::open(&wire, &left, &right, Vec::new()).await?;
-        Ok(Pair { wire, left, right, known: Known::new(), watches })
+        Ok(Pair { wire, left, right, known: Known::new(), watches, is_same_program })
     }
 
     /// Carries out `op` on both and compares.
@@ -134,7 +139,9 @@ impl Pair {
                 if *method == "etcdserverpb.KV/Compact" && !self.settle().await? {
                     return Ok(());
                 }
-                let answer = self.call(method, request.clone(), request.clone()).await?;
+                let for_judge = equivalent_for_etcd(method, request);
+                let for_tested = if self.is_same_program { &for_judge } else { request };
+                let answer = self.call(method, for_judge.clone(), for_tested.clone()).await?;
                 self.learn(method, request, &answer);
                 Ok(())
             }
@@ -270,6 +277,7 @@ impl Pair {
         let mut right = normal(&self.wire, &self.right.identity, method, right);
         accept_keys_only(&self.wire.request(method, request), &mut left, &mut right);
         accept_denied_first(&mut left, &mut right);
+        accept_hash_of_revision_0(method, &mut left, &mut right);
         let operation = || describe(&self.wire, method, request);
         same(operation, left, right)
     }
