@@ -21,7 +21,7 @@ use crate::os::task;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::command::Request;
 use crate::state::answer::{List, ListAnswer};
-use crate::state::txn::{RangeScan, TxnScan};
+use crate::state::txn::{RangeScan, TxnScan, replace_negative_revisions};
 use crate::state::{Access, check};
 
 impl Engine {
@@ -117,9 +117,10 @@ impl Engine {
     /// # Errors
     /// An invalid request, an error of an operation in the chosen branch (then nothing changes),
     /// [`Error::NoSpace`], [`Error::ResponseTooLarge`], or no response from the cluster.
-    pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+    pub async fn txn(&self, mut request: TxnRequest) -> Result<TxnResponse, Error> {
         consume_budget().await;
         check::check_txn(&request, self.parts.limits.max_txn_ops)?;
+        replace_negative_revisions(&mut request);
         let span = self.span("txn", || spans::txn(&request));
         let response = if check::is_txn_read_only(&request) {
             self.read_txn(&request).await?

@@ -31,8 +31,7 @@ async fn delete_range(call: Call) -> Result<Body, Status> {
 }
 
 async fn txn(call: Call) -> Result<Body, Status> {
-    let (engine, mut request) = call.request().await?;
-    crate::state::txn::replace_negative_revisions(&mut request);
+    let (engine, request) = call.request().await?;
     pieces::respond(engine.txn(request).await.map_err(status)?)
 }
 
