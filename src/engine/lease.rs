@@ -67,6 +67,15 @@ impl Engine {
     /// # Errors
     /// [`Error::Timeout`], [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+        self.lease_keep_alive_after(id, Duration::ZERO).await
+    }
+
+    /// Like [`Engine::lease_keep_alive`], for a renewal that has waited behind others.
+    pub(crate) async fn lease_keep_alive_after(
+        &self,
+        id: i64,
+        waited: Duration,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
         consume_budget().await;
         self.check_tasks_running()?;
         let _span = self.span("lease_renew", || spans::lease(id));
@@ -77,7 +86,7 @@ impl Engine {
         Error::check_runtime()?;
         let shared = &self.parts.shared;
         // Fast path: a leader that a quorum has recently confirmed renews the lease without waiting.
-        let at_once = || shared.leases.keep_alive_at_once(id, &self.parts.proposer);
+        let at_once = || shared.leases.keep_alive_at_once(id, waited, &self.parts.proposer);
         if let Some(ttl) = shared.fatal.guard("leases", at_once)? {
             shared.metrics.debugging_lease_renewed_total.inc();
             return Ok(LeaseKeepAliveResponse { header: Some(before), id, ttl });

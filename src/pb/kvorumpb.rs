@@ -390,7 +390,7 @@ pub mod refusal {
         NotLeader = 0,
         /// Too much is under way.
         Full = 1,
-        /// Another change of the configuration is under way.
+        /// Another change of the configuration is under way, or the revocation of the lease that is to be granted.
         Busy = 2,
     }
     impl Reason {

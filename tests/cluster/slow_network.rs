@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
-use crate::common::cluster::{Ask as _, STEADY, STEADY_ELECTION_MS, get_page, three_with};
-use crate::common::wait::until;
+use kvorum::pb::etcdserverpb::LeaseKeepAliveRequest;
+use tokio_stream::StreamExt as _;
+
+use crate::common::cluster::{
+    Ask as _, STEADY, STEADY_ELECTION_MS, get_page, steady_three, three_with,
+};
+use crate::common::wait::{soon, until};
 use crate::joining::grown_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -18,6 +23,24 @@ async fn a_tuned_member_connects_although_that_takes_longer_than_the_default_lim
     cluster.restart(far).await.unwrap();
     until("a write at the distant member", || async { members[far].put("k", "v").await.ok() })
         .await;
+}
+
+/// With a round trip for each renewal, the answers would take ten minutes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renewals_of_one_stream_share_a_round_trip_that_is_longer_than_a_confirmation_lasts() {
+    const RENEWALS: usize = 1000;
+    let (cluster, members) = steady_three().await;
+    let leader = cluster.leader().await.unwrap();
+    let id = cluster.client(leader).lease_grant(3600).await.unwrap().id();
+    cluster.delay_network(leader, Duration::from_millis(600)).await.unwrap();
+    // The last confirmation must be too old for the first renewal.
+    members[leader].read("k").await.unwrap();
+
+    let requests = tokio_stream::iter(vec![LeaseKeepAliveRequest { id }; RENEWALS]);
+    let answers = members[leader].leases().lease_keep_alive(requests).await.unwrap().into_inner();
+    let ttls: Vec<i64> =
+        soon("the answers", answers.map(|answer| answer.unwrap().ttl).collect()).await;
+    assert_eq!(ttls, [3600; RENEWALS]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,17 +4,23 @@
 //! first request that fails. For a lease that does not exist, the engine returns a response with a
 //! TTL of 0 or -1 instead of an error.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::time::Instant;
 
+use futures_util::{FutureExt as _, stream};
 use tokio_stream::StreamExt as _;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Status, Streaming};
 
 use super::call::{Call, Method, answer, forward};
 use super::pieces::{self, InPieces};
 use super::until_stopped::UntilStopped;
 use crate::api::status::status;
+use crate::engine::Engine;
 use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+
+/// Maximum number of renewals that are read from a stream before the first of them is answered.
+const READ_AHEAD_MAX: usize = 4096;
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {
@@ -31,13 +37,58 @@ async fn lease_keep_alive(call: Call) -> Result<Body, Status> {
     let shares_frames = call.accepts_shared_frames();
     let (engine, requests) = call.requests::<LeaseKeepAliveRequest>().await?;
     let stopping = engine.stopping();
-    // A clone of the engine itself writes to a counter that all threads share.
-    let engine = Arc::new(engine);
-    let answers = requests.then(move |request| {
-        let engine = Arc::clone(&engine);
-        async move { engine.lease_keep_alive(request?.id).await.map_err(status) }
+    let renewals = Box::new(Renewals::new(engine, requests));
+    let answers = stream::unfold(renewals, |mut renewals| async move {
+        let answer = renewals.answer_next().await?;
+        Some((answer, renewals))
     });
     Ok(pieces::busy_stream(UntilStopped::new(Box::pin(answers), stopping), shares_frames))
+}
+
+/// The renewals of one stream. Those that have arrived are read together, so that one confirmation of leadership
+/// covers them all.
+struct Renewals {
+    engine: Engine,
+    requests: Streaming<LeaseKeepAliveRequest>,
+    /// The lease IDs that were read and are not answered.
+    ids: VecDeque<i64>,
+    /// All `ids` had arrived by then.
+    read_at: Instant,
+    /// The stream has ended after the `ids`, perhaps with an error.
+    end: Option<Result<(), Status>>,
+}
+
+impl Renewals {
+    fn new(engine: Engine, requests: Streaming<LeaseKeepAliveRequest>) -> Renewals {
+        Renewals { engine, requests, ids: VecDeque::new(), read_at: Instant::now(), end: None }
+    }
+
+    async fn answer_next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
+        if self.ids.is_empty() && self.end.is_none() {
+            self.read().await;
+        }
+        let Some(id) = self.ids.pop_front() else {
+            let error = self.end.replace(Ok(()))?.err()?;
+            return Some(Err(error));
+        };
+        Some(self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await.map_err(status))
+    }
+
+    /// Waits for a request, and also takes those that have arrived after it.
+    async fn read(&mut self) {
+        let mut next = Some(self.requests.next().await);
+        while let Some(request) = next.take() {
+            match request {
+                Some(Ok(request)) => self.ids.push_back(request.id),
+                Some(Err(error)) => self.end = Some(Err(error)),
+                None => self.end = Some(Ok(())),
+            }
+            if self.end.is_none() && self.ids.len() < READ_AHEAD_MAX {
+                next = self.requests.next().now_or_never();
+            }
+        }
+        self.read_at = Instant::now();
+    }
 }
 
 impl InPieces for LeaseKeepAliveResponse {}

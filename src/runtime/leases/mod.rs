@@ -216,18 +216,24 @@ impl LeaseClock {
 
     /// The fast path of [`LeaseClock::keep_alive`]: a recently confirmed leader renews an existing lease without
     /// waiting. Returns the TTL in seconds. After `None`, the caller must fall back to `keep_alive`.
-    pub(crate) fn keep_alive_at_once(&self, id: i64, proposer: &Proposer) -> Option<i64> {
+    /// `waited` is the time since the renewal arrived, or less.
+    pub(crate) fn keep_alive_at_once(
+        &self,
+        id: i64,
+        waited: Duration,
+        proposer: &Proposer,
+    ) -> Option<i64> {
         // Check before renewing. Otherwise the fallback would renew the lease a second time, and distort the
         // measured interval of the client's keepalives.
         let term = self.published.leading_term()?;
-        if !is_confirmed_in(term, proposer)
+        if !is_confirmed_in(term, waited, proposer)
             || self.revocation_to_await(term, id, proposer).is_some()
         {
             return None;
         }
         match self.try_renew(id)? {
             (term, Renewal::Renewed { ttl_secs }) => {
-                Unconfirmed::renewed(term, ttl_secs).confirm_at_once(proposer)
+                Unconfirmed::renewed(term, ttl_secs).confirm_at_once(waited, proposer)
             }
             _ => None,
         }

@@ -191,7 +191,7 @@ async fn settle() {
 async fn only_a_confirmed_leader_renews_at_once_and_only_a_lease_with_time_left() {
     let rig = rig();
     let published = &rig.shared.published;
-    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, &rig.proposer);
+    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, Duration::ZERO, &rig.proposer);
     assert_eq!(at_once(LONG), None);
     rig.take_over();
     tokio::time::advance(Duration::from_secs(10)).await;
@@ -438,7 +438,7 @@ async fn a_keepalive_waits_for_a_revocation_that_a_follower_may_have_acknowledge
     rig.take_over();
     rig.grant(3, UNKNOWN, 600);
     rig.append(4, revocation_of(UNKNOWN)).unwrap();
-    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, &rig.proposer);
+    let at_once = |id| rig.shared.leases.keep_alive_at_once(id, Duration::ZERO, &rig.proposer);
     assert_eq!([LONG, UNKNOWN].map(at_once), [Some(60), None]);
     let asked = rig.keep_alive(UNKNOWN).await;
     assert!(!asked.is_finished());
@@ -480,13 +480,28 @@ async fn the_extension_by_any_new_leader_covers_the_renewals_of_any_old_one() {
         rig.take_over();
         let is_renewed_after = |age: Duration| {
             rig.boot_micros.store(age.as_micros() as u64, Ordering::Relaxed);
-            rig.shared.leases.keep_alive_at_once(LONG, &rig.proposer).is_some()
+            rig.shared.leases.keep_alive_at_once(LONG, Duration::ZERO, &rig.proposer).is_some()
         };
         for new in timeouts {
             assert!(!is_renewed_after(extension(new, &Policies::default())), "{old:?}, {new:?}");
         }
         assert!(!is_renewed_after(old / 2), "{old:?}");
         assert!(is_renewed_after((old / 3).min(Duration::from_millis(499))), "{old:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_confirmation_covers_the_renewals_that_have_arrived_in_time() {
+    let mut rig = rig();
+    Arc::get_mut(&mut rig.proposer).unwrap().election_timeout = Duration::from_secs(10);
+    rig.take_over();
+    for (age_ms, waited_ms, is_renewed) in
+        [(900, 401, true), (900, 400, false), (5000, 5000, false)]
+    {
+        rig.boot_micros.store(age_ms * 1000, Ordering::Relaxed);
+        let waited = Duration::from_millis(waited_ms);
+        let ttl = rig.shared.leases.keep_alive_at_once(LONG, waited, &rig.proposer);
+        assert_eq!(ttl.is_some(), is_renewed, "{age_ms}, {waited_ms}");
     }
 }
 
@@ -575,7 +590,7 @@ async fn a_keepalive_is_answered_only_after_a_recent_confirmation_of_its_term() 
         rig.take_over();
         // Half of the election timeout has passed.
         rig.boot_micros.store(500_000, Ordering::Relaxed);
-        assert_eq!(rig.shared.leases.keep_alive_at_once(id, &rig.proposer), None);
+        assert_eq!(rig.shared.leases.keep_alive_at_once(id, Duration::ZERO, &rig.proposer), None);
         let asked = rig.keep_alive(id).await;
         if id == UNKNOWN {
             // The first request is for the grants that other members have acknowledged.
@@ -595,10 +610,10 @@ async fn a_renewal_before_a_pause_needs_a_confirmation_of_its_term_after_it() {
     let renew = || rig.shared.leases.renew(LONG, &rig.proposer);
     let [first, second, third] = [renew().await, renew().await, renew().await].map(Result::unwrap);
     rig.boot_micros.store(500_000, Ordering::Relaxed);
-    assert_eq!(first.confirm_at_once(&rig.proposer), None);
+    assert_eq!(first.confirm_at_once(Duration::ZERO, &rig.proposer), None);
     rig.shared.published.role.send_replace(LEADER_AGAIN);
     rig.shared.published.set_confirmed(Some(Duration::from_millis(500)));
-    assert_eq!(second.confirm_at_once(&rig.proposer), None);
+    assert_eq!(second.confirm_at_once(Duration::ZERO, &rig.proposer), None);
     assert_eq!(third.confirm(&rig.proposer).await, Err(Error::NotLeader));
 }
 

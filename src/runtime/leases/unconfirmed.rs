@@ -15,8 +15,8 @@ use crate::runtime::policies::Policies;
 use crate::runtime::proposer::Proposer;
 
 /// Maximum time for which a confirmation of leadership is reused, from the start of its ReadIndex round. It is half of
-/// the default election timeout, and longer than a round trip between continents. On a still slower network, each
-/// renewal needs a round.
+/// the default election timeout. It limits when a renewal arrives, not when it is answered, so one round covers all
+/// renewals that wait for it, however slow the network is.
 ///
 /// Members of all versions rely on this limit, so it must never be raised.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_millis(500);
@@ -33,11 +33,12 @@ pub(crate) fn extension(election_timeout: Duration, policies: &Policies) -> Dura
     }
 }
 
-/// Whether this member leads in `term`, and is a lone leader or was recently confirmed by a quorum.
-pub(super) fn is_confirmed_in(term: u64, proposer: &Proposer) -> bool {
+/// Whether this member leads in `term`, and is a lone leader or was recently confirmed by a quorum. `waited` is the
+/// time since the renewal arrived, or less.
+pub(super) fn is_confirmed_in(term: u64, waited: Duration, proposer: &Proposer) -> bool {
     let published = &proposer.published;
     // A successor of an older version extends leases only by its election timeout, which is usually the same as here.
-    let age_max = (proposer.election_timeout / 2).min(CONFIRMATION_AGE_MAX);
+    let age_max = (proposer.election_timeout / 2).min(CONFIRMATION_AGE_MAX + waited);
     #[cfg(test)]
     let age_max = match super::PLANTED.get() {
         Some(super::Bug::UnboundedReuse) => proposer.election_timeout / 2,
@@ -88,14 +89,14 @@ impl Unconfirmed {
             Some(super::Bug::ConfirmationOfLaterTerm) => proposer.published.role.borrow().term,
             _ => term,
         };
-        if !is_confirmed_in(term, proposer) {
+        if !is_confirmed_in(term, Duration::ZERO, proposer) {
             proposer.confirm_leadership(term).await?;
         }
         Ok(self.ttl_secs.unwrap_or(0))
     }
 
     /// The TTL of a renewed lease, if a recent confirmation of leadership still holds.
-    pub(super) fn confirm_at_once(self, proposer: &Proposer) -> Option<i64> {
-        if is_confirmed_in(self.term, proposer) { self.ttl_secs } else { None }
+    pub(super) fn confirm_at_once(self, waited: Duration, proposer: &Proposer) -> Option<i64> {
+        if is_confirmed_in(self.term, waited, proposer) { self.ttl_secs } else { None }
     }
 }

@@ -155,7 +155,7 @@ impl World {
         let Lease { id, ttl } = lease;
         let answer = async move {
             match timing {
-                Timing::AtOnce => match leases.keep_alive_at_once(id, &proposer) {
+                Timing::AtOnce => match leases.keep_alive_at_once(id, Duration::ZERO, &proposer) {
                     Some(ttl) => Ok(ttl),
                     None => leases.keep_alive(id, &proposer).await,
                 },
