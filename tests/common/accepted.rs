@@ -102,6 +102,36 @@ pub(crate) const HASH_KV_AFTER_COMPACTION_TO_0: Accepted = Accepted {
              0, etcd returns the hash of that compaction, which covers no keys.",
 };
 
+/// The new `mod_revision` makes the conditional delete of the other call miss.
+pub(crate) const LOCK_WITH_SHARED_LEASE: Accepted = Accepted {
+    name: "lock-with-shared-lease",
+    reason: "A `Lock` or `Campaign` call writes its key if the key exists already, and once more \
+             if another call has written it during the wait. So an abandoned call with the same \
+             lease cannot delete the key. In etcd it can, and the lock then has two holders.",
+};
+
+/// etcd checks at most that a key with that name exists.
+pub(crate) const LOCK_WITHOUT_KEY: Accepted = Accepted {
+    name: "lock-without-key",
+    reason: "A `Lock` or `Campaign` call succeeds only if its key is the first of the queue. If \
+             its key was deleted during the wait, `Campaign` fails with `election: not leader`. \
+             etcd reports success.",
+};
+
+/// `Lock` has such a header in etcd too.
+pub(crate) const CAMPAIGN_HEADER: Accepted = Accepted {
+    name: "campaign-header",
+    reason: "The header of a `Campaign` that has waited has a revision at which the candidate \
+             leads. In etcd it has the revision at which the candidate entered the queue.",
+};
+
+/// etcd compares the create revision of the missing key with 0.
+pub(crate) const PROCLAIM_WITHOUT_KEY: Accepted = Accepted {
+    name: "proclaim-without-key",
+    reason: "`Proclaim` with a `rev` of 0 fails with `election: not leader`. etcd creates the \
+             key, so a client that has not campaigned can become the leader.",
+};
+
 /// All of them.
 pub(crate) const ACCEPTED: &[&Accepted] = &[
     &KEYS_ONLY_LEASE,
@@ -115,4 +145,8 @@ pub(crate) const ACCEPTED: &[&Accepted] = &[
     &SORT_WITHOUT_ORDER,
     &NEGATIVE_REVISION_IN_TXN,
     &HASH_KV_AFTER_COMPACTION_TO_0,
+    &LOCK_WITH_SHARED_LEASE,
+    &LOCK_WITHOUT_KEY,
+    &CAMPAIGN_HEADER,
+    &PROCLAIM_WITHOUT_KEY,
 ];

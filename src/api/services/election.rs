@@ -75,6 +75,10 @@ async fn resign(call: Call) -> Result<Body, Status> {
 
 async fn say(engine: &Engine, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
     let leader = request.leader.ok_or(Failure::MissingLeaderKey)?;
+    // The comparison with 0 would hold for a missing key. etcd then creates the key of a client that has not campaigned.
+    if leader.rev == 0 {
+        return Err(Failure::NotLeader);
+    }
     let lease = CallLease::open(engine, leader.lease).await?;
     let failure = match engine.txn(put_if(&leader.key, leader.rev, request.value, lease.id())).await
     {

@@ -284,6 +284,15 @@ async fn a_campaign_of_the_leader_proclaims_its_new_value() {
 }
 
 #[tokio::test]
+async fn a_client_that_has_not_campaigned_cannot_proclaim() {
+    let rig = start().await;
+    let lease = rig.grant(100).await;
+    let leader = LeaderKey { name: "chief".into(), key: "chief/1".into(), rev: 0, lease };
+    refused(proclaim(&rig, Some(leader), "x").await, Code::Unknown, "election: not leader");
+    refused(leader_value(&rig).await, Code::Unknown, "election: no leader");
+}
+
+#[tokio::test]
 async fn requests_without_a_leader_key_are_refused() {
     let rig = start().await;
     let text = "\"leader\" field must be provided";

@@ -21,6 +21,7 @@ mod generate;
 mod half;
 mod hashes;
 mod large;
+mod locks;
 mod lockstep;
 mod nested;
 mod refused;
