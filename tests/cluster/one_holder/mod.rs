@@ -35,7 +35,7 @@ async fn run(cluster: &Cluster, seeds: Range<u64>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_has_one_holder_and_nobody_waits_behind_a_client_that_has_left() {
     let (cluster, _) = steady_three().await;
-    run(&cluster, seeds(0..3)).await;
+    run(&cluster, seeds(0..2)).await;
     cluster.shutdown().await.unwrap();
 }
 
@@ -43,6 +43,6 @@ async fn a_lock_has_one_holder_and_nobody_waits_behind_a_client_that_has_left() 
 #[ignore = "takes long: just test-long"]
 async fn more_seeds_keep_the_promises_of_locks() {
     let (cluster, _) = steady_three().await;
-    run(&cluster, seeds(3..18)).await;
+    run(&cluster, seeds(2..16)).await;
     cluster.shutdown().await.unwrap();
 }

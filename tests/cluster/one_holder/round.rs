@@ -17,11 +17,13 @@ const MEMBERS: usize = 3;
 const CONTENDERS: usize = 5;
 /// This contender uses the library. The others use the services.
 const OF_LIBRARY: usize = 0;
-const CALLS_PER_LEASE_MAX: usize = 3;
+/// Odd seeds let several calls share a lease.
+const CALLS_PER_SHARED_LEASE_MAX: usize = 3;
 /// Steps before the first release, and after it.
 const BLOCKED_STEPS: usize = 25;
-const OPEN_STEPS: usize = 100;
+const OPEN_STEPS: usize = 150;
 const STEP_PAUSE_MAX_MS: usize = 12;
+const SECOND_CALL_TIMEOUT: Duration = Duration::from_millis(50);
 /// No lease expires during a test.
 const TTL_SECS: i64 = 3600;
 
@@ -29,6 +31,8 @@ const TTL_SECS: i64 = 3600;
 enum Step {
     Call,
     GiveUp,
+    /// Starts another call with the lease of a waiting one, and gives it up.
+    SecondCallTimesOut,
     /// Gives a call up, and repeats it on another member.
     Retry,
     /// Isolates a follower, or ends its isolation.
@@ -57,6 +61,7 @@ pub(super) struct Round<'a> {
     name: String,
     /// The session of each contender, which has its lease.
     sessions: Vec<Session>,
+    calls_per_lease_max: usize,
     calls: Vec<Call>,
     holder: Option<Holder>,
     holders: usize,
@@ -80,6 +85,11 @@ impl Round<'_> {
             rng: Rng::new(seed),
             name: name.clone(),
             sessions,
+            calls_per_lease_max: if seed.is_multiple_of(2) {
+                1
+            } else {
+                CALLS_PER_SHARED_LEASE_MAX
+            },
             calls: Vec::new(),
             holder: None,
             holders: 0,
@@ -90,7 +100,14 @@ impl Round<'_> {
         let blocking = client.session(TTL_SECS).await.unwrap();
         let blocker = client.mutex(&name).lock(&blocking).await.unwrap();
         round.check_leaving_without_faults().await;
-        let steps = [Step::Call, Step::Call, Step::GiveUp, Step::Retry, Step::Partition];
+        let steps = [
+            Step::Call,
+            Step::Call,
+            Step::GiveUp,
+            Step::SecondCallTimesOut,
+            Step::Retry,
+            Step::Partition,
+        ];
         round.take_steps(&steps, BLOCKED_STEPS).await;
         round.give_up_all().await;
         round.heal().await;
@@ -98,7 +115,9 @@ impl Round<'_> {
         assert_eq!(round.holders, 0, "a contender got the lock beside its holder");
         blocker.release().await.unwrap();
 
-        round.take_steps(&[&steps[..], &[Step::Release]].concat(), OPEN_STEPS).await;
+        let steps =
+            [&steps[..], &[Step::Call, Step::Partition, Step::Release, Step::Release]].concat();
+        round.take_steps(&steps, OPEN_STEPS).await;
         round.heal().await;
         soon("the turn of each waiting call", round.serve_all()).await;
         round.holders
@@ -139,28 +158,25 @@ impl Round<'_> {
     async fn take_step(&mut self, step: Step, rng: &mut Rng) {
         match step {
             Step::Call => self.call(rng.below(CONTENDERS), rng.below(MEMBERS), rng),
-            Step::GiveUp | Step::Retry if self.calls.is_empty() => {}
+            Step::GiveUp | Step::SecondCallTimesOut | Step::Retry if self.calls.is_empty() => {}
             Step::GiveUp => self.give_up(rng.below(self.calls.len())).await,
-            Step::Retry => {
-                let stuck = self.calls.iter().position(|call| Some(call.member) == self.isolated);
-                let index = stuck.unwrap_or(rng.below(self.calls.len()));
-                let Call { contender, member, .. } = self.calls[index];
-                self.give_up(index).await;
-                self.call(contender, (member + 1 + rng.below(MEMBERS - 1)) % MEMBERS, rng);
+            Step::SecondCallTimesOut => {
+                let waiting = self.calls.len();
+                self.call(self.calls[rng.below(waiting)].contender, rng.below(MEMBERS), rng);
+                if self.calls.len() > waiting {
+                    tokio::time::sleep(SECOND_CALL_TIMEOUT).await;
+                    self.give_up(waiting).await;
+                }
             }
+            Step::Retry => self.retry(rng.below(self.calls.len()), rng).await,
             Step::Partition if self.isolated.is_some() => self.heal().await,
-            Step::Partition => {
-                let follower = (self.leader + 1 + rng.below(MEMBERS - 1)) % MEMBERS;
-                println!("isolate member {follower}");
-                self.cluster.isolate(follower).await.unwrap();
-                self.isolated = Some(follower);
-            }
+            Step::Partition => self.isolate_follower(rng).await,
             Step::Release => self.release().await,
         }
     }
 
     fn call(&mut self, contender: usize, member: usize, rng: &mut Rng) {
-        if self.calls_of(contender) >= CALLS_PER_LEASE_MAX {
+        if self.calls_of(contender) >= self.calls_per_lease_max {
             return;
         }
         let protocol = match contender {
@@ -193,10 +209,30 @@ impl Round<'_> {
         }
     }
 
+    async fn retry(&mut self, index: usize, rng: &mut Rng) {
+        let Call { contender, member, .. } = self.calls[index];
+        self.give_up(index).await;
+        self.call(contender, (member + 1 + rng.below(MEMBERS - 1)) % MEMBERS, rng);
+    }
+
+    /// Prefers the member of the oldest call, whose turn comes soon. The clients of that member retry.
+    async fn isolate_follower(&mut self, rng: &mut Rng) {
+        let of_oldest = self.calls.iter().map(|call| call.member).find(|at| *at != self.leader);
+        let follower = of_oldest.unwrap_or((self.leader + 1) % MEMBERS);
+        println!("isolate member {follower}");
+        self.cluster.isolate(follower).await.unwrap();
+        self.isolated = Some(follower);
+        while let Some(index) = self.calls.iter().position(|call| call.member == follower) {
+            self.retry(index, rng).await;
+        }
+    }
+
     async fn heal(&mut self) {
+        let Some(isolated) = self.isolated.take() else { return };
         println!("heal");
         self.cluster.heal().await.unwrap();
-        self.isolated = None;
+        // This write follows those that the member has held back, so the next check sees their effects.
+        self.cluster.client(isolated).put("healed", "").await.unwrap();
     }
 
     async fn collect_outcomes(&mut self) {
