@@ -178,8 +178,8 @@ impl Guard {
     }
 
     /// A condition for [`Txn::when`](super::Txn::when) that is true only while this guard holds the lock.
-    /// It also protects a write of a process that was paused. The transaction needs a write or a linearizable
-    /// read: as in etcd, one without them uses the member's own state, which can be stale.
+    /// It also protects a write of a process that was paused. The result can be stale only in a transaction
+    /// whose requests are all serializable reads.
     pub fn is_held(&self) -> Compare {
         self.place.created_at(self.revision())
     }
