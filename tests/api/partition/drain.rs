@@ -80,7 +80,7 @@ async fn what_needs_a_leader_is_refused_and_has_no_effect() {
     for (case, answer) in cases.iter().zip(answers.await) {
         let is_expected = match case.outcome {
             _ if case.method == WATCH => answer.as_ref().is_err_and(is_refused),
-            Outcome::TimesOut => answer.as_ref().is_err_and(is_refused),
+            Outcome::TimesOut | Outcome::FindsNoLeader => answer.as_ref().is_err_and(is_refused),
             Outcome::Answers => answer.is_ok(),
             Outcome::Fails | Outcome::NotServed => answer.is_err(),
         };

@@ -33,7 +33,10 @@ fn is_outcome(answer: &Result<Option<Bytes>, Status>, outcome: Outcome) -> bool 
     match (answer, outcome) {
         (Ok(response), Outcome::Answers) => response.is_some(),
         (Ok(_), _) | (Err(_), Outcome::Answers) => false,
-        (Err(status), Outcome::TimesOut) => {
+        (Err(status), Outcome::FindsNoLeader) if status.message() == "etcdserver: no leader" => {
+            true
+        }
+        (Err(status), Outcome::TimesOut | Outcome::FindsNoLeader) => {
             TIMEOUTS.iter().any(|text| status.message().starts_with(text))
         }
         (Err(status), Outcome::Fails) => status.code() != Code::Unimplemented,

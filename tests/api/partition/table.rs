@@ -13,7 +13,7 @@ use kvorum::pb::v3electionpb::{
 use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use prost::Message;
 
-use self::Outcome::{Answers, Fails, NotServed, TimesOut};
+use self::Outcome::{Answers, Fails, FindsNoLeader, NotServed, TimesOut};
 use crate::auth::rig::{WIRE, delete, put, range, txn};
 
 /// What a client gets.
@@ -23,6 +23,8 @@ pub(super) enum Outcome {
     Answers,
     /// The request waits for a majority until the server's timeout.
     TimesOut,
+    /// Like `TimesOut`, but the error is `no leader` if the leader steps down before it has handled the request.
+    FindsNoLeader,
     /// An error that depends on whether the member takes itself for the leader.
     Fails,
     /// There is no such method.
@@ -146,7 +148,7 @@ fn leases() -> Vec<Case> {
     for id in [LEASE, MISSING_LEASE] {
         cases.extend([
             case("Lease/LeaseRevoke", TimesOut, LeaseRevokeRequest { id }),
-            case("Lease/LeaseKeepAlive", TimesOut, LeaseKeepAliveRequest { id }),
+            case("Lease/LeaseKeepAlive", FindsNoLeader, LeaseKeepAliveRequest { id }),
             case("Lease/LeaseTimeToLive", TimesOut, LeaseTimeToLiveRequest { id, keys: true }),
         ]);
     }
