@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use tokio::task::coop::consume_budget;
+use tokio::time::timeout;
 
 use super::commit::response;
 use super::{Engine, spans};
@@ -16,7 +17,7 @@ use crate::error::Error;
 use crate::lease::{self, Lease};
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{Identity, command::Request};
-use crate::peer::{Client, refusal};
+use crate::peer::{Client, refusal, renewal};
 use crate::state::{Access, check};
 
 /// Leases whose keys are checked for permissions per hold of the state's lock.
@@ -92,12 +93,15 @@ impl Engine {
             return Ok(LeaseKeepAliveResponse { header: Some(before), id, ttl });
         }
         let forward = |mut client: Client| async move {
-            refusal::answered(client.lease_keep_alive(LeaseKeepAliveRequest { id }).await)
+            refusal::answered(client.lease_keep_alive(renewal::request(id, waited)).await)
         };
         // The future is boxed to keep the fast path's future small.
-        let response =
-            Box::pin(self.run_on_leader(identity.as_ref(), || self.keep_alive_here(id), forward))
-                .await?;
+        let response = Box::pin(self.run_on_leader(
+            identity.as_ref(),
+            || self.keep_alive_here(id, waited),
+            forward,
+        ))
+        .await?;
         // A lease that is gone may still have its keys at the earlier revision. A follower that is behind does not
         // wait for the revocation, because that would delay the renewals of other leases on the same stream.
         let header = if response.ttl > 0 { before } else { self.header() };
@@ -105,9 +109,13 @@ impl Engine {
     }
 
     /// Renews a lease if this member is the leader. A TTL of 0 in the response means that the lease does not exist.
-    pub(crate) async fn keep_alive_here(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
+    pub(crate) async fn keep_alive_here(
+        &self,
+        id: i64,
+        waited: Duration,
+    ) -> Result<LeaseKeepAliveResponse, Error> {
         let header = Some(self.header());
-        let renewal = self.parts.shared.leases.keep_alive(id, &self.parts.proposer);
+        let renewal = self.parts.shared.leases.keep_alive(id, waited, &self.parts.proposer);
         let ttl = self.parts.shared.fatal.guard_future("leases", renewal).await??;
         if ttl > 0 {
             self.parts.shared.metrics.debugging_lease_renewed_total.inc();
@@ -139,14 +147,16 @@ impl Engine {
         };
         // The header keeps the leader's revision, at which the lease had these keys.
         self.fill_header(&mut response.header);
-        let is_behind = response.header.is_some_and(|header| header.revision > self.revision());
-        let must_check_keys = identity.is_some() && !response.keys.is_empty();
-        if is_behind || must_check_keys {
-            // The client may read at the header's revision next. And the leader may know more keys, users and roles
-            // than this member did.
-            self.linearizable_barrier().await?;
+        // The client may read at that revision next.
+        let revision = response.header.map_or(0, |header| header.revision);
+        if self.revision() < revision {
+            let caught_up = self
+                .wait_for(&self.parts.shared.published.applied, |_| self.revision() >= revision);
+            timeout(self.request_timeout(), caught_up).await.map_err(|_| Error::Timeout)??;
         }
-        if must_check_keys {
+        if identity.is_some() && !response.keys.is_empty() {
+            // The leader may know more keys, users and roles than this member did.
+            self.linearizable_barrier().await?;
             let allowed = self.parts.shared.read(|state| {
                 let may = |access| state.authorize(identity.as_ref(), access);
                 // Root may read all keys, so only other users need a check of each key.

@@ -52,6 +52,7 @@ pub mod pull;
 mod queue;
 mod receiver;
 pub(crate) mod refusal;
+pub(crate) mod renewal;
 pub mod reverse;
 pub mod snapshot;
 mod timeouts;

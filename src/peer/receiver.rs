@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -96,11 +97,12 @@ pub trait Receiver: Send + Sync + 'static {
     /// Returns a snapshot of this member's state to the caller, if it reaches at least the
     /// entry `at_least`.
     async fn pull_image(&self, call: &PeerCall, at_least: u64) -> Result<ImageChunks, Status>;
-    /// Keeps a lease alive, if this member is the leader.
+    /// Keeps a lease alive, if this member is the leader. The renewal has `waited` at the caller.
     async fn lease_keep_alive(
         &self,
         call: &PeerCall,
         id: i64,
+        waited: Duration,
     ) -> Result<LeaseKeepAliveResponse, Error>;
     /// Returns the remaining time of a lease, if this member is the leader.
     async fn lease_time_to_live(

@@ -273,9 +273,10 @@ impl Receiver for PeerService {
         &self,
         call: &PeerCall,
         id: i64,
+        waited: Duration,
     ) -> Result<LeaseKeepAliveResponse, Error> {
         self.engine.authorize_forwarded(call.client.as_ref(), Access::WriteLease(id)).await?;
-        self.engine.keep_alive_here(id).await
+        self.engine.keep_alive_here(id, waited).await
     }
 
     async fn lease_time_to_live(

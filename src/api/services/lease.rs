@@ -54,22 +54,36 @@ struct Renewals {
     ids: VecDeque<i64>,
     /// All `ids` had arrived by then.
     read_at: Instant,
-    /// The stream has ended after the `ids`, perhaps with an error.
-    end: Option<Result<(), Status>>,
+    rest: Rest,
+}
+
+/// What follows the requests that were read.
+enum Rest {
+    More,
+    Error(Status),
+    End,
 }
 
 impl Renewals {
     fn new(engine: Engine, requests: Streaming<LeaseKeepAliveRequest>) -> Renewals {
-        Renewals { engine, requests, ids: VecDeque::new(), read_at: Instant::now(), end: None }
+        Renewals {
+            engine,
+            requests,
+            ids: VecDeque::new(),
+            read_at: Instant::now(),
+            rest: Rest::More,
+        }
     }
 
     async fn answer_next(&mut self) -> Option<Result<LeaseKeepAliveResponse, Status>> {
-        if self.ids.is_empty() && self.end.is_none() {
+        if self.ids.is_empty() && matches!(self.rest, Rest::More) {
             self.read().await;
         }
         let Some(id) = self.ids.pop_front() else {
-            let error = self.end.replace(Ok(()))?.err()?;
-            return Some(Err(error));
+            return match std::mem::replace(&mut self.rest, Rest::End) {
+                Rest::Error(error) => Some(Err(error)),
+                Rest::More | Rest::End => None,
+            };
         };
         Some(self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await.map_err(status))
     }
@@ -80,10 +94,10 @@ impl Renewals {
         while let Some(request) = next.take() {
             match request {
                 Some(Ok(request)) => self.ids.push_back(request.id),
-                Some(Err(error)) => self.end = Some(Err(error)),
-                None => self.end = Some(Ok(())),
+                Some(Err(error)) => self.rest = Rest::Error(error),
+                None => self.rest = Rest::End,
             }
-            if self.end.is_none() && self.ids.len() < READ_AHEAD_MAX {
+            if matches!(self.rest, Rest::More) && self.ids.len() < READ_AHEAD_MAX {
                 next = self.requests.next().now_or_never();
             }
         }

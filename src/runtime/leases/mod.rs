@@ -250,8 +250,13 @@ impl LeaseClock {
     /// # Errors
     /// [`Error::NoLeader`] if this member does not lead, or stops leading before the renewal; [`Error::NotLeader`]
     /// if it stops leading between the renewal and the confirmation; [`Error::Timeout`], [`Error::Stopped`].
-    pub(crate) async fn keep_alive(&self, id: i64, proposer: &Proposer) -> Result<i64, Error> {
-        self.renew(id, proposer).await?.confirm(proposer).await
+    pub(crate) async fn keep_alive(
+        &self,
+        id: i64,
+        waited: Duration,
+        proposer: &Proposer,
+    ) -> Result<i64, Error> {
+        self.renew(id, proposer).await?.confirm(waited, proposer).await
     }
 
     /// Renews a lease, and retries until it is renewed or known not to exist. The caller must confirm leadership

@@ -174,7 +174,8 @@ impl Rig {
     /// Sends a keepalive, and runs it as far as possible.
     async fn keep_alive(&self, id: i64) -> tokio::task::JoinHandle<Result<i64, Error>> {
         let (clock, proposer) = (Arc::clone(&self.shared.leases), Arc::clone(&self.proposer));
-        let asked = task::spawn(async move { clock.keep_alive(id, &proposer).await });
+        let asked =
+            task::spawn(async move { clock.keep_alive(id, Duration::ZERO, &proposer).await });
         settle().await;
         asked
     }
@@ -614,7 +615,7 @@ async fn a_renewal_before_a_pause_needs_a_confirmation_of_its_term_after_it() {
     rig.shared.published.role.send_replace(LEADER_AGAIN);
     rig.shared.published.set_confirmed(Some(Duration::from_millis(500)));
     assert_eq!(second.confirm_at_once(Duration::ZERO, &rig.proposer), None);
-    assert_eq!(third.confirm(&rig.proposer).await, Err(Error::NotLeader));
+    assert_eq!(third.confirm(Duration::ZERO, &rig.proposer).await, Err(Error::NotLeader));
 }
 
 /// The previous leader may have renewed each lease shortly after the election.

@@ -15,8 +15,8 @@ use crate::runtime::policies::Policies;
 use crate::runtime::proposer::Proposer;
 
 /// Maximum time for which a confirmation of leadership is reused, from the start of its ReadIndex round. It is half of
-/// the default election timeout. It limits when a renewal arrives, not when it is answered, so one round covers all
-/// renewals that wait for it, however slow the network is.
+/// the default election timeout. It limits when a renewal arrives, not when it is answered, so on a slow network one
+/// round covers all renewals that wait for it.
 ///
 /// Members of all versions rely on this limit, so it must never be raised.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_millis(500);
@@ -74,7 +74,7 @@ impl Unconfirmed {
     ///
     /// # Errors
     /// The errors of [`Proposer::confirm_leadership`].
-    pub(crate) async fn confirm(self, proposer: &Proposer) -> Result<i64, Error> {
+    pub(crate) async fn confirm(self, waited: Duration, proposer: &Proposer) -> Result<i64, Error> {
         // A test cluster can turn off the confirmation of renewals. A missing lease is always confirmed.
         if !proposer.policies.confirm_lease_renewals
             && let Some(ttl_secs) = self.ttl_secs
@@ -89,7 +89,7 @@ impl Unconfirmed {
             Some(super::Bug::ConfirmationOfLaterTerm) => proposer.published.role.borrow().term,
             _ => term,
         };
-        if !is_confirmed_in(term, Duration::ZERO, proposer) {
+        if !is_confirmed_in(term, waited, proposer) {
             proposer.confirm_leadership(term).await?;
         }
         Ok(self.ttl_secs.unwrap_or(0))

@@ -70,7 +70,9 @@ use crate::pb::kvorumpb::{
 };
 use crate::peer::identity::Secret;
 use crate::peer::pull::ImageChunks;
-use crate::peer::{PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies, refusal};
+use crate::peer::{
+    PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies, refusal, renewal,
+};
 use crate::transport::listener::Connection;
 
 /// Limit of refused commands in one reply. Further ones are in the next reply.
@@ -384,8 +386,9 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<LeaseKeepAliveRequest>,
     ) -> Result<Response<LeaseKeepAliveResponse>, Status> {
+        let waited = renewal::waited(&request);
         let (call, request) = self.callers.admit("/kvorumpb.Peer/LeaseKeepAlive", request).await?;
-        self.answer_for(&call, self.receiver.lease_keep_alive(&call, request.id).await)
+        self.answer_for(&call, self.receiver.lease_keep_alive(&call, request.id, waited).await)
     }
 
     async fn lease_time_to_live(

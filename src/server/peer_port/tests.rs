@@ -116,6 +116,7 @@ impl Receiver for Fake {
         &self,
         _: &PeerCall,
         id: i64,
+        _: Duration,
     ) -> Result<LeaseKeepAliveResponse, Error> {
         match self.answer.lock().clone() {
             Some(error) => Err(error),

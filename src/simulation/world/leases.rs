@@ -157,16 +157,16 @@ impl World {
             match timing {
                 Timing::AtOnce => match leases.keep_alive_at_once(id, Duration::ZERO, &proposer) {
                     Some(ttl) => Ok(ttl),
-                    None => leases.keep_alive(id, &proposer).await,
+                    None => leases.keep_alive(id, Duration::ZERO, &proposer).await,
                 },
                 Timing::WhenLeading => {
                     role.wait_for(|role| role.is_leader).await.expect("the member runs");
-                    leases.keep_alive(id, &proposer).await
+                    leases.keep_alive(id, Duration::ZERO, &proposer).await
                 }
                 Timing::PausedFor(pause) => {
                     let unconfirmed = leases.renew(id, &proposer).await?;
                     tokio::time::sleep(pause).await;
-                    unconfirmed.confirm(&proposer).await
+                    unconfirmed.confirm(Duration::ZERO, &proposer).await
                 }
             }
         };
