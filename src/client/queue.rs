@@ -9,7 +9,8 @@
 //!
 //! A call of the Lock or Election service can use the session's lease, and so the same key. This file therefore follows
 //! the two rules of `api::services::concurrency::waiter`: a waiter succeeds only if its key is first, and a waiter that
-//! leaves does not delete a key that another call has written or may hold.
+//! leaves does not delete a key that another call has written or may hold. `late_put` is the exception: it cannot tell
+//! a late key from that of such a call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

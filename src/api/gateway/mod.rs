@@ -175,7 +175,6 @@ fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
             is_endless: ["Watch", "Observe"].contains(&method.name()),
-            enters_queue: ["Lock", "Campaign"].contains(&method.name()),
         };
         routes.insert(path, Arc::new(call));
     }
@@ -199,8 +198,6 @@ struct Call {
     server_streaming: bool,
     /// Whether its responses go on until the client leaves.
     is_endless: bool,
-    /// Whether other clients would wait behind it after its client has left.
-    enters_queue: bool,
 }
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
@@ -232,11 +229,6 @@ impl Gateway {
     }
 
     async fn answer(&self, call: &Arc<Call>, request: Request) -> Response {
-        if call.enters_queue
-            && let Some(connection) = request.extensions().get::<Answering>()
-        {
-            connection.end_on_disconnect();
-        }
         let result = if call.server_streaming {
             self.stream(call, request).await
         } else {
@@ -314,6 +306,9 @@ impl Gateway {
             // users only by token.
             let connection = Connection { peer_common_name: None, ..Connection::clone(connection) };
             request.extensions_mut().insert(Arc::new(connection));
+        }
+        if let Some(answering) = parts.extensions.get::<Answering>() {
+            request.extensions_mut().insert(answering.clone());
         }
         Ok(request)
     }

@@ -636,7 +636,6 @@ async fn a_large_frame_is_converted_in_steps() {
         output,
         client_streaming: false,
         is_endless: false,
-        enters_queue: false,
         server_streaming: false,
     };
     let mut replies = Replies::new(Body::from(frame), Arc::new(call), None);

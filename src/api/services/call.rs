@@ -24,6 +24,7 @@ use crate::api::max_message_bytes;
 use crate::engine::{Credentials, Engine};
 use crate::runtime::drain::RefusableCall;
 use crate::trace::Trace;
+use crate::transport::half_closed::Answering;
 use crate::transport::listener::Connection;
 
 static ENCODING_KEY: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -72,7 +73,23 @@ pub(super) struct Call {
     pub(super) engine: Arc<Engine>,
 }
 
+/// The connection of a JSON call. Such a call usually goes on for some seconds after its client has disconnected.
+pub(crate) struct Disconnect(Option<Answering>);
+
+impl Disconnect {
+    /// From now on, a disconnect ends the call at once, as it does with gRPC.
+    pub(crate) fn ends_call(self) {
+        if let Some(connection) = self.0 {
+            connection.end_on_disconnect();
+        }
+    }
+}
+
 impl Call {
+    pub(super) fn disconnect(&self) -> Disconnect {
+        Disconnect(self.http.extensions().get::<Answering>().cloned())
+    }
+
     /// Whether the client is known to read several messages from one frame. etcd never sends such frames, and
     /// Erlang's client reads only their first message.
     pub(super) fn accepts_shared_frames(&self) -> bool {

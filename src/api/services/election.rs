@@ -14,7 +14,7 @@ use tonic::body::Body;
 
 use super::call::{Call, Method, answer};
 use super::concurrency::{
-    CallLease, Failure, Queue, Watcher, acquire, delete_if, first_kv, put_if, revision,
+    CallLease, Failure, Queue, Watcher, acquire, first_kv, put_if, release, revision,
 };
 use super::pieces::{self, InPieces, encode};
 use crate::api::status::lock_status;
@@ -42,6 +42,7 @@ pub(super) fn method(name: &str) -> Option<Method> {
 }
 
 async fn campaign(call: Call) -> Result<Body, Status> {
+    call.disconnect().ends_call();
     let (engine, CampaignRequest { name, lease, value }) = call.request().await?;
     let acquired = match acquire(engine, Queue::new(&name), lease, Some(value)).await {
         Ok(acquired) => acquired,
@@ -67,10 +68,11 @@ async fn leader(call: Call) -> Result<Body, Status> {
 }
 
 async fn resign(call: Call) -> Result<Body, Status> {
+    let disconnect = call.disconnect();
     let (engine, ResignRequest { leader }) = call.request().await?;
     let leader = leader.ok_or(Failure::MissingLeaderKey)?;
-    let response = engine.txn(delete_if(leader.key, leader.rev)).await.map_err(lock_status)?;
-    encode(&ResignResponse { header: response.header })
+    let header = release(engine, leader.key, Some(leader.rev), disconnect).await?;
+    encode(&ResignResponse { header })
 }
 
 async fn say(engine: &Engine, request: ProclaimRequest) -> Result<ProclaimResponse, Failure> {
@@ -141,7 +143,9 @@ async fn send_values(engine: &Engine, queue: &Queue, values: &Values) -> Result<
                 if event.r#type() == mvccpb::event::EventType::Delete {
                     break 'leader;
                 }
-                let value = LeaderResponse { header: response.header, kv: event.kv };
+                let kv = event.kv.unwrap_or_default();
+                let value =
+                    LeaderResponse { header: header_of(&kv, response.header), kv: Some(kv) };
                 if values.send(Ok(value)).await.is_err() {
                     return Ok(());
                 }
@@ -150,8 +154,7 @@ async fn send_values(engine: &Engine, queue: &Queue, values: &Values) -> Result<
     }
 }
 
-/// Waits for the first key of a queue. Returns `None` if the start revision is compacted. The
-/// header has the revision of this key, because the response can contain later ones.
+/// Waits for the first key of a queue. Returns `None` if the start revision is compacted.
 async fn first_put(
     engine: &Engine,
     queue: &Queue,
@@ -161,9 +164,12 @@ async fn first_put(
     while let Some(response) = watch.next().await? {
         let Some(event) = response.events.into_iter().next() else { continue };
         let kv = mvccpb::Event::decode(event)?.kv.unwrap_or_default();
-        let header =
-            response.header.map(|header| ResponseHeader { revision: kv.mod_revision, ..header });
-        return Ok(Some((header, kv)));
+        return Ok(Some((header_of(&kv, response.header), kv)));
     }
     Ok(None)
+}
+
+/// The header for one event of a watch response, which can contain later ones.
+fn header_of(kv: &mvccpb::KeyValue, response: Option<ResponseHeader>) -> Option<ResponseHeader> {
+    response.map(|header| ResponseHeader { revision: kv.mod_revision, ..header })
 }

@@ -9,10 +9,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, Method, answer};
-use super::concurrency::{Queue, acquire};
+use super::concurrency::{Queue, acquire, release};
 use super::pieces::encode;
-use crate::api::status::lock_status;
-use crate::pb::etcdserverpb::DeleteRangeRequest;
 use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 pub(super) fn method(name: &str) -> Option<Method> {
@@ -24,14 +22,14 @@ pub(super) fn method(name: &str) -> Option<Method> {
 }
 
 async fn lock(call: Call) -> Result<Body, Status> {
+    call.disconnect().ends_call();
     let (engine, LockRequest { name, lease }) = call.request().await?;
     let acquired = acquire(engine, Queue::new(&name), lease, None).await?;
     encode(&LockResponse { header: acquired.header, key: acquired.key })
 }
 
 async fn unlock(call: Call) -> Result<Body, Status> {
+    let disconnect = call.disconnect();
     let (engine, UnlockRequest { key }) = call.request().await?;
-    let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-    let response = engine.delete_range(delete).await.map_err(lock_status)?;
-    encode(&UnlockResponse { header: response.header })
+    encode(&UnlockResponse { header: release(engine, key, None, disconnect).await? })
 }

@@ -6,8 +6,8 @@
 //! request is being answered, but for at most [`HALF_CLOSED_MAX`] after the last write, because it
 //! does not know whether the client still reads.
 //!
-//! A lock must not go to a client that has left. So for such a request, a [`Probe`] finds that out. Other requests get
-//! no probe, because a client may send a write and close its connection without reading the response.
+//! The calls of locks must not act for a client that has left. So for them, a [`Probe`] finds that out. Other requests
+//! get no probe, because a client may send a write and close its connection without reading the response.
 
 mod probe;
 

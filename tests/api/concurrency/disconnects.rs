@@ -31,10 +31,12 @@ async fn a_client_that_has_closed_leaves_the_queue_and_one_that_still_reads_gets
 }
 
 #[tokio::test]
-async fn a_put_is_applied_although_its_client_reads_no_response() {
+async fn a_put_and_an_unlock_are_applied_although_their_client_reads_no_response() {
     let rig = start().await;
     let address = rig.server.client_urls()[0].authority().to_owned();
     // The key is "k".
     drop(JsonCall::send(&address, "kv/put", &json!({ "key": "aw==" })).await);
     until("the key", || rig.get("k")).await;
+    drop(JsonCall::send(&address, "lock/unlock", &json!({ "key": "aw==" })).await);
+    until("the delete", || async { rig.get("k").await.is_none().then_some(()) }).await;
 }

@@ -4,6 +4,7 @@ mod disconnects;
 mod outages;
 mod shared_lease;
 
+use futures_util::future::try_join_all;
 use kvorum::pb::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use kvorum::pb::v3electionpb::election_client::ElectionClient;
 use kvorum::pb::v3electionpb::{
@@ -340,6 +341,22 @@ async fn observers_see_every_value_of_every_leader() {
     revoke(&rig, one).await;
     done(follower).await.unwrap();
     assert_eq!(next().await, (two, "c".to_owned()));
+}
+
+/// The writes are concurrent, so that the watch gets many events in one response.
+#[tokio::test]
+async fn the_header_of_an_observed_value_has_the_revision_of_that_value() {
+    const PROCLAIMS: usize = 100;
+    let rig = start().await;
+    let leader = done(campaign(&rig, 0, "first")).await.unwrap().leader;
+    let request = LeaderRequest { name: "chief".into() };
+    let mut observed = elections(&rig).observe(request).await.unwrap().into_inner();
+    soon("the first value", observed.message()).await.unwrap();
+    try_join_all((0..PROCLAIMS).map(|_| proclaim(&rig, leader.clone(), "next"))).await.unwrap();
+    for _ in 0..PROCLAIMS {
+        let answer = soon("a value", observed.message()).await.unwrap().unwrap();
+        assert_eq!(answer.header.unwrap().revision, answer.kv.unwrap().mod_revision);
+    }
 }
 
 /// Clients try another member after `Unavailable`, and after no other code.

@@ -3,13 +3,19 @@
 use std::time::Duration;
 
 use kvorum::client::KeyValue;
-use kvorum::pb::v3lockpb::LockRequest;
+use kvorum::pb::etcdserverpb::LeaseGrantRequest;
+use kvorum::pb::v3electionpb::election_client::ElectionClient;
+use kvorum::pb::v3electionpb::{LeaderKey, ResignRequest};
 use kvorum::pb::v3lockpb::lock_client::LockClient;
+use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum::testing::Cluster;
+use serde_json::json;
+use tokio::task::JoinHandle;
 
 use super::{Locking, done};
-use crate::common::cluster::{address, get_page};
-use crate::rig::{LONG_ELECTION_TIMEOUT_MS, until};
+use crate::common::cluster::{Ask as _, address, get_page};
+use crate::common::json_call::JsonCall;
+use crate::rig::{LONG_ELECTION_TIMEOUT_MS, soon, until};
 
 const NAME: &str = "jobs";
 const TTL_SECS: i64 = 600;
@@ -44,6 +50,21 @@ async fn until_pending(cluster: &Cluster, member: usize, proposals: u64) {
     .await;
 }
 
+/// Waits until the member has ended each call of Unlock and Resign that it has begun.
+async fn until_no_call_is_active(cluster: &Cluster, member: usize) {
+    until("the end of the abandoned call", || async {
+        let (_, page) = get_page(address(cluster, member), "/metrics").await.unwrap();
+        let count = |name: &str| -> u64 {
+            let lines = page.lines().filter(|line| line.starts_with(name));
+            let releases = lines.filter(|line| line.contains("Unlock") || line.contains("Resign"));
+            releases.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+        };
+        let started = count("grpc_server_started_total");
+        (started > 0 && started == count("grpc_server_handled_total")).then_some(())
+    })
+    .await;
+}
+
 /// Three members, with the leader and a follower.
 async fn steady_cluster() -> (Cluster, usize, usize) {
     let builder = Cluster::builder().members(3).kvorum_errors();
@@ -70,6 +91,66 @@ async fn the_late_delete_of_an_abandoned_call_spares_the_lock_of_its_retry() {
     cluster.heal().await.unwrap();
     until_pending(&cluster, follower, 0).await;
     assert!(client.get(&held.key).await.unwrap().is_some(), "the holder has lost its key");
+    cluster.shutdown().await.unwrap();
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Release {
+    Unlock,
+    Resign,
+    UnlockByJson,
+}
+
+/// Releases the lock of the lease 10. Aborting the task abandons the call.
+fn release(cluster: &Cluster, member: usize, how: Release, rev: i64) -> JoinHandle<()> {
+    let (channel, address) = (cluster.channel(member), address(cluster, member));
+    tokio::spawn(async move {
+        let key = "jobs/a".into();
+        match how {
+            Release::Unlock => {
+                drop(LockClient::new(channel).unlock(UnlockRequest { key }).await.unwrap())
+            }
+            Release::Resign => {
+                let leader = Some(LeaderKey { key, rev, ..LeaderKey::default() });
+                ElectionClient::new(channel).resign(ResignRequest { leader }).await.unwrap();
+            }
+            Release::UnlockByJson => {
+                let call =
+                    JsonCall::send(&address, "lock/unlock", &json!({ "key": "am9icy9h" })).await;
+                assert!(call.response().await.starts_with("HTTP/1.1 200 "));
+            }
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_release_spares_the_next_lock_unless_its_client_still_waits_for_it() {
+    let (cluster, leader, follower) = steady_cluster().await;
+    let client = cluster.client(leader);
+    let grant = LeaseGrantRequest { id: 10, ttl: TTL_SECS };
+    cluster.channel(leader).leases().lease_grant(grant).await.unwrap();
+    for how in [Release::Unlock, Release::Resign, Release::UnlockByJson] {
+        for is_abandoned in [true, false] {
+            done(lock(&cluster, leader, 10)).await.unwrap();
+            let rev = queue(&cluster, follower, 1).await[0].create_revision;
+            cluster.isolate(follower).await.unwrap();
+            let call = release(&cluster, follower, how, rev);
+            until_pending(&cluster, follower, 1).await;
+            if is_abandoned {
+                call.abort();
+                until_no_call_is_active(&cluster, follower).await;
+            }
+            let held = done(lock(&cluster, leader, 10)).await.unwrap();
+            cluster.heal().await.unwrap();
+            if !is_abandoned {
+                soon("the release", call).await.unwrap();
+            }
+            until_pending(&cluster, follower, 0).await;
+            let key = cluster.client(follower).get(&held.key).await.unwrap();
+            assert_eq!(key.is_some(), is_abandoned, "{how:?}");
+            client.delete(&held.key).await.unwrap();
+        }
+    }
     cluster.shutdown().await.unwrap();
 }
 

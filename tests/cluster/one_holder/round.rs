@@ -63,6 +63,8 @@ pub(super) struct Round<'a> {
     sessions: Vec<Session>,
     calls_per_lease_max: usize,
     calls: Vec<Call>,
+    /// How many calls each contender has made.
+    calls_made: [usize; CONTENDERS],
     holder: Option<Holder>,
     holders: usize,
     isolated: Option<usize>,
@@ -91,6 +93,7 @@ impl Round<'_> {
                 CALLS_PER_SHARED_LEASE_MAX
             },
             calls: Vec::new(),
+            calls_made: [0; CONTENDERS],
             holder: None,
             holders: 0,
             isolated: None,
@@ -187,6 +190,7 @@ impl Round<'_> {
         println!("{contender} calls {method:?} by {protocol:?} at member {member}");
         let session = &self.sessions[contender];
         let task = calls::start(self.cluster, member, (protocol, method), &self.name, session);
+        self.calls_made[contender] += 1;
         self.calls.push(Call { contender, member, task });
     }
 
@@ -250,7 +254,10 @@ impl Round<'_> {
                 println!("{contender} fails: {error}");
                 let is_key_gone =
                     error.contains("session is expired") || error.contains("not leader");
-                assert!(is_key_gone, "only another call with the same lease can make a call fail");
+                assert!(
+                    is_key_gone && self.calls_made[contender] > 1,
+                    "only another call with the same lease can make a call fail"
+                );
                 return;
             }
         };

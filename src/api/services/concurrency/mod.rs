@@ -14,12 +14,14 @@
 
 mod call_lease;
 mod failure;
+mod release;
 mod requests;
 mod waiter;
 mod watcher;
 
 pub(super) use self::call_lease::CallLease;
 pub(super) use self::failure::Failure;
-pub(super) use self::requests::{Queue, delete_if, first_kv, put_if, revision};
+pub(super) use self::release::release;
+pub(super) use self::requests::{Queue, first_kv, put_if, revision};
 pub(super) use self::waiter::acquire;
 pub(super) use self::watcher::Watcher;

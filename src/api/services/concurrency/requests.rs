@@ -80,6 +80,11 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
     equal(key, CompareTarget::Create, TargetUnion::CreateRevision(revision))
 }
 
+/// A condition: `key` was last written at `revision`. 0 means that the key does not exist.
+pub(super) fn modified_at(key: &Bytes, revision: i64) -> Compare {
+    equal(key, CompareTarget::Mod, TargetUnion::ModRevision(revision))
+}
+
 fn equal(key: &Bytes, target: CompareTarget, expected: TargetUnion) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
@@ -126,17 +131,7 @@ pub(crate) fn put_if(key: &Bytes, create_revision: i64, value: Bytes, lease: i64
     }
 }
 
-/// Deletes the key if it still has this create revision.
-pub(crate) fn delete_if(key: Bytes, create_revision: i64) -> TxnRequest {
-    delete_when(created_at(&key, create_revision), key)
-}
-
-/// Deletes the key if nobody has written it since `mod_revision`.
-pub(super) fn delete_if_unchanged(key: Bytes, mod_revision: i64) -> TxnRequest {
-    delete_when(equal(&key, CompareTarget::Mod, TargetUnion::ModRevision(mod_revision)), key)
-}
-
-fn delete_when(condition: Compare, key: Bytes) -> TxnRequest {
+pub(super) fn delete_when(condition: Compare, key: Bytes) -> TxnRequest {
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     TxnRequest {
         compare: vec![condition],
@@ -145,15 +140,19 @@ fn delete_when(condition: Compare, key: Bytes) -> TxnRequest {
     }
 }
 
-/// Returns the first key-value pair of each read of a transaction that has two.
-pub(super) fn two_reads(response: &TxnResponse) -> Result<[Option<KeyValue>; 2], Failure> {
+/// Returns the first key-value pair of each read of a transaction.
+pub(super) fn reads(response: &TxnResponse) -> Result<Vec<Option<KeyValue>>, Failure> {
     let mut reads = Vec::new();
     for operation in &response.responses {
         if let Some(OpResponse::ResponseRange(range)) = &operation.response {
             reads.push(first_kv(range)?);
         }
     }
-    Ok(reads.try_into().ok().must("the transaction has two reads"))
+    Ok(reads)
+}
+
+pub(super) fn two_reads(response: &TxnResponse) -> Result<[Option<KeyValue>; 2], Failure> {
+    Ok(reads(response)?.try_into().ok().must("the transaction has two reads"))
 }
 
 /// Returns the first key-value pair of a read.

@@ -10,7 +10,8 @@
 //!
 //! etcd has neither rule, and can have two holders. `client::queue` follows the same rules.
 //!
-//! A task does the work, so that a call that is abandoned during a write still learns what it has to undo.
+//! A task does the work, so that a call that is abandoned during a write still learns what it has to undo. If that
+//! write times out, the key can remain: the call cannot tell its own key from one that a retry has created.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::call_lease::CallLease;
 use super::failure::Failure;
 use super::requests::{
-    Queue, created_at, delete_if_unchanged, deletes, get, put, touch, two_reads, txn_revision,
+    Queue, created_at, delete_when, deletes, get, modified_at, put, touch, two_reads, txn_revision,
     without_value,
 };
 use super::watcher::Watcher;
@@ -225,7 +226,8 @@ impl Waiter {
         let engine = self.engine.for_member();
         let deadline = Instant::now() + DELETE_RETRY_TIME_MAX;
         while Instant::now() < deadline {
-            match engine.txn(delete_if_unchanged(self.key.clone(), mod_revision)).await {
+            let is_unchanged = modified_at(&self.key, mod_revision);
+            match engine.txn(delete_when(is_unchanged, self.key.clone())).await {
                 Err(error) if may_pass(&error) => sleep(DELETE_RETRY_BACKOFF).await,
                 Ok(_) | Err(_) => return,
             }
