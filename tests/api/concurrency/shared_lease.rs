@@ -1,11 +1,12 @@
 //! Calls that wait with the same lease, and so with the same key.
 
+use kvorum::Config;
 use kvorum::pb::etcdserverpb::{PutRequest, StatusRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use tonic::Code;
 
 use super::{campaign, done, lock, queue, unlock};
-use crate::rig::{Rig, refused, soon, start, until};
+use crate::rig::{Rig, refused, soon, start, start_with, until};
 
 /// The name that `campaign` uses. Locks and elections with one name share a queue.
 const NAME: &str = "chief";
@@ -45,6 +46,19 @@ async fn a_retry_keeps_its_place_when_the_first_call_is_abandoned() {
     unlock(&rig, &holder.key).await;
     assert_eq!(done(retry).await.unwrap().leader.unwrap().rev, entered.create_revision);
     assert_eq!(written(&rig, lease, 2).await.value, "v");
+}
+
+#[tokio::test]
+async fn calls_need_no_more_operations_in_a_transaction_than_in_etcd() {
+    let rig = start_with(Config { max_txn_ops: 2, ..Config::in_memory() }).await;
+    let holder = done(lock(&rig, NAME, 0)).await.unwrap();
+    let lease = rig.grant(100).await;
+    let calls = [campaign(&rig, lease, "a"), campaign(&rig, lease, "b")];
+    written(&rig, lease, 2).await;
+    unlock(&rig, &holder.key).await;
+    for call in calls {
+        done(call).await.unwrap();
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::failure::Failure;
-use super::requests::{created_at, delete_when, first_kv, get, modified_at, reads};
+use super::requests::{created_at, delete_when, first_kv, get, modified_at, results};
 use crate::api::services::call::Disconnect;
 use crate::engine::Engine;
 use crate::error::Error;
@@ -69,7 +69,7 @@ impl Release {
         }
         txn.failure.push(get(&self.key));
         let response = self.engine.txn(txn).await?;
-        match reads(&response)?.pop().flatten() {
+        match results(&response)?.pop().flatten() {
             Some(found) if self.is_meant(&found) => Ok(Attempt::Missed),
             Some(_) | None => Ok(Attempt::Done(response.header)),
         }

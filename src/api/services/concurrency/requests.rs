@@ -101,7 +101,13 @@ fn op(request: OpRequest) -> RequestOp {
 
 pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> RequestOp {
     let key = key.clone();
-    op(OpRequest::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() }))
+    op(OpRequest::RequestPut(PutRequest {
+        key,
+        value,
+        lease,
+        prev_kv: true,
+        ..PutRequest::default()
+    }))
 }
 
 /// Gives an existing key a new `mod_revision`, and keeps its value and its lease.
@@ -110,6 +116,7 @@ pub(super) fn touch(key: &Bytes) -> RequestOp {
         key: key.clone(),
         ignore_value: true,
         ignore_lease: true,
+        prev_kv: true,
         ..PutRequest::default()
     }))
 }
@@ -140,19 +147,23 @@ pub(super) fn delete_when(condition: Compare, key: Bytes) -> TxnRequest {
     }
 }
 
-/// Returns the first key-value pair of each read of a transaction.
-pub(super) fn reads(response: &TxnResponse) -> Result<Vec<Option<KeyValue>>, Failure> {
-    let mut reads = Vec::new();
+/// Returns for each operation of a transaction the first key that it has read or overwritten.
+pub(super) fn results(response: &TxnResponse) -> Result<Vec<Option<KeyValue>>, Failure> {
+    let mut results = Vec::new();
     for operation in &response.responses {
-        if let Some(OpResponse::ResponseRange(range)) = &operation.response {
-            reads.push(first_kv(range)?);
-        }
+        results.push(match &operation.response {
+            Some(OpResponse::ResponseRange(range)) => first_kv(range)?,
+            Some(OpResponse::ResponsePut(put)) if !put.prev_kv.is_empty() => {
+                Some(KeyValue::decode(put.prev_kv.clone())?)
+            }
+            _ => None,
+        });
     }
-    Ok(reads)
+    Ok(results)
 }
 
-pub(super) fn two_reads(response: &TxnResponse) -> Result<[Option<KeyValue>; 2], Failure> {
-    Ok(reads(response)?.try_into().ok().must("the transaction has two reads"))
+pub(super) fn two_results(response: &TxnResponse) -> Result<[Option<KeyValue>; 2], Failure> {
+    Ok(results(response)?.try_into().ok().must("the transaction has two operations"))
 }
 
 /// Returns the first key-value pair of a read.

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 use super::call_lease::CallLease;
 use super::failure::Failure;
 use super::requests::{
-    Queue, created_at, delete_when, deletes, get, modified_at, put, touch, two_reads, txn_revision,
-    without_value,
+    Queue, created_at, delete_when, deletes, get, modified_at, put, touch, two_results,
+    txn_revision, without_value,
 };
 use super::watcher::Watcher;
 use crate::engine::Engine;
@@ -123,47 +123,49 @@ impl Waiter {
         let is_missing = created_at(&self.key, 0);
         // This request leaves an existing key alone, because it can wait for a leader until long after the client has
         // retried. A write would then let this abandoned call delete the key with which the retry waits.
-        let mut entered = self.write(Some(is_missing.clone()), create.clone(), None).await?;
+        let mut entered =
+            self.txn(Some(is_missing.clone()), create.clone(), Some(get(&self.key))).await?;
         if !entered.succeeded {
             if reply.is_closed() {
                 return Err(Failure::Abandoned);
             }
-            let [_, existing] = two_reads(&entered)?;
+            let [existing, _] = two_results(&entered)?;
             let existing = existing.must("the comparison has found the key");
             entered = if value.is_some_and(|value| value != existing.value) {
-                self.write(None, create, None).await?
+                self.txn(None, create, None).await?
             } else {
-                self.write(Some(is_missing), create, Some(touch(&self.key))).await?
+                self.txn(Some(is_missing), create, Some(touch(&self.key))).await?
             };
         }
-        let [first, own] = two_reads(&entered)?;
-        let first = first.must("the queue has this call's key");
-        let own = own.must("the transaction has written the key");
-        let is_first = first.create_revision == own.create_revision;
-        let is_new = own.create_revision == own.mod_revision;
+        let [overwritten, first] = two_results(&entered)?;
+        let revision = txn_revision(&entered);
+        let create_revision = overwritten.as_ref().map_or(revision, |key| key.create_revision);
+        let is_first =
+            first.must("the queue has this call's key").create_revision == create_revision;
         // A key that was already first may belong to an earlier call that has succeeded.
-        if is_new || !is_first {
-            self.own_write = Some(own.mod_revision);
+        if overwritten.is_none() || !is_first {
+            self.own_write = Some(revision);
         }
         if is_first {
-            Ok(Place::First(self.acquired(entered, own.create_revision)))
+            Ok(Place::First(self.acquired(entered, create_revision)))
         } else {
-            Ok(Place::Behind { create_revision: own.create_revision })
+            Ok(Place::Behind { create_revision })
         }
     }
 
-    /// Runs a transaction whose branches end with reads of the first key and of this call's key.
-    async fn write(
+    /// Runs a transaction whose branches end with a read of the first key. As in etcd, they have at most two
+    /// operations, because `--max-txn-ops` applies to them.
+    async fn txn(
         &self,
         when: Option<Compare>,
         then: RequestOp,
         otherwise: Option<RequestOp>,
     ) -> Result<TxnResponse, Error> {
-        let reads = [without_value(self.queue.oldest()), get(&self.key)];
+        let first = without_value(self.queue.oldest());
         let txn = TxnRequest {
             compare: Vec::from_iter(when),
-            success: [then].into_iter().chain(reads.clone()).collect(),
-            failure: otherwise.into_iter().chain(reads).collect(),
+            success: vec![then, first.clone()],
+            failure: otherwise.into_iter().chain([first]).collect(),
         };
         self.engine.txn(txn).await
     }
@@ -175,7 +177,7 @@ impl Waiter {
             let read =
                 TxnRequest { success: vec![previous, get(&self.key)], ..TxnRequest::default() };
             let read = self.engine.txn(read).await?;
-            let [previous, own] = two_reads(&read)?;
+            let [previous, own] = two_results(&read)?;
             let own = own.ok_or(Failure::SessionExpired)?;
             if own.create_revision != create_revision {
                 // The key was deleted, and another call has put it at the end of the queue.
@@ -187,7 +189,7 @@ impl Waiter {
             } else {
                 // The call that has written the key last could still delete it.
                 let is_same_key = created_at(&self.key, create_revision);
-                let written = self.write(Some(is_same_key), touch(&self.key), None).await?;
+                let written = self.txn(Some(is_same_key), touch(&self.key), None).await?;
                 if written.succeeded {
                     return Ok(self.acquired(written, create_revision));
                 }
