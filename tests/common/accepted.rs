@@ -107,7 +107,8 @@ pub(crate) const LOCK_WITH_SHARED_LEASE: Accepted = Accepted {
     name: "lock-with-shared-lease",
     reason: "A `Lock` or `Campaign` call writes its key if the key exists already, and once more \
              if another call has written it during the wait. So an abandoned call with the same \
-             lease cannot delete the key. In etcd it can, and the lock then has two holders.",
+             lease cannot delete the key. In etcd it can, and the lock then has two holders. \
+             Observers see the value of such a write again.",
 };
 
 /// etcd checks at most that a key with that name exists.

@@ -26,6 +26,11 @@ impl JsonCall {
         JsonCall::send(address, path, &body).await
     }
 
+    /// Sends a newline after the request, as `echo` does.
+    pub(crate) async fn send_newline(&mut self) {
+        self.0.write_all(b"\n").await.unwrap();
+    }
+
     /// Closes only the sending side, as `nc -N` does.
     pub(crate) async fn half_close(&mut self) {
         self.0.shutdown().await.unwrap();

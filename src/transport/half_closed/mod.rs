@@ -11,6 +11,7 @@
 
 mod probe;
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,6 +30,8 @@ use self::probe::Probe;
 /// counts as disconnected and its request is dropped.
 /// etcd tells its handlers at once, and they may give up.
 const HALF_CLOSED_MAX: Duration = Duration::from_secs(10);
+/// Maximum data after a request that is read to find out whether its client has closed the connection.
+const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 
 /// Marks a response that never ends by itself, such as that of a watch. As in etcd, it ends as soon as its client has
 /// closed its sending side: such a client has nearly always gone.
@@ -58,13 +61,9 @@ impl Answering {
         Request(self.clone())
     }
 
-    /// Lets the current request end as soon as its client has closed the whole connection.
+    /// Lets the current request end as soon as its client has closed the whole connection. Its handler must call this.
     pub(crate) fn end_on_disconnect(&self) {
-        let mut state = self.0.lock();
-        state.needs_probe = true;
-        if let Some(reader) = state.reader.take() {
-            reader.wake();
-        }
+        self.0.lock().needs_probe = true;
     }
 
     /// After a pipelined request, a probe could fall into the previous response.
@@ -131,8 +130,8 @@ pub(super) struct HalfClosed<S> {
     /// The client has closed its sending side.
     is_closed: bool,
     timeout: Option<Pin<Box<Sleep>>>,
-    /// The library has not flushed its last write, so it may be in the middle of an interim response.
-    is_writing: bool,
+    /// Data that was read in search of its end, and that the library has yet to get.
+    read_ahead: VecDeque<u8>,
     probe: Probe,
 }
 
@@ -143,7 +142,7 @@ impl<S> HalfClosed<S> {
             answering,
             is_closed: false,
             timeout: None,
-            is_writing: false,
+            read_ahead: VecDeque::new(),
             probe: Probe::default(),
         }
     }
@@ -156,25 +155,47 @@ impl<S> HalfClosed<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for HalfClosed<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> HalfClosed<S> {
+    /// Fails if the client has closed the whole connection. Otherwise `cx` is woken when that may have changed.
+    fn check_disconnect(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        while !self.is_closed && self.read_ahead.len() < READ_AHEAD_BYTES_MAX {
+            let mut bytes = [0; 512];
+            let mut read = ReadBuf::new(&mut bytes);
+            if Pin::new(&mut self.stream).poll_read(cx, &mut read)?.is_pending() {
+                return Ok(());
+            }
+            self.is_closed = read.filled().is_empty();
+            self.read_ahead.extend(read.filled());
+            // The library may wait for this data.
+            cx.waker().wake_by_ref();
+        }
+        if self.is_closed
+            && let Poll::Ready(error) = self.probe.poll_error(cx, Pin::new(&mut self.stream))
+        {
+            return Err(error);
+        }
+        Ok(())
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for HalfClosed<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if !this.read_ahead.is_empty() {
+            let count = io::Read::read(&mut this.read_ahead, buf.initialize_unfilled())?;
+            buf.advance(count);
+            return Poll::Ready(Ok(()));
+        }
         if !this.is_closed {
             let before = buf.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
             this.is_closed = buf.filled().len() == before && buf.remaining() > 0;
         }
         if this.is_closed && this.answering.poll_is_busy(cx) {
-            if !this.is_writing
-                && this.answering.may_probe()
-                && let Poll::Ready(error) = this.probe.poll_error(cx, Pin::new(&mut this.stream))
-            {
-                return Poll::Ready(Err(error));
-            }
             let timeout = this.timeout.get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_MAX)));
             ready!(timeout.as_mut().poll(cx));
         }
@@ -182,7 +203,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for HalfClosed<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -196,12 +217,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.is_writing = true;
         let skipped = self.probe.skip_sent(bufs.iter().map(|buf| buf.len()).sum());
-        if skipped > 0 {
-            return Poll::Ready(Ok(skipped));
-        }
-        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs));
+        let written = if skipped > 0 {
+            Ok(skipped)
+        } else {
+            ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs))
+        };
         self.postpone();
         Poll::Ready(written)
     }
@@ -213,11 +234,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosed<S> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
-        if std::mem::take(&mut self.is_writing) && self.is_closed {
-            // A probe may have waited for this flush.
-            cx.waker().wake_by_ref();
-        }
         self.answering.flushed();
+        // The library stops reading if any byte follows a request, but it flushes whenever it is polled. After a flush,
+        // it is also not in the middle of an interim response.
+        if self.answering.may_probe() {
+            self.check_disconnect(cx)?;
+        }
         Poll::Ready(Ok(()))
     }
 

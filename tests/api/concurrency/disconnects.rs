@@ -10,11 +10,16 @@ use crate::rig::{soon, start, until};
 /// first only if the member tells the two apart.
 #[tokio::test]
 async fn a_client_that_has_closed_leaves_the_queue_and_one_that_still_reads_gets_its_turn() {
-    for path in ["lock/lock", "election/campaign"] {
+    for (path, has_newline) in
+        [("lock/lock", false), ("lock/lock", true), ("election/campaign", false)]
+    {
         let rig = start().await;
         let address = rig.server.client_urls()[0].authority().to_owned();
         let holder = done(lock(&rig, "jobs", 0)).await.unwrap();
-        let leaves = JsonCall::enter(&address, path, "jobs", rig.grant(100).await).await;
+        let mut leaves = JsonCall::enter(&address, path, "jobs", rig.grant(100).await).await;
+        if has_newline {
+            leaves.send_newline().await;
+        }
         queue(&rig, "jobs", 2).await;
         let lease = rig.grant(100).await;
         let mut reads = JsonCall::enter(&address, path, "jobs", lease).await;
