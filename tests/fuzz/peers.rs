@@ -1,6 +1,7 @@
 //! Calls from other members, as they arrive on the peer port, and the commands in them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -85,6 +86,7 @@ impl Receiver for Port {
         &self,
         _: &PeerCall,
         _: i64,
+        _: Duration,
     ) -> Result<LeaseKeepAliveResponse, Error> {
         Ok(LeaseKeepAliveResponse::default())
     }

@@ -38,7 +38,7 @@ fn check_branch<'a>(
                 deleted_from = lowest(deleted_from, Some(&delete.key));
             }
             Some(Request::RequestPut(put)) => {
-                let is_deleted = deleted_from.is_some_and(|first| first <= &put.key);
+                let is_deleted = deleted_from.is_some_and(|first| first <= put.key.as_ref());
                 if is_deleted && (put.ignore_value || put.ignore_lease) {
                     return Err(Error::DuplicateKey);
                 }
