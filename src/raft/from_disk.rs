@@ -60,8 +60,8 @@ impl Node {
         let Progress { state, next_idx, .. } = *self.raw.raft.prs().get(to)?;
         if state == ProgressState::Probe {
             // The leader still searches for the index at which the logs match, so the member may reject the append. One
-            // entry per tick is enough for that search.
-            return if self.retention.probed.contains(&to) {
+            // entry per tick is enough for that search, and none is needed while the last one is on its way.
+            return if self.retention.probed.contains(&to) || self.is_receiving(to) {
                 None
             } else {
                 Some(next_idx..=next_idx)

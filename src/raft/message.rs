@@ -47,9 +47,11 @@ pub enum Promise {
 /// Selects how a message is transported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Entries and their acknowledgements. They are sent in order.
+    /// Entries. They are sent in order.
     Log,
-    /// Like [`Kind::Log`], but it can wait for the next message to the same member.
+    /// The response to an append. It may overtake the commands that its sender forwards.
+    AppendResponse,
+    /// Like [`Kind::AppendResponse`], but it can wait for the next message to the same member.
     Deferrable,
     /// Small messages that are useless when late: heartbeats, votes, read index requests, and their
     /// responses.
@@ -105,7 +107,8 @@ pub(super) fn encode(message: &eraftpb::Message) -> Outgoing {
             let metadata = message.get_snapshot().get_metadata();
             Kind::Snapshot(LogId { index: metadata.index, term: metadata.term })
         }
-        MessageType::MsgAppend | MessageType::MsgAppendResponse => Kind::Log,
+        MessageType::MsgAppend => Kind::Log,
+        MessageType::MsgAppendResponse => Kind::AppendResponse,
         _ => Kind::Urgent,
     };
     // A member reveals the ID of its data directory before its first promise. Its peers can then refuse it if it

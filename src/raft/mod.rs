@@ -45,6 +45,7 @@ mod one_way;
 mod receipt;
 mod receive;
 mod retention;
+mod slow_link;
 mod stall;
 mod types;
 mod writes;
@@ -105,6 +106,8 @@ pub struct Node {
     retention: Retention,
     /// Members to which a probe was sent again since the last tick.
     probed_again: BTreeSet<u64>,
+    /// The tick of the last [`Node::peer_receiving`] for each member.
+    receiving_at: BTreeMap<u64, u64>,
     /// The leader's request to take over leadership (MsgTimeoutNow). It waits for
     /// [`Node::may_campaign`] and expires after this tick.
     pending_timeout_now: Option<(u64, eraftpb::Message)>,
@@ -216,6 +219,7 @@ impl Node {
                 ..Retention::default()
             },
             probed_again: BTreeSet::new(),
+            receiving_at: BTreeMap::new(),
             pending_timeout_now: None,
             leader_transfer: LeaderTransfer::default(),
             stall: Stall::default(),
@@ -384,6 +388,7 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
+        self.receiving_at.remove(&id);
         // If `id` is the leader, our last acknowledgement may not have reached it. `Writes::encode` delays one that
         // repeats the last, so the last one is forgotten.
         self.writes.acknowledged = None;

@@ -195,13 +195,15 @@ impl Node {
     fn shorten_probe(&mut self, to: u64, first_new_message: usize) {
         // Each tick clears `probed_again`, so only the first repeated probe of a tick is kept.
         let is_first = self.probed_again.insert(to);
+        // On a slow link, heartbeats overtake the probe. Copies of it would only wait behind it.
+        let is_repeated = is_first && !self.is_receiving(to);
         let messages = &mut self.raw.raft.msgs;
         for mut message in messages.split_off(first_new_message.min(messages.len())) {
             let is_probe = message.to == to && message.get_msg_type() == MessageType::MsgAppend;
             if is_probe {
                 message.entries.truncate(1);
             }
-            if is_first || !is_probe {
+            if is_repeated || !is_probe {
                 messages.push(message);
             }
         }

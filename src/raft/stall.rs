@@ -111,13 +111,13 @@ impl Node {
 
     /// Whether a majority of the voters responds to this leader, but has none of its uncommitted entries. That majority
     /// could elect another leader. A member that is being sent a snapshot does not count. Neither does one with a slow
-    /// disk, because it reports entries before it syncs them (`received`).
+    /// disk, because it reports entries before it syncs them (`received`), nor one to which they are still on their way.
     fn majority_lacks_uncommitted(&self) -> bool {
         let raft = &self.raw.raft;
         let committed = self.committed();
         let lacking = raft.prs().iter().filter(|(id, progress)| {
             let received = self.stall.received.get(id).copied().unwrap_or(0);
-            let has_some = progress.matched.max(received) > committed;
+            let has_some = progress.matched.max(received) > committed || self.is_receiving(**id);
             let needs_snapshot = progress.state == ProgressState::Snapshot;
             self.leader_transfer.has_responded(**id) && !has_some && !needs_snapshot
         });

@@ -333,12 +333,12 @@ mod tests {
     fn only_a_repeated_acknowledgement_of_committed_entries_can_wait() {
         let mut writes = Writes::default();
         for (term, index, commit, reject, kind) in [
-            (1, 5, 4, false, Kind::Log),
-            (1, 5, 4, false, Kind::Log),
+            (1, 5, 4, false, Kind::AppendResponse),
+            (1, 5, 4, false, Kind::AppendResponse),
             (1, 5, 5, false, Kind::Deferrable),
-            (1, 5, 5, true, Kind::Log),
-            (2, 5, 5, false, Kind::Log),
-            (2, 6, 6, false, Kind::Log),
+            (1, 5, 5, true, Kind::AppendResponse),
+            (2, 5, 5, false, Kind::AppendResponse),
+            (2, 6, 6, false, Kind::AppendResponse),
             (2, 6, 6, false, Kind::Deferrable),
         ] {
             let mut message =

@@ -76,6 +76,8 @@ pub(crate) enum RaftInput {
     },
     /// The connection to the peer with this ID is established.
     Connected(u64),
+    /// Messages to the peer with this ID are late, and their bytes keep arriving there.
+    Receiving(u64),
     /// A member cannot be reached.
     Unreachable {
         /// The member.

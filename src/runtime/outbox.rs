@@ -88,7 +88,7 @@ impl Outbox for PeerOutbox {
             None => {}
         }
         match kind {
-            Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
+            Kind::Log | Kind::AppendResponse => self.shared.peers.send(to, bytes, Lane::Bulk),
             Kind::Deferrable => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(log_id) => {

@@ -21,7 +21,7 @@
 //! | `propose ID TEXT.. [kib=N]`, `remove ID MEMBER`, `read ID NAME` | A client's request. `kib` pads each command. |
 //! | `isolate ID..`, `drop FROM [TO] [type=T] [above_bytes=N]`, `reconnect` | Loses messages, or ends that. |
 //! | `delay FROM TO`, `deliver FROM TO` | Holds the messages of one direction, or ends that. |
-//! | `connected ID PEER`, `disconnected ID PEER`, `unreachable ID PEER` | A report of the transport. |
+//! | `connected ID PEER`, `disconnected ID PEER`, `unreachable ID PEER`, `receiving ID PEER` | A report of the transport. |
 //! | `send FROM TO TYPE [FIELD=N..]` | Injects a message. |
 //! | `block_disk ID..`, `unblock_disk ID`, `block_apply ID`, `unblock_apply ID` | Holds or resumes that work. |
 //! | `offer_snapshot ID TO`, `finish_install`, `read_log ID` | Does the work that a node has asked for. |
@@ -79,6 +79,7 @@ scripts!(
     replication,
     seeded_timeouts,
     short_probes,
+    slow_link,
     snapshot_of_earlier_term,
     stale_pre_vote_rejection,
     stale_vote_request,
@@ -183,6 +184,7 @@ impl Script {
             "connected" => cluster.node(args.number()).peer_connected(args.number())?,
             "disconnected" => cluster.node(args.number()).peer_disconnected(args.number()),
             "unreachable" => cluster.node(args.number()).report_unreachable(args.number()),
+            "receiving" => cluster.node(args.number()).peer_receiving(args.number()),
             "send" => self.send(args)?,
             "block_disk" => cluster.slow.extend(args.numbers()),
             "unblock_disk" => self.unblock_disk(args.number()),

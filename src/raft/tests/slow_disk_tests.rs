@@ -33,7 +33,7 @@ fn a_follower_keeps_up_until_a_limit_and_acknowledges_a_sync_once() {
     let sent = three.node(slow).effects().unwrap().unwrap().messages;
     let sent: Vec<_> =
         sent.iter().map(|one| (one.kind, message::decode(&one.bytes).unwrap().index)).collect();
-    assert_eq!(sent, [(Kind::Log, three.node(slow).last_index())]);
+    assert_eq!(sent, [(Kind::AppendResponse, three.node(slow).last_index())]);
 }
 
 #[test]

@@ -448,6 +448,7 @@ impl RaftThread {
             }
             RaftInput::LogRead { to, entries } => node.send_read(to, &entries),
             RaftInput::Connected(id) => node.peer_connected(id)?,
+            RaftInput::Receiving(id) => node.peer_receiving(id),
             RaftInput::Unreachable { id, campaigns_early: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, campaigns_early: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
