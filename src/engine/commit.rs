@@ -1,5 +1,5 @@
 //! Proposes commands and waits until they are applied. Every write that a client requests passes
-//! [`Engine::commit`] or `commit_traced`.
+//! [`Engine::commit_checked`], usually by way of [`Engine::commit`].
 //!
 //! The texts of timeout errors are etcd's: clients and operators tell the causes apart by them.
 //!
@@ -14,6 +14,7 @@ use super::audit::Audit;
 use crate::error::Error;
 use crate::pb::kvorumpb::Identity;
 use crate::pb::kvorumpb::command::Request;
+use crate::runtime::proposer::Check;
 use crate::state::Response;
 use crate::state::reconfig::quorum;
 use crate::trace::Trace;
@@ -41,10 +42,21 @@ impl Engine {
     }
 
     /// Like [`Engine::commit`], for a request with its own span.
-    pub(super) async fn commit_traced(
+    pub(super) fn commit_traced(
         &self,
         trace: Option<&Trace>,
         identity: Option<Identity>,
+        request: Request,
+    ) -> impl Future<Output = Result<Response, Error>> {
+        self.commit_checked(trace, identity, None, request)
+    }
+
+    /// Like [`Engine::commit_traced`], with a check that each attempt to propose the command must pass.
+    pub(super) async fn commit_checked(
+        &self,
+        trace: Option<&Trace>,
+        identity: Option<Identity>,
+        check: Option<&Check>,
         request: Request,
     ) -> Result<Response, Error> {
         let began = Instant::now();
@@ -54,7 +66,7 @@ impl Engine {
         let names_user = matches!(request, Request::Auth(_));
         // The proposer uses `call` to ensure that a call is either refused by a drain or proposed, but never both.
         let call = self.call.as_deref();
-        let proposed = self.parts.proposer.propose_for(call, identity, trace, request).await;
+        let proposed = self.parts.proposer.propose_for(call, identity, trace, check, request).await;
         let mut response = proposed.map_err(|error| {
             if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
                 // The proposal consumed the identity. Deriving it again is cheaper than a clone for each write.

@@ -3,7 +3,8 @@
 //!
 //! A change is a command like any other. The state machine makes the final decision when it applies
 //! the command, with the same result on all members. This module also checks beforehand whether the
-//! change is safe at the moment ([`crate::state::reconfig`]).
+//! change is safe at the moment ([`crate::state::reconfig`]). It does so when the request arrives, and
+//! again for each attempt to propose it, because other changes can come between ([`Check`]).
 //!
 //! Only the leader promotes a learner, because only the leader knows the learner's progress. Other
 //! members forward the request to it.
@@ -14,23 +15,28 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::FutureExt as _;
 use tokio::task::coop::consume_budget;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Engine;
 use super::commit::response;
 use crate::error::Error;
+use crate::os::paused_clock;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{
     Identity, MemberChange, MemberPublish, MemberRecord, command::Request, member_change::Change,
 };
 use crate::peer::{Client, Peers, refusal};
+use crate::runtime::proposer::Check;
 use crate::state::Access;
 use crate::state::members::member_id;
 use crate::state::reconfig::{self, View};
 
 /// How long a promotion waits until all committed entries are applied; etcd's value.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a promotion reads the progress of a learner whose acknowledgement it awaits.
+const PROGRESS_POLL: Duration = Duration::from_millis(5);
 
 impl Engine {
     /// Lists the cluster's members, sorted by id.
@@ -259,25 +265,49 @@ impl Engine {
         if !published.role.borrow().is_leader {
             return Err(Error::NotLeader);
         }
-        let is_learner = self.outline().members.get(id).ok_or(Error::MemberNotFound)?.is_learner;
-        // A new learner that the raft thread does not know yet also counts as not ready. A voter passes this check, and
-        // gets `MemberNotLearner` when the change is applied.
-        if is_learner && !self.is_in_sync(id) {
-            return Err(Error::LearnerNotReady);
-        }
-        self.check_strict_reconfig(|view| view.may_promote())?;
+        self.check_promotion(id).await?;
         self.change_members(identity, Change::Promote(id), None).await
     }
 
-    /// Whether a learner has caught up. False if raft does not know it or this member is not the
-    /// leader.
-    fn is_in_sync(&self, id: u64) -> bool {
-        let progress = self.parts.shared.published.progress.borrow();
-        // `matched` is raft's match index: the last entry that a member is known to have.
-        let matched = |id| Some(progress.iter().find(|member| member.id == id)?.matched);
-        match (matched(id), matched(self.member_id())) {
-            (Some(learner), Some(leader)) => reconfig::is_in_sync(learner, leader),
-            _ => false,
+    /// Checks that a member may be promoted now.
+    async fn check_promotion(&self, id: u64) -> Result<(), Error> {
+        let is_learner = self.outline().members.get(id).ok_or(Error::MemberNotFound)?.is_learner;
+        // A voter passes this check, and gets `MemberNotLearner` when the change is applied.
+        if is_learner {
+            self.check_in_sync(id).await?;
+        }
+        self.check_strict_reconfig(|view| view.may_promote())
+    }
+
+    /// Checks that a learner has nearly all of the leader's log on its disk.
+    ///
+    /// A learner applies entries before it has synced them, and so can report that it is ready before it acknowledges
+    /// them. If it has been sent enough entries, the check therefore waits for up to an election timeout.
+    async fn check_in_sync(&self, id: u64) -> Result<(), Error> {
+        let _slow = paused_clock::slow_down();
+        let deadline = Instant::now() + self.parts.limits.election_timeout;
+        loop {
+            let progress = self.parts.proposer.progress().await?;
+            let progress_of = |id| progress.iter().find(|member| member.id == id);
+            let leader = progress_of(self.member_id()).ok_or(Error::NotLeader)?;
+            let learner = progress_of(id).ok_or(Error::MemberNotFound)?;
+            if reconfig::is_in_sync(learner.matched, leader.matched) {
+                return Ok(());
+            }
+            if !reconfig::is_in_sync(learner.sent, leader.matched) || Instant::now() >= deadline {
+                return Err(Error::LearnerNotReady);
+            }
+            sleep(PROGRESS_POLL).await;
+        }
+    }
+
+    /// Checks that a change is safe now.
+    async fn check_change(self, change: Change) -> Result<(), Error> {
+        match change {
+            Change::Add(new) => self.check_strict_reconfig(|view| view.may_add(new.is_learner)),
+            Change::Remove(id) => self.check_strict_reconfig(|view| view.may_remove(id)),
+            Change::Promote(id) => self.check_promotion(id).await,
+            Change::Update(_) => Ok(()),
         }
     }
 
@@ -309,8 +339,10 @@ impl Engine {
         change: Change,
         max_learners: Option<u64>,
     ) -> Result<Vec<Member>, Error> {
+        let (engine, checked) = (self.clone(), change.clone());
+        let check: &Check = &move || engine.clone().check_change(checked.clone()).boxed();
         let request = Request::MemberChange(MemberChange { change: Some(change), max_learners });
-        response!(Members, self.commit(identity, request).await?)
+        response!(Members, self.commit_checked(self.trace(), identity, Some(check), request).await?)
     }
 
     /// The header for responses of the cluster service. As in etcd, it has no revision.

@@ -363,6 +363,10 @@ pub struct Proposal {
     /// The span of its request, in the W3C's format; empty unless the request is traced.
     #[prost(string, tag = "4")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The sender's applied index when it checked this change of membership. The receiver refuses the change with BUSY
+    /// if its log may have another one after that index. An earlier kvorum neither sends nor reads it.
+    #[prost(uint64, optional, tag = "5")]
+    pub checked_at: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refusal {

@@ -55,7 +55,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2};
-use raft::{Config as RaftConfig, RawNode, StateRole};
+use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 
 use crate::advice::re_add;
 use crate::log::{Entry, HardState, LogId};
@@ -293,7 +293,11 @@ impl Node {
             let is_unknown = progress.matched == 0;
             let presumed =
                 if is_unknown { progress.next_idx.saturating_sub(1) } else { progress.matched };
-            Progress { id: *id, matched: progress.matched, presumed }
+            let sent = match progress.state {
+                ProgressState::Replicate => progress.next_idx.saturating_sub(1),
+                ProgressState::Probe | ProgressState::Snapshot => progress.matched,
+            };
+            Progress { id: *id, matched: progress.matched, presumed, sent }
         });
         let mut members: Vec<Progress> = members.collect();
         members.sort_unstable_by_key(|progress| progress.id);
@@ -337,6 +341,12 @@ impl Node {
         let change = self.planted.in_place_of(change);
         let change = change.to_raft();
         self.raw.propose_conf_change(command.into(), change).map_err(|_| Refused::Full)
+    }
+
+    /// Whether this leader's log may have a configuration change after `index`. Any entry from before its election may
+    /// be one.
+    pub fn may_have_change_after(&self, index: u64) -> bool {
+        self.raw.raft.pending_conf_index > index
     }
 
     /// Refuses a proposal unless this node is the leader and is not transferring its leadership.

@@ -160,4 +160,6 @@ pub struct Progress {
     /// Equal to `matched`, unless the member has acknowledged nothing to this leader. It is then presumed to have the
     /// entries from before the election, until it rejects them.
     pub presumed: u64,
+    /// The newest entry that the leader has streamed to that member. Equal to `matched` while it streams none.
+    pub sent: u64,
 }

@@ -28,9 +28,10 @@ impl Forwarder for PeerForwarder {
     /// Queues the command for `leader`, without waiting. If that member is not a known peer, the waiting proposer gets
     /// `NotLeader` at once.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal) {
-        let Proposal { command, sequence, traced, .. } = proposal;
+        let Proposal { command, change, sequence, traced } = proposal;
+        let checked_at = change.and_then(|change| change.checked_at);
         let traceparent = traced.map(|traced| traced.trace.traceparent()).unwrap_or_default();
-        let proposal = kvorumpb::Proposal { command, sequence, term, traceparent };
+        let proposal = kvorumpb::Proposal { command, sequence, term, traceparent, checked_at };
         if !self.peers.propose(leader, proposal) {
             self.waiters.refuse(sequence, Refused::NotLeader);
         }

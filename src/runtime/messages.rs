@@ -13,7 +13,7 @@ use crate::faults::Gate;
 use crate::log::{Entry, HardState, LogId};
 use crate::peer::Refusals;
 use crate::peer::snapshot::Arrived;
-use crate::raft::{Append, Change, Configuration, LogRead};
+use crate::raft::{Append, Change, Configuration, LogRead, Progress};
 use crate::snapshot::records::Written;
 use crate::state::{Delta, StateMachine};
 use crate::storage::received_snapshot::ReceivedSnapshot;
@@ -88,6 +88,8 @@ pub(crate) enum RaftInput {
     /// Get the index that a linearizable read must wait for. Not answered while there is no leader,
     /// so the caller sets a timeout.
     ReadIndex(oneshot::Sender<u64>),
+    /// Get the current replication progress of each member. It is empty unless this member leads.
+    Progress(oneshot::Sender<Vec<Progress>>),
     /// All writes up to this number are durable.
     Persisted(u64),
     /// The configuration change at this index was applied or rejected.
@@ -113,11 +115,21 @@ pub(crate) struct Proposal {
     /// The encoded command.
     pub command: Bytes,
     /// The change to raft's configuration, if the command makes one.
-    pub change: Option<Change>,
+    pub change: Option<ProposedChange>,
     /// The command's key in the [`Waiters`](super::waiters::Waiters) of the member that created it.
     pub sequence: u64,
     /// The command's trace, if it is sampled.
     pub traced: Option<Traced>,
+}
+
+/// A change to raft's configuration that waits to be appended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProposedChange {
+    /// The change.
+    pub change: Change,
+    /// The proposer's applied index when it checked that the change is safe. Another change after that index makes the
+    /// check void.
+    pub checked_at: Option<u64>,
 }
 
 /// The trace of a sampled command that waits to be appended.

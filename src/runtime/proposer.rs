@@ -21,6 +21,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use prost::Message as _;
 use tokio::sync::{oneshot, watch};
 use tokio::task::coop::consume_budget;
@@ -29,7 +30,7 @@ use tokio::time::Instant;
 
 use super::drain::RefusableCall;
 use super::mailbox::Mailbox;
-use super::messages::{Proposal, RaftInput, Traced};
+use super::messages::{Proposal, ProposedChange, RaftInput, Traced};
 use super::policies::Policies;
 use super::published::Published;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
@@ -38,7 +39,7 @@ use crate::metrics::{Metrics, Op};
 use crate::os::paused_clock;
 use crate::pb::kvorumpb::{Command, CommandHeader, Identity, command::Request, member_change};
 use crate::peer::Timeouts;
-use crate::raft::{Change, Refused, Role};
+use crate::raft::{Change, Progress, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
 use crate::state::{Outcome, Response, protocol};
 use crate::trace::Trace;
@@ -72,6 +73,10 @@ pub(crate) trait Forwarder: Send + Sync {
         Ok(())
     }
 }
+
+/// Decides whether a membership change is safe now. It runs before each attempt, and the leader refuses an attempt if
+/// another change has come between. So concurrent changes are checked as if they had come one after the other.
+pub(crate) type Check = dyn Fn() -> BoxFuture<'static, Result<(), Error>> + Send + Sync;
 
 /// The originator of a proposal.
 #[derive(Clone, Copy)]
@@ -114,22 +119,23 @@ impl Proposer {
     /// The command's own error, an error that says it was not accepted, or one that leaves the
     /// result unknown: [`Error::is_ambiguous`].
     pub(crate) async fn propose(&self, request: Request) -> Result<Response, Error> {
-        self.propose_timed(Origin::Member, None, None, request).await
+        self.propose_timed(Origin::Member, None, None, None, request).await
     }
 
     /// Like [`Proposer::propose`], for a client. The command is checked against the client's
     /// permissions when it is applied. `trace` is the request's span, if it is sampled.
     ///
     /// # Errors
-    /// The errors of [`Proposer::propose`], and [`Error::NoLeader`] if `call` is refused.
+    /// The errors of [`Proposer::propose`] and of `check`, and [`Error::NoLeader`] if `call` is refused.
     pub(crate) async fn propose_for(
         &self,
         call: Option<&RefusableCall>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
+        check: Option<&Check>,
         request: Request,
     ) -> Result<Response, Error> {
-        self.propose_timed(Origin::Client(call), identity, trace, request).await
+        self.propose_timed(Origin::Client(call), identity, trace, check, request).await
     }
 
     /// Proposes a command, and records its duration and its result in the metrics.
@@ -138,13 +144,14 @@ impl Proposer {
         origin: Origin<'_>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
+        check: Option<&Check>,
         request: Request,
     ) -> Result<Response, Error> {
         consume_budget().await;
         let op = Op::from(&request);
         let began = Instant::now();
         let pending = PendingGuard::begin(&self.metrics);
-        let applied = self.propose_with_retries(origin, identity, trace, request).await;
+        let applied = self.propose_with_retries(origin, identity, trace, check, request).await;
         pending.end(applied.as_ref().err());
         if let (Some(trace), Err(error)) = (trace, &applied) {
             trace.exception(error);
@@ -163,6 +170,7 @@ impl Proposer {
         origin: Origin<'_>,
         identity: Option<Identity>,
         trace: Option<&Trace>,
+        check: Option<&Check>,
         request: Request,
     ) -> Result<Outcome, Error> {
         let deadline = Instant::now() + self.request_timeout();
@@ -191,6 +199,13 @@ impl Proposer {
                 role => role?,
             };
             let first_term = *first_term.get_or_insert(role.term);
+            let mut checked_at = None;
+            if let Some(check) = check {
+                // The index is read first, so the check sees at least the changes up to it.
+                checked_at = Some(*self.published.applied.borrow());
+                check().await?;
+            }
+            let change = change.map(|change| ProposedChange { change, checked_at });
             // Each attempt has its own sequence number, so a late rejection cannot match a later attempt.
             let header = self.waiters.next_header();
             let sequence = header.sequence;
@@ -446,6 +461,20 @@ impl Proposer {
         is_confirmed && self.published.leading_term() == Some(term)
     }
 
+    /// The current replication progress of each member.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`]; [`Error::Timeout`], [`Error::Stopped`].
+    pub(crate) async fn progress(&self) -> Result<Vec<Progress>, Error> {
+        Error::check_runtime()?;
+        let _slow = paused_clock::slow_down();
+        let (reply, progress) = oneshot::channel();
+        self.mailbox.send(RaftInput::Progress(reply)).map_err(|_| Error::Stopped)?;
+        let progress = tokio::time::timeout(self.request_timeout(), progress).await;
+        let progress = progress.map_err(|_| Error::Timeout)?.map_err(|_| Error::Stopped)?;
+        if progress.is_empty() { Err(Error::NotLeader) } else { Ok(progress) }
+    }
+
     /// Transfers leadership to another voter, and waits until that member is the leader.
     ///
     /// # Errors
@@ -660,7 +689,7 @@ mod tests {
             let mut proposing = match origin {
                 Origin::Member => proposer.propose(request).boxed_local(),
                 Origin::Client(call) => {
-                    proposer.propose_for(call, None, None, request).boxed_local()
+                    proposer.propose_for(call, None, None, None, request).boxed_local()
                 }
             };
             for term in [2, 3] {

@@ -44,6 +44,8 @@ mod invariant_tests;
 mod join;
 mod leave;
 mod member;
+#[cfg(test)]
+mod membership_tests;
 mod open_sockets;
 #[doc(hidden)]
 pub mod own_urls;

@@ -33,7 +33,7 @@ use crate::peer::{PeerCall, Receiver, Refusals, SnapshotReplies};
 use crate::raft::Refused;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::{Proposal, RaftInput, Traced};
+use crate::runtime::messages::{Proposal, ProposedChange, RaftInput, Traced};
 use crate::runtime::proposer::change_of;
 use crate::runtime::stop_file::StopFile;
 use crate::snapshot::transfer::OutgoingSnapshots;
@@ -88,9 +88,10 @@ async fn pass_on(engine: Engine, raft: Mailbox<RaftInput>, proposal: Proposal, r
         let _ = raft.handle(vec![RaftInput::Forwarded { proposal, term, refusals }]);
     } else {
         let (command, traceparent) = (proposal.command, String::new());
+        let checked_at = proposal.change.and_then(|change| change.checked_at);
         engine.peers().propose(
             leader,
-            kvorumpb::Proposal { command, sequence: NO_SEQUENCE, term, traceparent },
+            kvorumpb::Proposal { command, sequence: NO_SEQUENCE, term, traceparent, checked_at },
         );
     }
 }
@@ -181,7 +182,7 @@ impl Receiver for PeerService {
         let refuse =
             |sequence| _ = refusals.send(Refusal { sequence, reason: Refused::NotLeader.into() });
         let (mut inputs, mut sequences) = (Vec::new(), Vec::new());
-        for kvorumpb::Proposal { command, sequence, term, traceparent } in proposals {
+        for kvorumpb::Proposal { command, sequence, term, traceparent, checked_at } in proposals {
             // Reject a proposal that cannot be decoded: it would stop every member that applies it.
             // Derive the membership change from the command itself, not from what the sender says
             // about it.
@@ -190,6 +191,7 @@ impl Receiver for PeerService {
                 continue;
             };
             let change = decoded.request.as_ref().and_then(change_of);
+            let change = change.map(|change| ProposedChange { change, checked_at });
             let proposal =
                 Proposal { command, change, sequence, traced: self.traced(&traceparent) };
             let gate = &self.engine.shared().policies.forward_stale_proposals_after;

@@ -105,7 +105,7 @@ async fn a_forwarded_proposal_for_an_earlier_term_is_refused_and_its_proposer_is
         sequence: header.sequence,
         // Every leader has a later term.
         term: BOOTSTRAP.term,
-        traceparent: String::new(),
+        ..Proposal::default()
     };
     assert!(follower.peers().propose(leader.member_id(), proposal));
 

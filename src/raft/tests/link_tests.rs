@@ -100,7 +100,7 @@ fn a_new_leader_presumes_that_a_silent_member_has_the_earlier_entries() {
     let new = three.elect();
     assert!(!three.nodes[&new].began_with_transfer(three.nodes[&new].term()));
     let progress = three.node(new).progress();
-    assert!(progress.contains(&Progress { id: old, matched: 0, presumed: last_index }));
+    assert!(progress.contains(&Progress { id: old, matched: 0, presumed: last_index, sent: 0 }));
 }
 
 #[test]

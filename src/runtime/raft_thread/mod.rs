@@ -49,7 +49,7 @@ use self::traces::Traces;
 use super::log_writer::SharedLogWriter;
 use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Worker};
 use super::messages::{
-    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
+    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, ProposedChange, RaftInput, Traced,
 };
 use super::shared::MemberHandles;
 use super::stop_file::StopFile;
@@ -452,6 +452,8 @@ impl RaftThread {
             RaftInput::Unreachable { id, campaigns_early: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, campaigns_early: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
+            // The caller may have given up.
+            RaftInput::Progress(reply) => drop(reply.send(node.progress())),
             // `number` counts log writes, and is not an index. This write and all earlier ones are durable.
             RaftInput::Persisted(number) => {
                 node.persisted(number);
@@ -494,7 +496,13 @@ impl RaftThread {
         }
         match proposal.change {
             None => node.propose(proposal.command),
-            Some(change) => node.propose_change(change, proposal.command),
+            // The proposer checks the change again, once it has applied the other one.
+            Some(ProposedChange { checked_at: Some(index), .. })
+                if node.may_have_change_after(index) =>
+            {
+                Err(Refused::Busy)
+            }
+            Some(ProposedChange { change, .. }) => node.propose_change(change, proposal.command),
         }?;
         if let Some(Traced { trace, .. }) = &proposal.traced {
             self.traces.appended(node.last_index(), trace);
