@@ -8,11 +8,13 @@
 //! After a crash the log may lack entries that were applied. The member gets them from the leader again.
 //! A checkpoint that is ahead of the log counts as an installed snapshot.
 //!
-//! A change of the configuration always waits for the disk, and so do the entries after it.
+//! A change of the configuration always waits for the disk, and so do the entries after it. The removal of another
+//! member also waits until its commit index is on disk. That member stops once the removal has taken effect, so the
+//! others must not return to a configuration in which they need it.
 
 use raft::{GetEntriesContext, Storage as _};
 
-use super::{MAX_COMMITTED_BYTES_PER_READY, Node, cache, is_change};
+use super::{MAX_COMMITTED_BYTES_PER_READY, Node, RaftError, cache, is_change, last_removal};
 use crate::invariant::{Must as _, invariant};
 use crate::log::Entry;
 
@@ -21,8 +23,11 @@ use crate::log::Entry;
 pub(super) struct Committed {
     /// The last index that raft-rs has delivered in a `Ready`. It is on this member's disk.
     delivered: u64,
-    /// The last index that the node has returned.
+    /// The last index that the node has returned, or that is in `waiting`.
     returned: u64,
+    /// A removal whose commit index is not yet on disk, and the entries after it. The cache has them too, so its limit
+    /// bounds them.
+    waiting: Vec<Entry>,
     /// The last index that was reported as applied.
     pub(super) applied: u64,
 }
@@ -30,7 +35,7 @@ pub(super) struct Committed {
 impl Committed {
     /// The state after a start or a snapshot at `index`.
     pub(super) fn after(index: u64) -> Committed {
-        Committed { delivered: index, returned: index, applied: index }
+        Committed { delivered: index, returned: index, waiting: Vec::new(), applied: index }
     }
 
     /// Checks that new entries of the log overwrite no entry that was returned as committed.
@@ -97,5 +102,36 @@ impl Node {
         let is_in_order = entries.iter().map(|entry| entry.index).eq(before + 1..returned + 1);
         invariant!(is_in_order, "each committed entry after {before} is returned once, in order");
         entries
+    }
+
+    /// Returns the waiting entries and then `new`, up to a removal that still has to wait.
+    ///
+    /// # Errors
+    /// A membership change among them is invalid.
+    pub(super) fn release_committed(&mut self, new: Vec<Entry>) -> Result<Vec<Entry>, RaftError> {
+        let mut entries = new;
+        if let Some(removal) = self.committed.waiting.first() {
+            let is_waiting = self.must_wait(removal);
+            self.committed.waiting.append(&mut entries);
+            if is_waiting {
+                return Ok(Vec::new());
+            }
+            entries = std::mem::take(&mut self.committed.waiting);
+        }
+        if let Some(position) = entries.iter().position(|entry| self.must_wait(entry)) {
+            self.committed.waiting = entries.split_off(position);
+        }
+        for entry in &entries {
+            self.note_change(entry)?;
+        }
+        Ok(entries)
+    }
+
+    /// Whether the entry removes another member, and a crash would make this one forget that it is committed.
+    fn must_wait(&self, entry: &Entry) -> bool {
+        let removal = last_removal(std::slice::from_ref(entry));
+        removal.is_some_and(|removal| {
+            removal.member != self.raw.raft.id && removal.index > self.writes.commit_on_disk
+        })
     }
 }

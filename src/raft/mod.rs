@@ -209,7 +209,7 @@ impl Node {
             raw,
             role: Role::default(),
             ticks: 0,
-            writes: Writes::default(),
+            writes: Writes::after(commit),
             last_receipt: LastReceipt::default(),
             has_unsent: false,
             committed: Committed::after(applied),

@@ -15,7 +15,7 @@ use raft::{Ready, StateRole};
 use super::committed::Committed;
 use super::message::{self, Kind, Outgoing};
 use super::receipt::is_acknowledgement;
-use super::{Append, Effects, Install, Node, RaftError, ReadReady, cache, is_change};
+use super::{Append, Effects, Install, Node, RaftError, ReadReady, Removal, cache, is_change};
 use crate::invariant::invariant;
 use crate::log::{Entry, HardState, LogId};
 
@@ -28,6 +28,10 @@ pub(super) struct Writes {
     last_pending_vote_write: u64,
     /// Whether the hard state has changed since the last write that was returned.
     hard_state_is_new: bool,
+    /// The commit index that this member would have after a crash.
+    pub(super) commit_on_disk: u64,
+    /// The number and the commit index of each pending write that has a hard state.
+    pending_commits: VecDeque<(u64, u64)>,
     /// Messages that depend on a write, with the number of that write.
     pub(super) held: VecDeque<(u64, eraftpb::Message)>,
     /// The term and index of the last acknowledgement, unless it may be lost.
@@ -40,6 +44,11 @@ pub(super) struct Writes {
 }
 
 impl Writes {
+    /// The state after a start with this commit index.
+    pub(super) fn after(commit_on_disk: u64) -> Writes {
+        Writes { commit_on_disk, ..Writes::default() }
+    }
+
     /// Encodes a message, and lets the transport delay a duplicate acknowledgement.
     ///
     /// A follower also acknowledges an append that only carries the commit index. The leader does not wait for that
@@ -113,10 +122,11 @@ impl Node {
             return self.handle_ready(messages).map(Some);
         }
         let snapshots_wanted = self.take_wanted();
-        if messages.is_empty() && snapshots_wanted.is_empty() {
+        let committed = self.release_committed(Vec::new())?;
+        if messages.is_empty() && snapshots_wanted.is_empty() && committed.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Effects { messages, snapshots_wanted, ..Effects::default() }))
+        Ok(Some(Effects { messages, snapshots_wanted, committed, ..Effects::default() }))
     }
 
     /// Turns the next `Ready` of raft-rs into effects. Its messages are sent after `messages`.
@@ -154,8 +164,9 @@ impl Node {
         // index, and the next entries carry it. The exception is the commit of a membership change.
         // If one of two voters is removed, and the other forgets that commit in a crash, it would
         // wait for the vote of the removed member.
-        let needs_write =
-            must_sync || (self.writes.hard_state_is_new && committed.iter().any(is_change));
+        let hides_commit = self.hides_commit();
+        let commits_change = hides_commit || committed.iter().any(is_change);
+        let needs_write = must_sync || (self.writes.hard_state_is_new && commits_change);
         let hard_state = self.raw.store().hard_state;
         let install = snapshot.map(|log_id| Install { log_id, number, hard_state });
         let mut append = None;
@@ -165,6 +176,9 @@ impl Node {
                 let hard_state =
                     if self.writes.hard_state_is_new { Some(hard_state) } else { None };
                 append = Some(Append { number, entries, hard_state });
+            }
+            if self.writes.hard_state_is_new {
+                self.writes.pending_commits.push_back((number, hard_state.commit));
             }
             self.writes.last_pending_write = number;
             self.writes.hard_state_is_new = false;
@@ -178,9 +192,10 @@ impl Node {
         // A leader's messages do not have to wait for its own disk, except while its term is not on
         // disk. A single voter leads at once, and could forget its term in a crash. It would then
         // lead again in the same term, and a learner would receive two entries with the same index
-        // and term.
+        // and term. The other exception is `hides_commit`.
+        let leader_must_wait = self.writes.last_pending_vote_write != 0 || hides_commit;
         for message in leader_messages {
-            self.send_or_hold(message, self.writes.last_pending_vote_write != 0, &mut messages);
+            self.send_or_hold(message, leader_must_wait, &mut messages);
         }
         // The messages of a follower or candidate, such as votes and acknowledgements, wait for all pending writes.
         for message in messages_after_write {
@@ -191,10 +206,20 @@ impl Node {
         if self.committed.applied_and_logged() > self.raw.raft.raft_log.applied {
             self.applied(self.committed.applied);
         }
-        for entry in &committed {
-            self.note_change(entry)?;
-        }
+        let committed = self.release_committed(committed)?;
         Ok(Effects { role, messages, snapshots_wanted, install, append, committed, reads })
+    }
+
+    /// Whether the removal of the other one of two voters is committed, but this member would forget that in a crash.
+    /// The removed member must not learn of the commit yet, because it would stop, and this one would need its vote.
+    fn hides_commit(&self) -> bool {
+        let Some(Removal { index, member }) = self.raw.store().last_removal else { return false };
+        if index <= self.writes.commit_on_disk || index > self.committed() {
+            return false;
+        }
+        let raft = &self.raw.raft;
+        let voters = raft.prs().conf().voters().ids();
+        member != raft.id && voters.contains(member) && voters.iter().count() == 2
     }
 
     /// If the `Ready` has a snapshot, replaces the cached log with it and returns its last entry.
@@ -265,6 +290,12 @@ impl Node {
         }
         if self.writes.last_pending_vote_write <= number {
             self.writes.last_pending_vote_write = 0;
+        }
+        while let Some(&(written, commit)) = self.writes.pending_commits.front()
+            && written <= number
+        {
+            self.writes.commit_on_disk = commit;
+            self.writes.pending_commits.pop_front();
         }
         self.raw.on_persist_ready(number);
         if let Some((install_number, index)) = self.writes.installing

@@ -74,6 +74,7 @@ scripts!(
     read_index_stale_leader,
     receipts,
     recovered_hard_state,
+    removal_on_disk,
     removed_leader,
     replicated_index,
     replication,
