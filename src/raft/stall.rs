@@ -1,13 +1,17 @@
-//! Keeps a leader whose entries do not reach the others from blocking the cluster.
+//! Keeps a leader that cannot commit from blocking the cluster.
 //!
 //! A link with a wrong MTU passes votes and heartbeats, and drops large entries. Raft's quorum check does not notice
 //! that, and the longer log lets the same member win the next election. So such a leader steps down, and a member
 //! that has led without committing lets the others campaign first.
 //!
-//! Both are safe, because a leader may step down, and a member may stay a follower, at any time. The backoff has a
-//! limit, so a cluster that needs this member's log still elects it.
+//! A member whose disk hangs responds to heartbeats too. A leader that needs such a member for its quorum steps down
+//! if another leader might not need it. If every quorum has such a member, an election could only do harm: votes wait
+//! for the disk as well.
+//!
+//! All of this is safe, because a leader may step down, and a member may stay a follower, at any time. The backoff
+//! has a limit, so a cluster that needs this member's log still elects it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raft::{ProgressState, StateRole};
 
@@ -29,6 +33,11 @@ pub(super) struct Stall {
     undelivered_ticks: u64,
     /// The last entry in a [receipt](super::receipt) of each member, while this member leads.
     received: BTreeMap<u64, u64>,
+    /// For each member that has received more than it has acknowledged: its match index, and the tick since which it
+    /// has had both that index and such entries.
+    syncing: BTreeMap<u64, (u64, u64)>,
+    /// Ticks for which this leader has needed a blocked disk that another leader might not need.
+    blocked_ticks: u64,
     /// The last backoff in election timeouts; 0 if an entry was committed since.
     backoff_timeouts: u64,
     /// The election timer does not advance before this tick.
@@ -50,6 +59,7 @@ impl Node {
             self.stall.committed = committed;
             self.stall.uncommitted_ticks = 0;
             self.stall.undelivered_ticks = 0;
+            self.stall.blocked_ticks = 0;
             self.stall.backoff_timeouts = 0;
             self.stall.backoff_until = 0;
         }
@@ -59,6 +69,18 @@ impl Node {
                 self.end_leadership();
             }
             self.stall.received.clear();
+            self.stall.syncing.clear();
+            self.stall.blocked_ticks = 0;
+            return;
+        }
+        // This holds for an idle leader too, because the members that it does not reach have no leader.
+        if self.tick_blocked_disks() >= self.election_ticks() {
+            tracing::warn!(
+                "too few members with a working disk respond, stepping down; check the network \
+                 between the members, and the disks of the followers that are behind"
+            );
+            self.step_down();
+            self.end_leadership();
             return;
         }
         // A leader without uncommitted entries is idle, not stalled.
@@ -79,6 +101,50 @@ impl Node {
             self.step_down();
             self.end_leadership();
         }
+    }
+
+    /// Returns for how many ticks this leader has needed a blocked disk that another leader might not need.
+    fn tick_blocked_disks(&mut self) -> u64 {
+        let Stall { received, syncing, .. } = &mut self.stall;
+        let before = std::mem::take(syncing);
+        for (id, progress) in self.raw.raft.prs().iter() {
+            if received.get(id).is_some_and(|received| *received > progress.matched) {
+                let unchanged = before.get(id).filter(|(matched, _)| *matched == progress.matched);
+                syncing.insert(*id, unchanged.copied().unwrap_or((progress.matched, self.ticks)));
+            }
+        }
+        if self.another_leader_may_avoid_blocked_disks() {
+            self.stall.blocked_ticks += 1;
+        } else {
+            self.stall.blocked_ticks = 0;
+        }
+        self.stall.blocked_ticks
+    }
+
+    /// Whether a member responds, but has synced none of the entries that it has received for an election timeout.
+    /// Without responses, its acknowledgement may just be lost.
+    fn has_blocked_disk(&self, id: u64) -> bool {
+        let Some((_, since)) = self.stall.syncing.get(&id) else { return false };
+        self.leader_transfer.has_responded(id) && self.ticks - since >= self.election_ticks()
+    }
+
+    /// Whether the voters without a blocked disk are a quorum, but too few of them respond to this leader.
+    fn another_leader_may_avoid_blocked_disks(&self) -> bool {
+        let raft = &self.raw.raft;
+        let is_quorum = |ids: &BTreeSet<u64>| raft.prs().has_quorum(&ids.iter().copied().collect());
+        let voters = raft.prs().conf().voters().ids();
+        // Without a blocked disk, the quorum check of raft-rs decides.
+        if !voters.iter().any(|id| self.has_blocked_disk(id)) {
+            return false;
+        }
+        let working: BTreeSet<u64> =
+            voters.iter().filter(|id| !self.has_blocked_disk(*id)).collect();
+        let is_reached = |id: &u64| *id == raft.id || self.leader_transfer.has_responded(*id);
+        let reached: BTreeSet<u64> = working.iter().copied().filter(is_reached).collect();
+        // The silent voters are a minority. So a better leader must reach both them and this member's side, which only
+        // a working follower that responds can do.
+        let has_successor = reached.len() > 1;
+        has_successor && is_quorum(&working) && !is_quorum(&reached)
     }
 
     /// Whether this member stops its election timer, so that the others campaign first. The timer runs while a leader

@@ -358,13 +358,17 @@ impl Proposer {
     }
 
     /// Like [`Proposer::read_barrier`], for a health check. The check also passes if the member is nearly up to date
-    /// and is applying one long write, unless that write is stuck.
+    /// and is applying one long write, unless that write is stuck. It fails if writes time out for lack of a commit.
     pub(crate) async fn health_barrier(&self, state: &StateLock) -> Result<(), Error> {
         if self.published.is_lone_leader() {
             return Ok(());
         }
         let deadline = Instant::now() + self.request_timeout();
         let index = self.read_index(deadline).await?;
+        // ReadIndex needs no disk, so it also succeeds while the disks that a quorum needs hang.
+        if self.published.commit_awaited_for(index) >= self.request_timeout() {
+            return Err(Error::Timeout);
+        }
         let applied = &self.published.applied;
         loop {
             // The wait is split into short steps, so that a long write is noticed before the deadline.

@@ -16,8 +16,8 @@ use crate::raft::{Progress, Role};
 use crate::state::StateMachine;
 
 /// See the module documentation. Each value has one writer: the raft thread writes `role`, `role_changed_at`,
-/// `committed`, `logged`, `last_removed`, `lone_leader`, `confirmed`, `progress` and `stopped`; the apply thread writes
-/// `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
+/// `committed`, `logged`, `last_removed`, `lone_leader`, `confirmed`, `progress`, `commit_wait` and `stopped`; the apply
+/// thread writes `applied`, `applied_term`, `members`, `removed_below`, `size_bytes`, `learner`, `removed` and
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes` and `checkpoint_stored_bytes`; `lag_watch` writes
 /// `lags`; and the engine writes `caught_up`.
 #[derive(Debug)]
@@ -54,10 +54,19 @@ pub(crate) struct Published {
     boot_clock: BootClock,
     /// When leadership was last confirmed, by `boot_clock`.
     confirmed: Mutex<Option<Duration>>,
+    commit_wait: Mutex<CommitWait>,
     learner: AtomicBool,
     caught_up: AtomicBool,
     removed: RwLock<BTreeSet<u64>>,
     auth_enabled: AtomicBool,
+}
+
+/// How long the entry after the commit index has been in this member's log.
+#[derive(Debug, Default)]
+struct CommitWait {
+    committed: u64,
+    /// A sum of ticks, so that a pause of this member does not count.
+    waited: Duration,
 }
 
 impl Published {
@@ -80,6 +89,7 @@ impl Published {
             last_removed: AtomicU64::new(0),
             lone_leader: AtomicBool::new(false),
             confirmed: Mutex::default(),
+            commit_wait: Mutex::default(),
             progress: watch::Sender::default(),
             lags: watch::Sender::default(),
             learner: AtomicBool::new(false),
@@ -123,6 +133,22 @@ impl Published {
     /// The commit index.
     pub(crate) fn committed(&self) -> u64 {
         self.committed.load(Ordering::Relaxed)
+    }
+
+    /// How long this member has waited for the commit of the entry after `committed`. Zero if it has no such entry.
+    pub(crate) fn commit_awaited_for(&self, committed: u64) -> Duration {
+        let wait = self.commit_wait.lock();
+        if wait.committed == committed { wait.waited } else { Duration::ZERO }
+    }
+
+    /// Counts a tick of the raft thread towards [`Published::commit_awaited_for`].
+    pub(super) fn count_commit_wait(&self, tick: Duration, committed: u64, last_index: u64) {
+        let mut wait = self.commit_wait.lock();
+        if wait.committed == committed && committed < last_index {
+            wait.waited += tick;
+        } else {
+            *wait = CommitWait { committed, waited: Duration::ZERO };
+        }
     }
 
     /// Whether the applied entry at `index` may still be missing from the local log on disk. A quorum has persisted
@@ -268,6 +294,19 @@ impl Published {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_entry_that_stays_uncommitted_counts_as_a_wait() {
+        let published = Published::new(0, 0, BootClock::System);
+        // The commit index, the last index, and the wait in ticks.
+        for (committed, last_index, ticks) in
+            [(5, 5, 0), (5, 5, 0), (5, 6, 1), (5, 9, 2), (6, 9, 0), (7, 9, 0), (7, 9, 1), (7, 7, 0)]
+        {
+            published.count_commit_wait(Duration::from_secs(1), committed, last_index);
+            assert_eq!(published.commit_awaited_for(committed).as_secs(), ticks);
+            assert_eq!(published.commit_awaited_for(committed + 1), Duration::ZERO);
+        }
+    }
 
     #[test]
     fn the_lowest_size_of_a_snapshot_leaves_out_all_that_compacted_data_can_take() {

@@ -223,3 +223,32 @@ async fn a_learner_that_never_ran_is_not_promoted() {
     assert_eq!(promote(&servers[0], id).await, Err(Error::LearnerNotReady));
     shut_all_down(servers).await;
 }
+
+#[tokio::test]
+async fn a_member_is_unhealthy_while_a_hung_disk_lets_all_writes_time_out() {
+    let pair = Pair::start(100, 1000).await;
+    let servers = [&pair.leader, &pair.learner];
+    for server in servers {
+        server.engine().shared().policies.keep_leader.set(true);
+    }
+    until(async || pair.promote().await.is_ok()).await;
+    put(&pair.learner, "key").await.unwrap();
+
+    pair.set_disk_blocked(true);
+    {
+        let mut writing = std::pin::pin!(put(&pair.leader, "key"));
+        timeout(A_WHILE, &mut writing).await.expect_err("it waits for the disk");
+        pair.leader.engine().health_barrier().await.expect("the disk may only be slow");
+    }
+    for server in servers {
+        until(async || server.engine().health_barrier().await.is_err()).await;
+        server.engine().linearizable_barrier().await.expect("reads need no disk");
+    }
+
+    pair.set_disk_blocked(false);
+    put(&pair.leader, "key").await.unwrap();
+    for server in servers {
+        server.engine().health_barrier().await.unwrap();
+    }
+    pair.shut_down().await;
+}

@@ -19,7 +19,7 @@
 //! | `tick N [ID..] [keep_leader=true]`, `elect` | Ticks these members or all, N times or until one is elected. |
 //! | `campaign ID`, `transfer ID [TO]` | Begins an election or a leader transfer. |
 //! | `propose ID TEXT.. [kib=N]`, `remove ID MEMBER`, `read ID NAME` | A client's request. `kib` pads each command. |
-//! | `isolate ID..`, `drop FROM [TO] [type=T] [above_bytes=N]`, `reconnect` | Loses messages, or ends that. |
+//! | `isolate ID..`, `cut ID PEER..`, `drop FROM [TO] [type=T] [above_bytes=N]`, `reconnect` | Loses messages, or ends that. |
 //! | `delay FROM TO`, `deliver FROM TO` | Holds the messages of one direction, or ends that. |
 //! | `connected ID PEER`, `disconnected ID PEER`, `unreachable ID PEER`, `receiving ID PEER` | A report of the transport. |
 //! | `send FROM TO TYPE [FIELD=N..]` | Injects a message. |
@@ -58,6 +58,7 @@ scripts!(
     apply_before_sync,
     backlog,
     batched_proposals,
+    blocked_follower,
     campaign_after_sync,
     campaign_on_connect,
     campaign_on_disconnect,
@@ -175,6 +176,7 @@ impl Script {
             "remove" => self.remove(args).map_err(|refused| format!("{refused:?}"))?,
             "read" => self.read(args)?,
             "isolate" => cluster.isolated = args.numbers(),
+            "cut" => self.cut(args.number(), args.numbers()),
             "drop" => self.drop_messages(args),
             "reconnect" => {
                 cluster.isolated.clear();
@@ -293,7 +295,14 @@ impl Script {
         if node.read_index(context) { Ok(()) } else { Err("the read is dropped".into()) }
     }
 
-    /// Replaces the rule of an earlier `drop`.
+    /// Loses all messages between a member and these peers. Replaces the rule of an earlier `cut` or `drop`.
+    fn cut(&mut self, id: u64, peers: Vec<u64>) {
+        self.cluster.loses = Box::new(move |from, sent| {
+            (from == id && peers.contains(&sent.to)) || (sent.to == id && peers.contains(&from))
+        });
+    }
+
+    /// Replaces the rule of an earlier `cut` or `drop`.
     fn drop_messages(&mut self, args: &mut Args) {
         let from = args.number();
         let to = args.optional_number();

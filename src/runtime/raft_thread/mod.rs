@@ -377,7 +377,9 @@ impl RaftThread {
         if self.next_tick <= now {
             self.next_tick = now + self.parts.tick;
         }
-        self.parts.shared.published.progress.send_replace(self.parts.node.progress());
+        let RaftParts { node, tick, shared: MemberHandles { published, .. }, .. } = &self.parts;
+        published.progress.send_replace(node.progress());
+        published.count_commit_wait(*tick, node.committed(), node.last_index());
         self.update_log_retention();
     }
 
