@@ -107,6 +107,7 @@ impl Node {
     fn step_raft(&mut self, message: eraftpb::Message) {
         let from = message.from;
         let kind = message.get_msg_type();
+        self.end_needless_probe(&message);
         // The message can end a snapshot transfer or unpause a probe, so both states are read before it is handled.
         let snapshot_before = self.snapshot_in_flight(from);
         let is_probed_already = self.is_probed(from);
@@ -178,6 +179,27 @@ impl Node {
             self.writes.last_pending_write != 0 || self.committed.applied < self.committed();
         let is_full = self.raw.store().bytes >= self.backlog_bytes_max;
         self.writes.installing.is_some() || (is_busy && is_full)
+    }
+
+    /// Resumes streaming to a member in the state Probe if it has the whole log, and responds to a heartbeat.
+    ///
+    /// raft-rs leaves that state only when the match index rises. So a member that was unreachable and has missed
+    /// nothing would stay in it until the next write, and the writes after that one would wait for its response.
+    fn end_needless_probe(&mut self, response: &eraftpb::Message) {
+        let raft = &mut self.raw.raft;
+        if response.get_msg_type() != MessageType::MsgHeartbeatResponse
+            || response.term != raft.term
+            || raft.state != StateRole::Leader
+        {
+            return;
+        }
+        let last_index = raft.raft_log.last_index();
+        if let Some(progress) = raft.mut_prs().get_mut(response.from)
+            && progress.state == ProgressState::Probe
+            && progress.matched == last_index
+        {
+            progress.become_replicate();
+        }
     }
 
     /// Whether a probe was sent to a member and is not answered yet.

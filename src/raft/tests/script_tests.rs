@@ -68,6 +68,7 @@ scripts!(
     keep_leader,
     leader_term_on_disk,
     membership_change,
+    needless_probe,
     one_way_link,
     overlapping_append,
     read_index,
