@@ -343,6 +343,9 @@ pub struct RaftMessagesReply {
     /// Commands that are not named are in the leader's log, or lost; so they may come to be committed.
     #[prost(message, repeated, tag = "2")]
     pub refusals: ::prost::alloc::vec::Vec<Refusal>,
+    /// If set, bytes keep arriving, and this many `RaftMessages` of the call are complete. An earlier kvorum never sets it.
+    #[prost(uint64, optional, tag = "3")]
+    pub arrived: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReverseBytes {
@@ -661,7 +664,8 @@ pub mod peer_client {
         }
         /// Raft's messages, and commands for the leader, for as long as the connection lives. That the
         /// answer begins says that the receiver takes them; after that it has nothing but refusals of
-        /// commands, and answers to probes.
+        /// commands, answers to probes, and reports of progress. While one call is slow, the caller
+        /// makes a second one for its small messages.
         pub async fn messages(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftMessages>,
@@ -986,7 +990,8 @@ pub mod peer_server {
             + 'static;
         /// Raft's messages, and commands for the leader, for as long as the connection lives. That the
         /// answer begins says that the receiver takes them; after that it has nothing but refusals of
-        /// commands, and answers to probes.
+        /// commands, answers to probes, and reports of progress. While one call is slow, the caller
+        /// makes a second one for its small messages.
         async fn messages(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftMessages>>,

@@ -13,21 +13,20 @@
 //! into a bounded queue. If the queue is full or the connection breaks, messages are dropped, and
 //! raft is told that the peer is unreachable. Raft then sends only probes until the peer responds.
 //!
-//! - **Order.** Messages of one [`Lane`] arrive in the order in which they were sent, also across
-//!   connections. Urgent messages overtake bulk messages in the queue: raft accepts messages in any
-//!   order, and a heartbeat behind 64 MiB of entries would arrive too late. Both lanes share one
-//!   stream, while etcd uses two. The data ahead of an urgent message is limited to 3 MiB, the
-//!   receiver's HTTP/2 window plus one batch. For followers, this data is entries, which count as
-//!   heartbeats anyway. For the leader, it is commands, as on etcd's stream: at 100 Mbit/s, a
-//!   response is then a quarter of a second late.
+//! - **Order.** Entries arrive in the order in which they were sent, also across connections. The
+//!   messages of the other [`Lane`]s overtake them in the queue: raft accepts messages in any order,
+//!   and a heartbeat behind 64 MiB of entries would arrive too late.
+//! - **Thin links.** All lanes share one stream, while etcd uses two. Up to 3 MiB can be on their way
+//!   in it: the receiver's HTTP/2 window plus one batch. While they are late but keep arriving,
+//!   the small messages take a second stream (`link/bypass.rs`).
 //! - **Commands for the leader** use the same stream, so a write through a follower needs no
 //!   separate call and response. They are sent once. [`PeerEvent::Refused`] reports the commands
 //!   that were never sent or that the leader refused. The result of all others is unknown.
 //! - **Few wake-ups.** All waiting messages are sent as one gRPC message, up to [`BATCH_BYTES`]. A
 //!   push takes a lock and, if the stream was idle, wakes the one task that writes.
 //! - **Dead connections** are detected by HTTP/2 pings, which the connector enables, because a
-//!   network partition closes no connection. While a connection is being opened, [`ACCEPT_TIMEOUT`]
-//!   applies.
+//!   network partition closes no connection. A ping can wait behind a large message, so any progress
+//!   counts like its response. While a connection is being opened, [`ACCEPT_TIMEOUT`] applies.
 //! - **Identity.** The metadata of each call contains the cluster, the caller and the intended
 //!   receiver ([`identity`]). The receiving side is the service in `server/peer_port`, which passes
 //!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says,
@@ -55,6 +54,7 @@ pub(crate) mod refusal;
 pub mod reverse;
 pub mod snapshot;
 mod timeouts;
+mod transit;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -128,6 +128,8 @@ pub struct BadUrl {
 pub enum PeerEvent {
     /// From now on, messages reach this peer.
     Connected(u64),
+    /// Messages to this peer are late, but their bytes keep arriving. Reported up to ten times per second.
+    Receiving(u64),
     /// The connection to this peer broke, and the queued messages are lost.
     Broken(u64),
     /// An attempt to connect to this peer failed. Reported for each attempt.
@@ -176,9 +178,11 @@ pub type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
 pub enum Lane {
     /// Small messages that are useless when late: heartbeats, votes, their responses, timeout-now.
     Urgent,
-    /// Entries and their acknowledgements.
+    /// Entries.
     Bulk,
-    /// Messages that share the queue of [`Lane::Bulk`], but do not wake the stream. They go out with the next batch.
+    /// The responses to entries. They are small too, and commits wait for them.
+    Responses,
+    /// Messages that share the queue of [`Lane::Responses`], but do not wake the stream. They go out with the next batch.
     Deferred,
 }
 
@@ -206,6 +210,8 @@ struct LinkContext {
     confirmations: Arc<Semaphore>,
     timeouts: Timeouts,
     new_contact: Notify,
+    /// Changes whenever a link learns that its messages are late, and keep arriving.
+    late: watch::Sender<()>,
     /// The protocol version that the cluster uses.
     protocol: watch::Sender<ProtocolVersion>,
 }
@@ -244,6 +250,7 @@ impl Peers {
             confirmations: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)),
             timeouts,
             new_contact: Notify::new(),
+            late: watch::Sender::new(()),
             protocol: watch::Sender::new(ProtocolVersion::FIRST),
         };
         Peers { shared: Arc::new(shared), links: Arc::default() }

@@ -1,9 +1,10 @@
 //! The queue of messages for one peer.
 //!
 //! ```text
-//! push ─────▶ urgent   ┐
-//! push ─────▶ bulk     ┼─▶ Outgoing: all waiting messages as one, up to BATCH_BYTES
-//! propose ──▶ commands ┘
+//! push ─────▶ urgent    ┬─▶ Overtaking, during a bypass
+//! push ─────▶ responses ┤
+//! push ─────▶ bulk      ┼─▶ Outgoing: all waiting messages as one, up to BATCH_BYTES
+//! propose ──▶ commands  ┘
 //! ```
 //!
 //! The raft thread pushes and never blocks: a full lane drops new messages. The stream of a
@@ -14,26 +15,30 @@
 //!
 //! Each stream has a number, and ends when `Waiting::connection` no longer equals it. So incrementing that counter ends
 //! the current stream. A *probe* is a number that the peer echoes, which measures the round-trip time; 0 means none.
+//!
+//! During a [`Bypass`], a second stream ([`Overtaking`]) takes the small messages instead. It is numbered likewise.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio_stream::Stream;
 
 use super::Lane;
+use super::transit::Transit;
 use crate::metrics::PeerMetrics;
 use crate::pb::kvorumpb::{Proposal, RaftMessages};
 
 /// Maximum size of messages and commands that are sent as one, in bytes. A single one may be
 /// larger.
 pub const BATCH_BYTES: usize = 1024 * 1024;
-/// Maximum number of entries and acknowledgements that wait for one peer. Further ones are dropped.
-/// After a dropped message, raft treats the peer as unreachable.
+/// Maximum number of appends that wait for one peer, and of responses to appends. Further ones are
+/// dropped. After a dropped message, raft treats the peer as unreachable.
 pub const BULK_QUEUE_MESSAGES: usize = 4096;
 /// Maximum size of these messages in bytes. An empty lane accepts a message of any size.
 pub const BULK_QUEUE_BYTES: usize = 64 * 1024 * 1024;
@@ -49,6 +54,7 @@ pub(super) struct Queue {
 
 struct Waiting {
     urgent: LaneQueue,
+    responses: LaneQueue,
     bulk: LaneQueue,
     /// Commands for the leader.
     proposals: VecDeque<Proposal>,
@@ -61,30 +67,56 @@ struct Waiting {
     closed: bool,
     /// Wakes the stream while it waits for messages.
     waker: Option<Waker>,
+    /// The batches that the stream has taken.
+    transit: Transit,
+    /// The number of the active bypass.
+    bypass: u64,
+    /// Whether the bypass takes the small messages.
+    is_diverted: bool,
+    /// Wakes the stream of the bypass.
+    bypass_waker: Option<Waker>,
+}
+
+impl Waiting {
+    /// The number of messages that a bypass can take.
+    fn small_count(&self) -> usize {
+        self.urgent.messages.len() + self.responses.messages.len()
+    }
+
+    /// Moves these messages to `batch` while there is room, the urgent ones first.
+    fn take_small(&mut self, batch: &mut Vec<Bytes>, budget: &mut BatchBudget) {
+        self.urgent.take(batch, budget);
+        self.responses.take(batch, budget);
+    }
 }
 
 impl Queue {
     pub(super) fn new() -> Queue {
         let waiting = Waiting {
             urgent: LaneQueue::new(URGENT_QUEUE_MESSAGES, URGENT_QUEUE_BYTES),
+            responses: LaneQueue::new(BULK_QUEUE_MESSAGES, BULK_QUEUE_BYTES),
             bulk: LaneQueue::new(BULK_QUEUE_MESSAGES, BULK_QUEUE_BYTES),
             proposals: VecDeque::new(),
             probe: 0,
             connection: 0,
             closed: false,
             waker: None,
+            transit: Transit::default(),
+            bypass: 0,
+            is_diverted: false,
+            bypass_waker: None,
         };
         Queue { waiting: Mutex::new(waiting) }
     }
 
-    /// Updates the queue under its lock, and then wakes the stream.
+    /// Updates the queue under its lock, and then wakes the streams.
     fn update_and_wake<T>(&self, update: impl FnOnce(&mut Waiting) -> T) -> T {
         let mut waiting = self.waiting.lock();
         let result = update(&mut waiting);
-        let waker = waiting.waker.take();
+        let wakers = [waiting.bypass_waker.take(), waiting.waker.take()];
         // The lock is released first, because the woken task needs it.
         drop(waiting);
-        if let Some(waker) = waker {
+        for waker in wakers.into_iter().flatten() {
             waker.wake();
         }
         result
@@ -95,8 +127,9 @@ impl Queue {
         match lane {
             Lane::Urgent => self.update_and_wake(|waiting| waiting.urgent.push(message)),
             Lane::Bulk => self.update_and_wake(|waiting| waiting.bulk.push(message)),
+            Lane::Responses => self.update_and_wake(|waiting| waiting.responses.push(message)),
             // This message does not wake the stream, and goes out with the next batch.
-            Lane::Deferred => self.waiting.lock().bulk.push(message),
+            Lane::Deferred => self.waiting.lock().responses.push(message),
         }
     }
 
@@ -124,10 +157,23 @@ impl Queue {
         end_flag: Option<Arc<AtomicBool>>,
     ) -> Outgoing {
         let connection = self.update_and_wake(|waiting| {
+            waiting.transit = Transit::default();
             waiting.connection += 1;
             waiting.connection
         });
         Outgoing { queue: Arc::clone(self), connection, metrics, end_flag }
+    }
+
+    /// How long the oldest batch has been on its way, if the first `arrived` batches of the stream have arrived.
+    pub(super) fn delay(&self, arrived: u64) -> Duration {
+        self.waiting.lock().transit.delay(arrived, Instant::now())
+    }
+
+    /// Returns a bypass and its stream, which stays idle until [`Bypass::divert`]. The previous one must have ended.
+    pub(super) fn bypass(self: &Arc<Queue>, metrics: PeerMetrics) -> (Bypass, Overtaking) {
+        let number = self.waiting.lock().bypass;
+        let bypass = Bypass { queue: Arc::clone(self), number };
+        (bypass, Overtaking { queue: Arc::clone(self), number, metrics })
     }
 
     /// Ends the stream, and leaves the waiting messages for the next one.
@@ -146,7 +192,8 @@ impl Queue {
         self.update_and_wake(|waiting| {
             waiting.connection += 1;
             waiting.probe = 0;
-            let messages = waiting.urgent.clear() + waiting.bulk.clear();
+            let messages =
+                waiting.urgent.clear() + waiting.responses.clear() + waiting.bulk.clear();
             Dropped { messages, proposals: std::mem::take(&mut waiting.proposals) }
         })
     }
@@ -254,7 +301,10 @@ impl Stream for Outgoing {
             if is_over || waiting.connection != self.connection {
                 return Poll::Ready(None);
             }
-            let message_count = waiting.urgent.messages.len() + waiting.bulk.messages.len();
+            // The bypass ends with this stream, so this one must not leave it the last messages of a closed queue.
+            let takes_small = !waiting.is_diverted || waiting.closed;
+            let small_count = if takes_small { waiting.small_count() } else { 0 };
+            let message_count = small_count + waiting.bulk.messages.len();
             if message_count == 0 && waiting.proposals.is_empty() && waiting.probe == 0 {
                 if waiting.closed {
                     return Poll::Ready(None);
@@ -262,9 +312,11 @@ impl Stream for Outgoing {
                 waiting.waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            // Fill the batch in order of priority: urgent messages, bulk messages, commands.
+            // Fill the batch in order of priority: urgent messages, responses, bulk messages, commands.
             let mut messages = Vec::with_capacity(message_count);
-            waiting.urgent.take(&mut messages, &mut budget);
+            if takes_small {
+                waiting.take_small(&mut messages, &mut budget);
+            }
             waiting.bulk.take(&mut messages, &mut budget);
             let mut proposals = Vec::new();
             while waiting
@@ -274,8 +326,63 @@ impl Stream for Outgoing {
             {
                 proposals.extend(waiting.proposals.pop_front());
             }
+            waiting.transit.note_sent(Instant::now());
             RaftMessages { messages, proposals, probe: std::mem::take(&mut waiting.probe) }
         };
+        self.metrics.sent_bytes.inc_by(u64::try_from(budget.taken).unwrap_or(u64::MAX));
+        Poll::Ready(Some(batch))
+    }
+}
+
+/// Controls a second stream for the small messages. Dropping it ends that stream.
+pub(super) struct Bypass {
+    queue: Arc<Queue>,
+    number: u64,
+}
+
+impl Bypass {
+    /// Gives the small messages to the stream of this bypass from now on, unless it has ended.
+    pub(super) fn divert(&self) {
+        self.queue.update_and_wake(|waiting| waiting.is_diverted = waiting.bypass == self.number);
+    }
+
+    /// Ends the stream of this bypass, and leaves the waiting messages for [`Outgoing`].
+    pub(super) fn end(&self) {
+        self.queue.update_and_wake(|waiting| {
+            waiting.bypass = self.number + 1;
+            waiting.is_diverted = false;
+        });
+    }
+}
+
+impl Drop for Bypass {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// The messages that a [`Bypass`] sends.
+pub(super) struct Overtaking {
+    queue: Arc<Queue>,
+    number: u64,
+    metrics: PeerMetrics,
+}
+
+impl Stream for Overtaking {
+    type Item = RaftMessages;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<RaftMessages>> {
+        let mut waiting = self.queue.waiting.lock();
+        if waiting.bypass != self.number {
+            return Poll::Ready(None);
+        }
+        if !waiting.is_diverted || waiting.small_count() == 0 {
+            waiting.bypass_waker = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        let mut batch = RaftMessages::default();
+        let mut budget = BatchBudget { taken: 0, full: false };
+        waiting.take_small(&mut batch.messages, &mut budget);
         self.metrics.sent_bytes.inc_by(u64::try_from(budget.taken).unwrap_or(u64::MAX));
         Poll::Ready(Some(batch))
     }
@@ -327,6 +434,33 @@ mod tests {
         assert_eq!(outgoing.metrics.sent_bytes.get(), 9 + 7 + 7 + 7);
         queue.close();
         assert_eq!(outgoing.next().await, None);
+    }
+
+    #[tokio::test]
+    async fn a_bypass_takes_the_small_messages_from_its_acceptance_to_its_end() {
+        let queue = Arc::new(Queue::new());
+        let mut outgoing = queue.connect(metrics(), None);
+        let (bypass, mut overtaking) = queue.bypass(metrics());
+        let push_all = || {
+            assert!(queue.push("entry".into(), Lane::Bulk));
+            assert!(queue.push("response".into(), Lane::Responses));
+            assert!(queue.push("heartbeat".into(), Lane::Urgent));
+        };
+        push_all();
+        assert!(futures_util::FutureExt::now_or_never(overtaking.next()).is_none());
+        assert_eq!(outgoing.next().await.unwrap().messages, ["heartbeat", "response", "entry"]);
+
+        bypass.divert();
+        push_all();
+        assert_eq!(outgoing.next().await.unwrap().messages, ["entry"]);
+        assert_eq!(overtaking.next().await.unwrap().messages, ["heartbeat", "response"]);
+
+        push_all();
+        bypass.end();
+        // The peer's acceptance can come after the end.
+        bypass.divert();
+        assert_eq!(overtaking.next().await, None);
+        assert_eq!(outgoing.next().await.unwrap().messages, ["heartbeat", "response", "entry"]);
     }
 
     #[tokio::test]

@@ -22,6 +22,16 @@ impl Timeouts {
         Timeouts { extra: election_timeout.saturating_sub(DEFAULT_ELECTION_TIMEOUT) }
     }
 
+    /// The election timeout, or the default one if that is longer.
+    pub(super) fn election(self) -> Duration {
+        DEFAULT_ELECTION_TIMEOUT + self.extra
+    }
+
+    /// A message is late if it has been on its way for longer than this, which is about a heartbeat interval.
+    pub(super) fn late_after(self) -> Duration {
+        self.election() / 10
+    }
+
     /// The timeout for up to five round trips, such as a connection with DNS and TLS and one call.
     pub(crate) fn exchange(self, base: Duration) -> Duration {
         base + self.extra

@@ -88,7 +88,8 @@ impl Outbox for PeerOutbox {
             None => {}
         }
         match kind {
-            Kind::Log | Kind::AppendResponse => self.shared.peers.send(to, bytes, Lane::Bulk),
+            Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
+            Kind::AppendResponse => self.shared.peers.send(to, bytes, Lane::Responses),
             Kind::Deferrable => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(log_id) => {

@@ -234,6 +234,7 @@ pub(super) fn peer_connector(
         from: local_address(config),
         timeout: peer_timeouts(config).exchange(CONNECT_TIMEOUT),
         ping_timeout: peer_ping_timeout(config),
+        watches_progress: true,
         ..Dial::default()
     };
     let (cert_file, key_file) = match &config.peer_client_cert_file {
@@ -336,6 +337,7 @@ pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
         handshake_timeout: timeouts.exchange(usual.handshake_timeout),
         // Each frame costs system calls on both sides.
         frame_bytes_max: CHUNK_BYTES as u32,
+        watches_progress: true,
         ..usual
     }
 }

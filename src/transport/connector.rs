@@ -26,6 +26,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
+use super::keepalive::{self, LATE_PING_FACTOR};
 use super::listener::{Io, unix_path};
 use super::shared_task::SharedTask;
 use crate::os::{dns, localhost, task};
@@ -87,6 +88,8 @@ pub struct Dial {
     pub ping_timeout: Duration,
     /// Whether a connection without calls gets pings too. etcd closes that of a client then.
     pub pings_while_idle: bool,
+    /// Whether any progress of the connection counts like the response to a ping. It needs `pings_while_idle`.
+    pub watches_progress: bool,
 }
 
 impl Default for Dial {
@@ -97,14 +100,15 @@ impl Default for Dial {
             ping_interval: PING_INTERVAL,
             ping_timeout: PING_TIMEOUT,
             pings_while_idle: true,
+            watches_progress: false,
         }
     }
 }
 
-/// Returns a connector with the default settings.
+/// Returns a connector with the default settings of a member.
 #[cfg(test)]
 pub(crate) fn connector(tls: Option<ClientTls>) -> Connector {
-    connector_with(Dial::default(), tls)
+    connector_with(Dial { watches_progress: true, ..Dial::default() }, tls)
 }
 
 /// Returns a function that creates channels to peer URLs. `https` and `unixs` need `tls`. Create
@@ -218,15 +222,20 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
                     wire(&url, Box::pin(async move { target.connect(dial).await })).await
                 }
             };
-            connected.map(TokioIo::new)
+            let mut stream = connected?;
+            if dial.watches_progress {
+                stream = keepalive::watched(stream, dial.ping_interval, dial.ping_timeout);
+            }
+            io::Result::Ok(TokioIo::new(stream))
         }
     });
+    let factor = if dial.watches_progress { LATE_PING_FACTOR } else { 1 };
     // This name is never resolved, because the connector ignores it.
     Endpoint::from_static("http://peer.kvorum.invalid")
         .executor(SharedTask::spawn())
         .connect_timeout(dial.timeout)
         .http2_keep_alive_interval(dial.ping_interval)
-        .keep_alive_timeout(dial.ping_timeout)
+        .keep_alive_timeout(dial.ping_timeout * factor)
         .keep_alive_while_idle(dial.pings_while_idle)
         .http2_max_local_error_reset_streams(CLIENT_ERROR_RESETS_MAX)
         .connect_with_connector_lazy(connect)

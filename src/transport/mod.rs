@@ -8,6 +8,7 @@ mod gather;
 pub(crate) mod half_closed;
 mod http2;
 pub(crate) mod in_process;
+mod keepalive;
 pub mod listener;
 mod self_wakes;
 mod shared_task;

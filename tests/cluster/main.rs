@@ -36,5 +36,6 @@ mod restored;
 mod slow_network;
 mod snapshot_transfer;
 mod testing;
+mod thin_link;
 mod upgrade;
 mod watched;

@@ -1,4 +1,4 @@
-//! Proxies whose connections share a limited rate towards the client.
+//! Proxies whose connections share a limited rate in one direction.
 
 use std::io;
 use std::sync::Arc;
@@ -21,6 +21,13 @@ pub(crate) struct SlowLink {
     proxies: JoinSet<()>,
 }
 
+/// The direction in which the rate applies.
+#[derive(Clone, Copy)]
+enum Slow {
+    Requests,
+    Responses,
+}
+
 struct Rate {
     bytes_per_second: u32,
     /// When the bytes so far have passed.
@@ -33,8 +40,17 @@ impl SlowLink {
         SlowLink { rate, proxies: JoinSet::new() }
     }
 
-    /// Returns the `host:port` of a proxy for the server at this one.
+    /// Returns the `host:port` of a proxy for the server at this one, whose responses are slow.
     pub(crate) async fn to(&mut self, server: String) -> String {
+        self.proxy(server, Slow::Responses).await
+    }
+
+    /// Like [`SlowLink::to`], but the requests are slow.
+    pub(crate) async fn towards(&mut self, server: String) -> String {
+        self.proxy(server, Slow::Requests).await
+    }
+
+    async fn proxy(&mut self, server: String, slow: Slow) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let rate = Arc::clone(&self.rate);
@@ -42,33 +58,37 @@ impl SlowLink {
             let mut connections = JoinSet::new();
             loop {
                 let (client, _) = listener.accept().await.unwrap();
-                connections.spawn(forward(client, server.clone(), Arc::clone(&rate)));
+                connections.spawn(forward(client, server.clone(), Arc::clone(&rate), slow));
             }
         });
         address
     }
 }
 
-async fn forward(mut client: TcpStream, server: String, rate: Arc<Rate>) -> io::Result<()> {
-    let mut server = TcpStream::connect(server).await?;
+async fn forward(client: TcpStream, server: String, rate: Arc<Rate>, slow: Slow) -> io::Result<()> {
+    let server = TcpStream::connect(server).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let (mut from_client, mut to_client) = client.split();
-    let (mut from_server, mut to_server) = server.split();
-    let responses = async {
+    let (mut source, mut sink) = match slow {
+        Slow::Requests => (client, server),
+        Slow::Responses => (server, client),
+    };
+    let (mut from_sink, mut to_sink) = sink.split();
+    let (mut from_source, mut to_source) = source.split();
+    let slowly = async {
         let mut piece = [0; PIECE_BYTES];
         loop {
-            let length = from_server.read(&mut piece).await?;
+            let length = from_source.read(&mut piece).await?;
             if length == 0 {
                 return Ok(());
             }
             rate.pass(length).await;
-            to_client.write_all(&piece[..length]).await?;
+            to_sink.write_all(&piece[..length]).await?;
         }
     };
     tokio::select! {
-        ended = responses => ended,
-        ended = tokio::io::copy(&mut from_client, &mut to_server) => ended.map(drop),
+        ended = slowly => ended,
+        ended = tokio::io::copy(&mut from_sink, &mut to_source) => ended.map(drop),
     }
 }
 

@@ -10,7 +10,8 @@
 //! The task in this module does not handle the messages. [`Outgoing`](super::queue::Outgoing) is
 //! the body of the request, and the connection reads from it when it can send more. The task
 //! handles the response stream: its start means that the peer accepts messages, its end means that
-//! it no longer does, and in between it contains the responses to probes.
+//! it no longer does, and in between it contains the responses to probes, and the reports
+//! of progress on which a [`bypass`] depends.
 //!
 //! Before the task opens the stream, it asks the peer for its protocol version and its directory IDs on the same
 //! connection.
@@ -30,6 +31,7 @@
 // etcd #16986 (the server that answers a new member's request can redirect it elsewhere) cannot
 // occur: peers use gRPC, and the client follows no HTTP redirects.
 
+mod bypass;
 mod report;
 mod route;
 
@@ -417,6 +419,7 @@ impl LinkState {
         // This future stays pending while the route of `connection` is listed.
         let mut search = Box::pin(self.find_listed_url(connection));
         let mut listed = None;
+        let mut bypass = Box::pin(self.bypass_while_late());
         let mut probes = interval(PROBE_INTERVAL);
         probes.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut probe_id = 0;
@@ -430,11 +433,16 @@ impl LinkState {
                         let seconds = probe_sent_at.elapsed().as_secs_f64();
                         self.metrics.round_trip_time_seconds.observe(seconds);
                     }
+                    if let Some(arrived) = reply.arrived {
+                        self.note_progress(arrived);
+                    }
                     for refusal in reply.refusals {
                         let (sequence, reason) = (refusal.sequence, refusal.reason());
                         (self.shared.events)(PeerEvent::Refused { sequence, reason });
                     }
                 }
+                // A bypass could carry a promise before the peer has the ID of an unused directory.
+                never = &mut bypass, if !opened.is_unused => match never {},
                 found = &mut search, if listed.is_none() => {
                     listed = Some(found);
                     // End only the request stream, which keeps the queued messages. The loop reads the remaining

@@ -24,6 +24,7 @@ pub(super) fn peer_events(
     Arc::new(move |event| match event {
         PeerEvent::Connected(id) if campaigns_at_start => tell(RaftInput::Connected(id)),
         PeerEvent::Connected(_) => {}
+        PeerEvent::Receiving(id) => tell(RaftInput::Receiving(id)),
         PeerEvent::Broken(id) => {
             waiters.connection_broke();
             tell(RaftInput::Unreachable {

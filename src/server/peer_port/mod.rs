@@ -28,6 +28,7 @@
 
 mod callers;
 pub(super) mod contacts;
+mod progress;
 mod reverse;
 #[cfg(test)]
 mod tests;
@@ -52,6 +53,7 @@ use tonic::server::{Grpc, NamedService as _};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::callers::Callers;
+use self::progress::{Progress, with_reports};
 use crate::api::UntilStopped;
 use crate::api::http::{JSON, Versions, method_not_allowed, not_found, version_answer};
 use crate::api::status::status;
@@ -221,8 +223,8 @@ impl Peer {
     }
 }
 
-/// The raft messages of one connection. As a stream, it yields refused commands and replies to
-/// probes. Polling it also processes incoming messages.
+/// The raft messages of one connection. As a stream, it yields refused commands, replies to
+/// probes, and reports of progress. Polling it also processes incoming messages.
 struct Messages {
     incoming: Streaming<RaftMessages>,
     call: PeerCall,
@@ -234,6 +236,7 @@ struct Messages {
     /// `None` after the last message.
     refusals: Option<Refusals>,
     refused: mpsc::UnboundedReceiver<Refusal>,
+    progress: Progress,
 }
 
 impl Messages {
@@ -292,13 +295,18 @@ impl Stream for Messages {
                 // There are no more messages, and all received commands are decided.
                 Poll::Ready(0) => return Poll::Ready(None),
                 Poll::Ready(_) => {
-                    return Poll::Ready(Some(Ok(RaftMessagesReply { probe: 0, refusals })));
+                    let reply = RaftMessagesReply { refusals, ..RaftMessagesReply::default() };
+                    return Poll::Ready(Some(Ok(reply)));
                 }
                 Poll::Pending if self.refusals.is_none() => return Poll::Pending,
                 Poll::Pending => {}
             }
-            let RaftMessages { messages, probe, proposals } = match ready!(self.poll_batch(context))
-            {
+            let Poll::Ready(next) = self.poll_batch(context) else {
+                let arrived = Some(ready!(self.progress.poll_report(context)));
+                let reply = RaftMessagesReply { arrived, ..RaftMessagesReply::default() };
+                return Poll::Ready(Some(Ok(reply)));
+            };
+            let RaftMessages { messages, probe, proposals } = match next {
                 None => {
                     self.refusals = None;
                     continue;
@@ -311,10 +319,11 @@ impl Stream for Messages {
                     return Poll::Ready(Some(Err(status)));
                 }
             };
+            self.progress.note_batch();
             self.take(messages, proposals);
             if probe != 0 {
-                let refusals = Vec::new();
-                return Poll::Ready(Some(Ok(RaftMessagesReply { probe, refusals })));
+                let reply = RaftMessagesReply { probe, ..RaftMessagesReply::default() };
+                return Poll::Ready(Some(Ok(reply)));
             }
         }
     }
@@ -335,11 +344,13 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<Streaming<RaftMessages>>,
     ) -> Result<Response<Self::MessagesStream>, Status> {
+        let progress = Progress::of(&request);
         let (call, incoming) = self.callers.admit("/kvorumpb.Peer/Messages", request).await?;
         let (refusals, refused) = mpsc::unbounded_channel();
         let messages = Messages {
             refusals: Some(refusals),
             refused,
+            progress,
             incoming,
             counters: self.counters(call.claims.from),
             call,
@@ -364,8 +375,9 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let progress = Progress::of(&request);
         let (call, chunks) = self.callers.admit("/kvorumpb.Peer/Snapshot", request).await?;
-        let replies = self.receiver.snapshot(call.claims.from, chunks);
+        let replies = with_reports(self.receiver.snapshot(call.claims.from, chunks), progress);
         let replies = UntilStopped::new(replies, self.stopping.clone());
         Ok(Response::new(Box::pin(replies)))
     }

@@ -1,6 +1,8 @@
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -35,6 +37,7 @@ const B: u64 = 0xb;
 
 /// A member that records the messages that it receives.
 struct Fake {
+    id: AtomicU64,
     directories: Directories,
     removed: Mutex<BTreeSet<u64>>,
     received: mpsc::UnboundedSender<(u64, Bytes)>,
@@ -44,7 +47,7 @@ struct Fake {
 #[tonic::async_trait]
 impl Receiver for Fake {
     fn identity(&self) -> Identity {
-        Identity { cluster_id: CLUSTER, member_id: A }
+        Identity { cluster_id: CLUSTER, member_id: self.id.load(Ordering::SeqCst) }
     }
 
     fn is_removed(&self, member: u64) -> bool {
@@ -189,6 +192,7 @@ impl Server {
         let listener = Listener::bind(&url, tls, &SocketOptions::default()).unwrap();
         let (sender, received) = mpsc::unbounded_channel();
         let fake = Fake {
+            id: AtomicU64::new(A),
             directories: Directories::default(),
             removed: Mutex::default(),
             received: sender,
@@ -202,7 +206,8 @@ impl Server {
         let (own, stop) = (Arc::clone(&metrics), stopped.clone());
         let router = peer_router(receiver, own, versions, stop);
         let url = listener.local_url().clone();
-        let task = listener::serve(listener, router, ServeOptions::default(), raised(stopped));
+        let options = ServeOptions { watches_progress: true, ..ServeOptions::default() };
+        let task = listener::serve(listener, router, options, raised(stopped));
         Server { url, fake, received, metrics, stopping, task }
     }
 
@@ -270,12 +275,12 @@ impl Sender {
         self.peers.send(A, Bytes::copy_from_slice(text.as_bytes()), Lane::Bulk)
     }
 
-    /// The next event, other than that messages reach the peer.
+    /// The next event, other than that messages or their bytes reach the peer.
     async fn event(&mut self) -> PeerEvent {
         loop {
             let event = timeout(PATIENCE, self.events.recv()).await.expect("an event in time");
             match event.unwrap() {
-                PeerEvent::Connected(_) => {}
+                PeerEvent::Connected(_) | PeerEvent::Receiving(_) => {}
                 event => return event,
             }
         }
@@ -454,11 +459,10 @@ async fn calls_leave_a_connection_that_does_not_lead_to_the_peer() {
         (server.url.to_string(), stranger.url.to_string(), patient_connector(None));
     // The first channel is for calls, the second for messages, and the third for calls beside these messages.
     let channels = std::sync::atomic::AtomicUsize::new(0);
-    let connector: Connector =
-        Arc::new(move |_| match channels.fetch_add(1, std::sync::atomic::Ordering::Relaxed) {
-            0 | 2 => connect(&wrong),
-            _ => connect(&right),
-        });
+    let connector: Connector = Arc::new(move |_| match channels.fetch_add(1, Ordering::Relaxed) {
+        0 | 2 => connect(&wrong),
+        _ => connect(&right),
+    });
     let sender = Sender::with(CLUSTER, connector, &["http://a.test:2380"]);
     sender.peers.directories().receive(&own_directory).await.unwrap();
     sender.active(true).await;
@@ -651,6 +655,144 @@ async fn a_connection_does_not_outlive_a_partition() {
     sender.get_through(&mut server).await;
 }
 
+// Thin links.
+
+/// A proxy whose connections each carry 100 KB/s towards the server.
+struct ThinLink {
+    url: Url,
+    /// If set, a connection is stuck for ever at its next large packet, as with a wrong MTU.
+    drops_large_packets: watch::Sender<bool>,
+}
+
+impl ThinLink {
+    const PACKET_BYTES: usize = 2000;
+
+    async fn to(server: &Url) -> ThinLink {
+        let target = server.socket_addrs(|| None).unwrap()[0];
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let (drops_large_packets, drops) = watch::channel(false);
+        task::spawn(async move {
+            while let Ok((near, _)) = listener.accept().await {
+                let far = tokio::net::TcpStream::connect(target).await.unwrap();
+                task::spawn(ThinLink::carry(near, far, drops.clone()));
+            }
+        });
+        ThinLink { url, drops_large_packets }
+    }
+
+    async fn carry(
+        mut near: tokio::net::TcpStream,
+        mut far: tokio::net::TcpStream,
+        drops: watch::Receiver<bool>,
+    ) {
+        let ((mut from_near, mut to_near), (mut from_far, mut to_far)) =
+            (near.split(), far.split());
+        let requests = async {
+            let mut packet = [0; ThinLink::PACKET_BYTES];
+            while let Ok(length @ 1..) = from_near.read(&mut packet).await {
+                if length == packet.len() {
+                    if *drops.borrow() {
+                        std::future::pending::<()>().await;
+                    }
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                let _ = to_far.write_all(&packet[..length]).await;
+            }
+        };
+        tokio::select! {
+            () = requests => {}
+            _ = tokio::io::copy(&mut from_far, &mut to_near) => {}
+        }
+    }
+}
+
+/// A sender that has begun to send a message for which the link needs minutes.
+async fn sending_a_large_message(link: &ThinLink) -> Sender {
+    let connector = patient_connector(None);
+    let sender = Sender::new(CLUSTER, connector, Timeouts::default(), &[link.url.as_str()]);
+    sender.peers.promise();
+    sender.active(true).await;
+    assert!(sender.peers.send(A, Bytes::from(vec![7; 32 << 20]), Lane::Bulk));
+    while sender.metrics.peer(B, A).sent_bytes.get() == 0 {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    sender
+}
+
+/// Sends a small message, and returns whether it or an earlier one arrives soon.
+async fn overtakes(sender: &Sender, server: &mut Server, lane: Lane) -> bool {
+    let text = Bytes::from(format!("{lane:?}"));
+    assert!(sender.peers.send(A, text.clone(), lane));
+    let arrives = async { while server.next().await.1 != text {} };
+    timeout(Duration::from_millis(200), arrives).await.is_ok()
+}
+
+#[tokio::test]
+async fn small_messages_overtake_a_large_one_only_while_it_makes_progress() {
+    let mut server = Server::start();
+    let link = ThinLink::to(&server.url).await;
+    let mut sender = sending_a_large_message(&link).await;
+    for lane in [Lane::Urgent, Lane::Responses] {
+        let overtaken = async { while !overtakes(&sender, &mut server, lane).await {} };
+        timeout(PATIENCE, overtaken).await.expect("a small message in time");
+    }
+    let mut events = std::iter::from_fn(|| sender.events.try_recv().ok());
+    assert!(events.any(|event| event == PeerEvent::Receiving(A)));
+    assert!(!overtakes(&sender, &mut server, Lane::Bulk).await, "entries keep their order");
+
+    link.drops_large_packets.send(true).unwrap();
+    let stuck = async { while overtakes(&sender, &mut server, Lane::Urgent).await {} };
+    timeout(PATIENCE, stuck).await.expect("the bypass ends");
+}
+
+#[tokio::test]
+async fn heartbeats_overtake_a_stream_that_gets_nothing_through_while_another_fills_the_link() {
+    const OTHER: u64 = 0xc;
+    let (mut server, other) = (Server::start(), Server::start());
+    other.fake.id.store(OTHER, Ordering::SeqCst);
+    let (starved, busy) = (ThinLink::to(&server.url).await, ThinLink::to(&other.url).await);
+    starved.drops_large_packets.send(true).unwrap();
+    let sender = sending_a_large_message(&starved).await;
+    sender
+        .peers
+        .update(&[address(A, &[starved.url.as_str()]), address(OTHER, &[busy.url.as_str()])]);
+    assert!(sender.peers.send(OTHER, Bytes::from(vec![7; 32 << 20]), Lane::Bulk));
+    let overtaken = async { while !overtakes(&sender, &mut server, Lane::Urgent).await {} };
+    timeout(PATIENCE, overtaken).await.expect("a heartbeat in time");
+}
+
+#[tokio::test]
+async fn the_receiver_of_a_snapshot_responds_while_a_chunk_is_on_its_way() {
+    use tokio_stream::StreamExt as _;
+    let server = Server::start();
+    let link = ThinLink::to(&server.url).await;
+    let sender = Sender::to(&link.url);
+    let chunks = [1, 32 << 20].map(|length| SnapshotChunk {
+        part: Some(snapshot_chunk::Part::Data(vec![7; length].into())),
+    });
+    let chunks = tokio_stream::iter(chunks).chain(tokio_stream::pending());
+    let mut client = sender.peers.client(A).unwrap();
+    let mut replies = client.snapshot(chunks).await.unwrap().into_inner();
+    for _ in 0..3 {
+        let reply = timeout(PATIENCE, replies.message()).await.expect("a reply in time");
+        assert_eq!(reply.unwrap(), Some(SnapshotProgress { received: 1, done: false }));
+    }
+}
+
+#[tokio::test]
+async fn a_link_that_drops_large_packets_carries_no_heartbeats() {
+    let mut server = Server::start();
+    let link = ThinLink::to(&server.url).await;
+    link.drops_large_packets.send(true).unwrap();
+    let mut sender = sending_a_large_message(&link).await;
+    for _ in 0..5 {
+        assert!(!overtakes(&sender, &mut server, Lane::Urgent).await);
+    }
+    let mut events = std::iter::from_fn(|| sender.events.try_recv().ok());
+    assert!(events.all(|event| event != PeerEvent::Receiving(A)));
+}
+
 // Checks of the cluster ID and the member IDs.
 
 async fn refusal_of(status: Result<Response<LeaseKeepAliveResponse>, Status>) -> Status {
@@ -752,10 +894,13 @@ async fn a_snapshot_is_passed_on_as_it_comes() {
     let chunks = tokio_stream::iter([chunk(5), chunk(1 << 20)]);
     let mut client = sender.peers.client(A).unwrap();
     let mut replies = client.snapshot(chunks).await.unwrap().into_inner();
-    for received in [5, 1 << 20] {
-        assert_eq!(replies.message().await.unwrap().unwrap().received, received);
+    let mut received = Vec::new();
+    while let Some(reply) = replies.message().await.unwrap() {
+        received.push(reply.received);
     }
-    assert_eq!(replies.message().await.unwrap(), None);
+    // A report of progress repeats the last reply.
+    received.dedup();
+    assert_eq!(received, [5, 1 << 20]);
 }
 
 #[tokio::test]

@@ -24,8 +24,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::field;
 
+use super::super::counted::ReceivedBytes;
 use super::super::gather::Gather;
 use super::super::half_closed::{Answering, HalfClosed};
+use super::super::keepalive::{self, LATE_PING_FACTOR};
 use super::calls::Executor;
 use super::drain::Drain;
 use super::rejections::Rejections;
@@ -263,9 +265,21 @@ impl ListenerState {
         let pings = min_ping_interval.map(|interval| Pings::new(interval, connection.remote));
         let connection = Arc::new(connection);
         let draining = routes.draining.clone();
+        let ServeOptions { watches_progress, keepalive_interval, keepalive_timeout, .. } =
+            self.options;
+        let received = (http2 && watches_progress).then(ReceivedBytes::default);
+        let stream = match &received {
+            Some(received) => {
+                keepalive::watched(received.of(stream), keepalive_interval, keepalive_timeout)
+            }
+            None => stream,
+        };
         // Handlers find the connection in the extensions of their request.
         let answer = move |mut request: http::Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
+            if let Some(received) = &received {
+                request.extensions_mut().insert(received.clone());
+            }
             routes.call(request)
         };
         if http2 {
@@ -346,6 +360,7 @@ fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor
         .max_buf_size(HTTP1_HEAD_BYTES_MAX)
         .max_headers(HTTP1_HEADERS_MAX);
     let interval = options.keepalive_interval;
+    let factor = if options.watches_progress { LATE_PING_FACTOR } else { 1 };
     builder
         .http2()
         // `Routes` adds the date, except to gRPC responses. These have none in etcd.
@@ -360,7 +375,7 @@ fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval((!interval.is_zero()).then_some(interval))
-        .keep_alive_timeout(options.keepalive_timeout);
+        .keep_alive_timeout(options.keepalive_timeout * factor);
     builder
 }
 

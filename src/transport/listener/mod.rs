@@ -85,6 +85,9 @@ pub struct ServeOptions {
     /// The largest HTTP/2 frame that a client may send, in bytes. The default is that of grpc-go; etcd with
     /// TLS has 1 MiB.
     pub frame_bytes_max: u32,
+    /// Whether any progress of an HTTP/2 connection counts like the response to a ping, and handlers find the number of
+    /// its received bytes in the request's extensions. It needs a `keepalive_interval`.
+    pub watches_progress: bool,
     /// `--grpc-keepalive-interval`: time between two pings that the server sends on an HTTP/2
     /// connection. Zero disables them.
     pub keepalive_interval: Duration,
@@ -117,6 +120,7 @@ impl Default for ServeOptions {
             max_connections,
             max_concurrent_streams: u32::MAX,
             frame_bytes_max: 16 << 10,
+            watches_progress: false,
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             min_ping_interval: None,

@@ -1,0 +1,71 @@
+//! Clusters in which a large write takes longer than an election timeout to reach the members.
+
+use crate::common::cluster::{Ask as _, Cluster, STEADY};
+use crate::common::scrape::Scrape;
+use crate::common::server;
+use crate::common::slow_link::SlowLink;
+use crate::common::wait::until;
+
+/// The link needs minutes for this value, so whatever waits behind it times out.
+const VALUE_BYTES: usize = 4_000_000;
+const BYTES_PER_SECOND: u32 = 40_000;
+
+/// Three members that reach each other through `link`.
+async fn three_behind(link: &mut SlowLink) -> Cluster {
+    let flags = [STEADY, "--max-request-bytes=8000000"];
+    let mut cluster = Cluster::new(&server::kvorum(), 3, &flags, false);
+    let mut initial = Vec::new();
+    for member in &mut cluster.members {
+        let proxy = link.towards(member.peer_url().replace("http://", "")).await;
+        member.flags.push(format!("--initial-advertise-peer-urls=http://{proxy}"));
+        initial.push(format!("{}=http://{proxy}", member.name));
+    }
+    for member in &mut cluster.members {
+        member.flags.push(format!("--initial-cluster={}", initial.join(",")));
+    }
+    cluster.start_all().await;
+    cluster
+}
+
+/// Begins a large write at a member, and returns when it has been sent this many times.
+async fn begin_large_write(cluster: &Cluster, at: usize, copies: usize) {
+    let channel = cluster[at].channel();
+    tokio::spawn(async move { channel.put("large", &"x".repeat(VALUE_BYTES)).await });
+    let is_sent = || async {
+        let scrape = Scrape::of(&cluster[at].client_address());
+        let sent = scrape.sum("etcd_network_peer_sent_bytes_total");
+        (sent >= (copies * VALUE_BYTES) as f64).then_some(())
+    };
+    until("the large write", is_sent).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heartbeats_do_not_wait_for_a_large_entry() {
+    let mut link = SlowLink::new(BYTES_PER_SECOND);
+    let mut cluster = three_behind(&mut link).await;
+    let leader = cluster.leader().await;
+    cluster[leader].put("small", "v").await.unwrap();
+    cluster.equal().await;
+    let before = cluster[leader].status().await.unwrap();
+    begin_large_write(&cluster, leader, 2).await;
+    for member in &cluster.members {
+        assert!(member.read("large").await.unwrap().is_none());
+        let status = member.status().await.unwrap();
+        assert_eq!((status.leader, status.raft_term), (before.leader, before.raft_term));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
+    let mut link = SlowLink::new(BYTES_PER_SECOND);
+    let mut cluster = three_behind(&mut link).await;
+    let leader = cluster.leader().await;
+    cluster[leader].put("small", "v").await.unwrap();
+    cluster.equal().await;
+    let term = cluster[leader].status().await.unwrap().raft_term;
+    for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+        begin_large_write(&cluster, follower, 1).await;
+    }
+    cluster[leader].put("small", "w").await.unwrap();
+    assert_eq!(cluster[leader].status().await.unwrap().raft_term, term);
+}
