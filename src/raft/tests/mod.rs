@@ -16,12 +16,12 @@ mod last_voter_tests;
 mod leader_transfer_tests;
 mod link_tests;
 mod membership_tests;
-mod random_turns_tests;
 mod script_tests;
 mod single_node_tests;
 mod slow_disk_tests;
 mod snapshot_tests;
 mod validation_tests;
+mod walks;
 
 use std::collections::VecDeque;
 
