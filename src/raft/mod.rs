@@ -45,6 +45,7 @@ mod one_way;
 mod receipt;
 mod receive;
 mod retention;
+mod slow_link;
 mod stall;
 mod types;
 mod writes;
@@ -54,7 +55,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2};
-use raft::{Config as RaftConfig, RawNode, StateRole};
+use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 
 use crate::advice::re_add;
 use crate::log::{Entry, HardState, LogId};
@@ -105,6 +106,8 @@ pub struct Node {
     retention: Retention,
     /// Members to which a probe was sent again since the last tick.
     probed_again: BTreeSet<u64>,
+    /// The tick of the last [`Node::peer_receiving`] for each member.
+    receiving_at: BTreeMap<u64, u64>,
     /// The leader's request to take over leadership (MsgTimeoutNow). It waits for
     /// [`Node::may_campaign`] and expires after this tick.
     pending_timeout_now: Option<(u64, eraftpb::Message)>,
@@ -206,7 +209,7 @@ impl Node {
             raw,
             role: Role::default(),
             ticks: 0,
-            writes: Writes::default(),
+            writes: Writes::after(commit),
             last_receipt: LastReceipt::default(),
             has_unsent: false,
             committed: Committed::after(applied),
@@ -216,6 +219,7 @@ impl Node {
                 ..Retention::default()
             },
             probed_again: BTreeSet::new(),
+            receiving_at: BTreeMap::new(),
             pending_timeout_now: None,
             leader_transfer: LeaderTransfer::default(),
             stall: Stall::default(),
@@ -289,7 +293,11 @@ impl Node {
             let is_unknown = progress.matched == 0;
             let presumed =
                 if is_unknown { progress.next_idx.saturating_sub(1) } else { progress.matched };
-            Progress { id: *id, matched: progress.matched, presumed }
+            let sent = match progress.state {
+                ProgressState::Replicate => progress.next_idx.saturating_sub(1),
+                ProgressState::Probe | ProgressState::Snapshot => progress.matched,
+            };
+            Progress { id: *id, matched: progress.matched, presumed, sent }
         });
         let mut members: Vec<Progress> = members.collect();
         members.sort_unstable_by_key(|progress| progress.id);
@@ -333,6 +341,12 @@ impl Node {
         let change = self.planted.in_place_of(change);
         let change = change.to_raft();
         self.raw.propose_conf_change(command.into(), change).map_err(|_| Refused::Full)
+    }
+
+    /// Whether this leader's log may have a configuration change after `index`. Any entry from before its election may
+    /// be one.
+    pub fn may_have_change_after(&self, index: u64) -> bool {
+        self.raw.raft.pending_conf_index > index
     }
 
     /// Refuses a proposal unless this node is the leader and is not transferring its leadership.
@@ -384,6 +398,7 @@ impl Node {
     /// it.
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
+        self.receiving_at.remove(&id);
         // If `id` is the leader, our last acknowledgement may not have reached it. `Writes::encode` delays one that
         // repeats the last, so the last one is forgotten.
         self.writes.acknowledged = None;

@@ -19,9 +19,9 @@
 //! | `tick N [ID..] [keep_leader=true]`, `elect` | Ticks these members or all, N times or until one is elected. |
 //! | `campaign ID`, `transfer ID [TO]` | Begins an election or a leader transfer. |
 //! | `propose ID TEXT.. [kib=N]`, `remove ID MEMBER`, `read ID NAME` | A client's request. `kib` pads each command. |
-//! | `isolate ID..`, `drop FROM [TO] [type=T] [above_bytes=N]`, `reconnect` | Loses messages, or ends that. |
+//! | `isolate ID..`, `cut ID PEER..`, `drop FROM [TO] [type=T] [above_bytes=N]`, `reconnect` | Loses messages, or ends that. |
 //! | `delay FROM TO`, `deliver FROM TO` | Holds the messages of one direction, or ends that. |
-//! | `connected ID PEER`, `disconnected ID PEER`, `unreachable ID PEER` | A report of the transport. |
+//! | `connected ID PEER`, `disconnected ID PEER`, `unreachable ID PEER`, `receiving ID PEER` | A report of the transport. |
 //! | `send FROM TO TYPE [FIELD=N..]` | Injects a message. |
 //! | `block_disk ID..`, `unblock_disk ID`, `block_apply ID`, `unblock_apply ID` | Holds or resumes that work. |
 //! | `offer_snapshot ID TO`, `finish_install`, `read_log ID` | Does the work that a node has asked for. |
@@ -58,6 +58,7 @@ scripts!(
     apply_before_sync,
     backlog,
     batched_proposals,
+    blocked_follower,
     campaign_after_sync,
     campaign_on_connect,
     campaign_on_disconnect,
@@ -67,6 +68,7 @@ scripts!(
     keep_leader,
     leader_term_on_disk,
     membership_change,
+    needless_probe,
     one_way_link,
     overlapping_append,
     read_index,
@@ -74,11 +76,13 @@ scripts!(
     read_index_stale_leader,
     receipts,
     recovered_hard_state,
+    removal_on_disk,
     removed_leader,
     replicated_index,
     replication,
     seeded_timeouts,
     short_probes,
+    slow_link,
     snapshot_of_earlier_term,
     stale_pre_vote_rejection,
     stale_vote_request,
@@ -173,6 +177,7 @@ impl Script {
             "remove" => self.remove(args).map_err(|refused| format!("{refused:?}"))?,
             "read" => self.read(args)?,
             "isolate" => cluster.isolated = args.numbers(),
+            "cut" => self.cut(args.number(), args.numbers()),
             "drop" => self.drop_messages(args),
             "reconnect" => {
                 cluster.isolated.clear();
@@ -183,6 +188,7 @@ impl Script {
             "connected" => cluster.node(args.number()).peer_connected(args.number())?,
             "disconnected" => cluster.node(args.number()).peer_disconnected(args.number()),
             "unreachable" => cluster.node(args.number()).report_unreachable(args.number()),
+            "receiving" => cluster.node(args.number()).peer_receiving(args.number()),
             "send" => self.send(args)?,
             "block_disk" => cluster.slow.extend(args.numbers()),
             "unblock_disk" => self.unblock_disk(args.number()),
@@ -290,7 +296,14 @@ impl Script {
         if node.read_index(context) { Ok(()) } else { Err("the read is dropped".into()) }
     }
 
-    /// Replaces the rule of an earlier `drop`.
+    /// Loses all messages between a member and these peers. Replaces the rule of an earlier `cut` or `drop`.
+    fn cut(&mut self, id: u64, peers: Vec<u64>) {
+        self.cluster.loses = Box::new(move |from, sent| {
+            (from == id && peers.contains(&sent.to)) || (sent.to == id && peers.contains(&from))
+        });
+    }
+
+    /// Replaces the rule of an earlier `cut` or `drop`.
     fn drop_messages(&mut self, args: &mut Args) {
         let from = args.number();
         let to = args.optional_number();

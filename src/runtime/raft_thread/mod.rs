@@ -49,7 +49,7 @@ use self::traces::Traces;
 use super::log_writer::SharedLogWriter;
 use super::mailbox::{self, Inbox, Mailbox, QUICK_BYTES_MAX, QUICK_ITEMS_MAX, Worker};
 use super::messages::{
-    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, RaftInput, Traced,
+    ApplyTask, CheckpointTask, Flow, Install, LogTask, Proposal, ProposedChange, RaftInput, Traced,
 };
 use super::shared::MemberHandles;
 use super::stop_file::StopFile;
@@ -377,7 +377,9 @@ impl RaftThread {
         if self.next_tick <= now {
             self.next_tick = now + self.parts.tick;
         }
-        self.parts.shared.published.progress.send_replace(self.parts.node.progress());
+        let RaftParts { node, tick, shared: MemberHandles { published, .. }, .. } = &self.parts;
+        published.progress.send_replace(node.progress());
+        published.count_commit_wait(*tick, node.committed(), node.last_index());
         self.update_log_retention();
     }
 
@@ -448,9 +450,12 @@ impl RaftThread {
             }
             RaftInput::LogRead { to, entries } => node.send_read(to, &entries),
             RaftInput::Connected(id) => node.peer_connected(id)?,
+            RaftInput::Receiving(id) => node.peer_receiving(id),
             RaftInput::Unreachable { id, campaigns_early: true } => node.peer_disconnected(id),
             RaftInput::Unreachable { id, campaigns_early: false } => node.report_unreachable(id),
             RaftInput::ReadIndex(reply) => self.reads.queue.push(reply),
+            // The caller may have given up.
+            RaftInput::Progress(reply) => drop(reply.send(node.progress())),
             // `number` counts log writes, and is not an index. This write and all earlier ones are durable.
             RaftInput::Persisted(number) => {
                 node.persisted(number);
@@ -496,7 +501,13 @@ impl RaftThread {
                 node.propose(command)?;
                 Ok(node.last_index())
             }),
-            Some(change) => node.propose_change(change, proposal.command),
+            // The proposer checks the change again, once it has applied the other one.
+            Some(ProposedChange { checked_at: Some(index), .. })
+                if node.may_have_change_after(index) =>
+            {
+                Err(Refused::Busy)
+            }
+            Some(ProposedChange { change, .. }) => node.propose_change(change, proposal.command),
         }?;
         if let Some(Traced { trace, .. }) = &proposal.traced {
             self.traces.appended(node.last_index(), trace);
