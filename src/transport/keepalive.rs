@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -16,6 +17,8 @@ use super::listener::Io;
 
 /// hyper's own timeout for a ping is this many times longer. It ends a connection that makes progress in vain.
 pub(super) const LATE_PING_FACTOR: u32 = 100;
+/// Maximum number of bytes that are read while hyper does not read.
+const READ_AHEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The result fails when `stream` has made no progress for `interval`, after which hyper sends a ping, and then for
 /// `timeout`.
@@ -28,6 +31,7 @@ pub(super) fn watched(stream: Box<dyn Io>, interval: Duration, timeout: Duration
         timer: Box::pin(sleep(interval)),
         is_pinged: false,
         is_write_blocked: false,
+        read_ahead: BytesMut::new(),
     })
 }
 
@@ -40,6 +44,8 @@ struct Watched {
     /// Whether `interval` has passed without progress, so that the timer runs for `timeout`.
     is_pinged: bool,
     is_write_blocked: bool,
+    /// Bytes that have arrived, and that hyper has yet to read.
+    read_ahead: BytesMut,
 }
 
 impl Watched {
@@ -51,9 +57,26 @@ impl Watched {
         }
     }
 
+    /// Whether bytes have arrived that hyper has not read. It reads nothing while it cannot write a ping, and the
+    /// kernel lets a blocked write continue only when a third of its buffer is free.
+    fn reads_ahead(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut room = vec![0; READ_AHEAD_BYTES_MAX - self.read_ahead.len()];
+        let mut room = ReadBuf::new(&mut room);
+        // After an error nothing has arrived, so the connection fails anyway.
+        let _ = Pin::new(&mut self.stream).poll_read(cx, &mut room);
+        self.read_ahead.extend_from_slice(room.filled());
+        !room.filled().is_empty()
+    }
+
     /// Returns the error once the connection counts as dead.
     fn poll_dead<T>(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<T>> {
         while self.timer.as_mut().poll(cx).is_ready() {
+            if self.is_pinged && self.reads_ahead(cx) {
+                self.note_progress();
+                // hyper may be waiting for these bytes after all.
+                cx.waker().wake_by_ref();
+                continue;
+            }
             if self.is_pinged {
                 let text = format!("no response to a ping within {:?}", self.timeout);
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
@@ -67,8 +90,7 @@ impl Watched {
         Poll::Pending
     }
 
-    /// Passes on the result of a write. Writes need a check of their own, because h2 reads nothing while it cannot
-    /// write a ping. One that was not blocked shows nothing, because a buffer takes it.
+    /// Passes on the result of a write. One that was not blocked shows nothing, because a buffer takes it.
     fn after_write<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -91,6 +113,12 @@ impl AsyncRead for Watched {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.read_ahead.is_empty() {
+            let length = self.read_ahead.len().min(buf.remaining());
+            self.read_ahead.copy_to_slice(buf.initialize_unfilled_to(length));
+            buf.advance(length);
+            return Poll::Ready(Ok(()));
+        }
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
         if read.is_pending() {
             return self.poll_dead(cx);
@@ -177,6 +205,24 @@ mod tests {
         let (written, ()) = tokio::join!(near.write_all(&[7; 10]), trickle);
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert_eq!(began.elapsed().as_secs(), 5 * 3 + 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_lives_while_bytes_arrive_that_nobody_reads() {
+        let (mut near, mut far) = connection();
+        let began = Instant::now();
+        let trickle = async {
+            for byte in 0..3 {
+                far.write_u8(byte).await.unwrap();
+            }
+        };
+        let write = async { near.write_all(&[7; 10]).await.unwrap_err() };
+        let (error, _) = tokio::join!(write, tokio::time::timeout(60 * SECOND, trickle));
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(began.elapsed().as_secs(), 3 * 4 + 4);
+        for byte in 0..3 {
+            assert_eq!(near.read_u8().await.unwrap(), byte);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,7 +24,26 @@ async fn three_behind(link: &mut SlowLink) -> Cluster {
         member.flags.push(format!("--initial-cluster={}", initial.join(",")));
     }
     cluster.start_all().await;
+    // A peer that started later can first be reached through its own connection, which is not slow in that direction.
+    let is_at_url = |line: &&str| {
+        let is_connected =
+            line.contains("peer became active") || line.contains("connected to peer");
+        is_connected && line.contains("http://")
+    };
+    for member in &cluster.members {
+        let are_at_urls =
+            || async { (member.log().lines().filter(is_at_url).count() >= 2).then_some(()) };
+        until("connections to both peers", are_at_urls).await;
+    }
     cluster
+}
+
+/// Checks that nothing was gained by giving up a connection with its large message.
+fn assert_no_disconnects(cluster: &Cluster) {
+    for member in &cluster.members {
+        let scrape = Scrape::of(&member.client_address());
+        assert!(scrape.sum("etcd_network_disconnected_peers_total") < 1.0, "{}", member.log());
+    }
 }
 
 /// Begins a large write at a member, and returns when it has been sent this many times.
@@ -53,6 +72,7 @@ async fn heartbeats_do_not_wait_for_a_large_entry() {
         let status = member.status().await.unwrap();
         assert_eq!((status.leader, status.raft_term), (before.leader, before.raft_term));
     }
+    assert_no_disconnects(&cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -68,4 +88,5 @@ async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
     }
     cluster[leader].put("small", "w").await.unwrap();
     assert_eq!(cluster[leader].status().await.unwrap().raft_term, term);
+    assert_no_disconnects(&cluster);
 }
