@@ -34,6 +34,7 @@
 //!   removed steps down at once.
 
 mod cache;
+mod candidates;
 mod change;
 mod committed;
 mod election;
@@ -61,6 +62,7 @@ use crate::advice::re_add;
 use crate::log::{Entry, HardState, LogId};
 use cache::OnDisk;
 pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
+use candidates::Candidates;
 pub use change::{Change, Removal, change_entry, is_change, last_removal};
 use committed::Committed;
 use election::ElectionTimeout;
@@ -113,6 +115,7 @@ pub struct Node {
     pending_timeout_now: Option<(u64, eraftpb::Message)>,
     leader_transfer: LeaderTransfer,
     stall: Stall,
+    candidates: Candidates,
     one_way: OneWay,
     /// Committed configuration changes that the state machine has not yet accepted or refused, by
     /// index.
@@ -223,6 +226,7 @@ impl Node {
             pending_timeout_now: None,
             leader_transfer: LeaderTransfer::default(),
             stall: Stall::default(),
+            candidates: Candidates::default(),
             one_way: OneWay::default(),
             changes: BTreeMap::new(),
             election_timeout: ElectionTimeout::new(seed ^ id, election_ticks),
@@ -247,6 +251,7 @@ impl Node {
     fn tick_raft(&mut self) {
         let leads = self.raw.raft.state == StateRole::Leader;
         self.tick_one_way();
+        self.tick_candidates();
         self.tick_leader_transfer();
         self.tick_catch_up_from_disk();
         self.probed_again.clear();

@@ -72,9 +72,11 @@ impl Node {
             self.raw.raft.msgs.push(refusal(&self.raw.raft, &message));
             return Ok(());
         }
-        // These calls track whether a leader transfer begins a term, and whether the leader hears its followers.
+        // These calls track whether a leader transfer begins a term, whether the leader hears its followers, and which
+        // voters have no leader.
         self.note_transfer(&message);
         self.note_silence(&message);
+        self.note_candidates(&message);
         match message.get_msg_type() {
             MessageType::MsgTransferLeader => {
                 self.step_transfer_request(&message);

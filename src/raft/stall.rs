@@ -128,23 +128,23 @@ impl Node {
         self.leader_transfer.has_responded(id) && self.ticks - since >= self.election_ticks()
     }
 
-    /// Whether the voters without a blocked disk are a quorum, but too few of them respond to this leader.
+    /// Whether too few voters without a blocked disk respond to this leader, but enough are alive for a quorum.
     fn another_leader_may_avoid_blocked_disks(&self) -> bool {
         let raft = &self.raw.raft;
-        let is_quorum = |ids: &BTreeSet<u64>| raft.prs().has_quorum(&ids.iter().copied().collect());
         let voters = raft.prs().conf().voters().ids();
         // Without a blocked disk, the quorum check of raft-rs decides.
         if !voters.iter().any(|id| self.has_blocked_disk(id)) {
             return false;
         }
-        let working: BTreeSet<u64> =
-            voters.iter().filter(|id| !self.has_blocked_disk(*id)).collect();
+        let working = voters.iter().filter(|id| !self.has_blocked_disk(*id));
         let is_reached = |id: &u64| *id == raft.id || self.leader_transfer.has_responded(*id);
-        let reached: BTreeSet<u64> = working.iter().copied().filter(is_reached).collect();
-        // The silent voters are a minority. So a better leader must reach both them and this member's side, which only
-        // a working follower that responds can do.
-        let has_successor = reached.len() > 1;
-        has_successor && is_quorum(&working) && !is_quorum(&reached)
+        let reached: BTreeSet<u64> = working.filter(is_reached).collect();
+        // The silent voters may be down. An election would then need a vote from a blocked disk, and never end if that
+        // disk is only slow. So a working follower must hear enough of them to form a quorum with this member's side.
+        let followers = reached.iter().filter(|id| **id != raft.id);
+        let candidates = followers.map(|id| self.candidates_heard_by(*id)).max().unwrap_or(0);
+        let missing = (voters.iter().count() / 2 + 1).saturating_sub(reached.len());
+        missing > 0 && candidates >= missing as u64
     }
 
     /// Whether this member stops its election timer, so that the others campaign first. The timer runs while a leader

@@ -327,11 +327,14 @@ impl Node {
         use MessageType::{MsgHeartbeatResponse, MsgReadIndex};
         let is_term_on_disk = self.is_term_on_disk();
         let messages = &mut self.raw.raft.msgs;
-        messages
+        let mut urgent: Vec<eraftpb::Message> = messages
             .extract_if(.., |one| matches!(one.msg_type, MsgHeartbeatResponse | MsgReadIndex))
             .filter(|one| is_term_on_disk || one.msg_type == MsgReadIndex)
-            .map(|one| message::encode(&one))
-            .collect()
+            .collect();
+        for one in &mut urgent {
+            self.add_candidates(one);
+        }
+        urgent.iter().map(message::encode).collect()
     }
 
     /// Whether the current term and vote are on disk.
