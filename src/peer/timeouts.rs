@@ -32,6 +32,11 @@ impl Timeouts {
         self.election() / 10
     }
 
+    /// A message is too late if it has been on its way for longer than the timeout of a request.
+    pub(super) fn too_late_after(self) -> Duration {
+        Duration::from_secs(5) + 2 * self.election()
+    }
+
     /// The timeout for up to five round trips, such as a connection with DNS and TLS and one call.
     pub(crate) fn exchange(self, base: Duration) -> Duration {
         base + self.extra

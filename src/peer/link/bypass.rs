@@ -13,6 +13,9 @@
 //! The links of a member can share one thin uplink, on which a connection gets nothing through for seconds while the
 //! others fill it. So a report on one link opens a bypass on each.
 //!
+//! A batch that is older than the timeout of a request counts no more. Such a link is too thin for the load, and the
+//! election that follows may find a leader with a better one.
+//!
 //! Fast links thus have only one stream, which needs the fewest system calls. A link that drops large packets makes no
 //! progress and causes no bypass. Its heartbeats are then stuck too, and raft treats it as dead.
 //!
@@ -37,7 +40,8 @@ impl LinkState {
     /// Handles the peer's report that bytes keep arriving, and that it has `arrived` batches. Notifies all links if
     /// the next batch is overdue.
     pub(super) fn note_progress(&self, arrived: u64) {
-        if self.queue.delay(arrived) > self.shared.timeouts.late_after() {
+        let timeouts = self.shared.timeouts;
+        if (timeouts.late_after()..timeouts.too_late_after()).contains(&self.queue.delay(arrived)) {
             self.shared.late.send_replace(());
             (self.shared.events)(PeerEvent::Receiving(self.id));
         }
