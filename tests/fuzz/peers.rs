@@ -135,6 +135,7 @@ fn calls() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         sequence: 3,
         term: 2,
         traceparent: "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".to_owned(),
+        checked_at: Some(1),
     };
     let messages = vec![Bytes::from_static(b"\x08\x03\x10\x01"); 3];
     let batch = RaftMessages { messages, probe: 1, proposals: vec![proposal; 2] };
