@@ -26,6 +26,7 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
+use super::counted::ReceivedBytes;
 use super::keepalive::{self, LATE_PING_FACTOR};
 use super::listener::{Io, unix_path};
 use super::shared_task::SharedTask;
@@ -59,6 +60,17 @@ pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Sen
 /// Takes the URL of a peer and a new connection to it, and returns the connection to use. A test can
 /// thus break, delay or hold connections between members.
 pub type Wire = Arc<dyn Fn(&str, Connecting) -> Connecting + Send + Sync>;
+
+impl ReceivedBytes {
+    /// Connections that pass through the result add to this count.
+    pub(crate) fn wire(&self) -> Wire {
+        let received = self.clone();
+        Arc::new(move |_, connecting| {
+            let received = received.clone();
+            Box::pin(async move { Ok(Box::new(received.of(connecting.await?)) as Box<dyn Io>) })
+        })
+    }
+}
 
 /// The target of a peer URL.
 #[derive(Clone)]
@@ -224,7 +236,8 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
             };
             let mut stream = connected?;
             if dial.watches_progress {
-                stream = keepalive::watched(stream, dial.ping_interval, dial.ping_timeout);
+                stream =
+                    Box::new(keepalive::watched(stream, dial.ping_interval, dial.ping_timeout));
             }
             io::Result::Ok(TokioIo::new(stream))
         }

@@ -9,8 +9,6 @@ use std::task::{Context, Poll, Waker};
 use futures_util::task::AtomicWaker;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::connector::{Connecting, Wire};
-use super::listener::Io;
 use super::writes_pass::writes_pass;
 
 /// The bytes that some connections have received. Clones share the count.
@@ -35,22 +33,12 @@ impl ReceivedBytes {
     }
 
     /// The result adds to this count.
-    pub(super) fn of(&self, stream: Box<dyn Io>) -> Box<dyn Io> {
-        Box::new(Counted { stream, received: self.clone() })
-    }
-
-    /// Connections that pass through the result add to this count.
-    pub(crate) fn wire(&self) -> Wire {
-        let received = self.clone();
-        Arc::new(move |_, connecting| received.clone().count(connecting))
-    }
-
-    fn count(self, connecting: Connecting) -> Connecting {
-        Box::pin(async move { Ok(self.of(connecting.await?)) })
+    pub(super) fn of<S>(&self, stream: S) -> Counted<S> {
+        Counted { stream, received: self.clone() }
     }
 }
 
-struct Counted<S> {
+pub(super) struct Counted<S> {
     stream: S,
     received: ReceivedBytes,
 }

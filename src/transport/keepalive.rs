@@ -13,8 +13,6 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::listener::Io;
-
 /// hyper's own timeout for a ping is this many times longer. It ends a connection that makes progress in vain.
 pub(super) const LATE_PING_FACTOR: u32 = 100;
 /// Maximum number of bytes that are read while hyper does not read.
@@ -22,8 +20,8 @@ const READ_AHEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// The result fails when `stream` has made no progress for `interval`, after which hyper sends a ping, and then for
 /// `timeout`.
-pub(super) fn watched(stream: Box<dyn Io>, interval: Duration, timeout: Duration) -> Box<dyn Io> {
-    Box::new(Watched {
+pub(super) fn watched<S>(stream: S, interval: Duration, timeout: Duration) -> Watched<S> {
+    Watched {
         stream,
         interval,
         timeout,
@@ -32,11 +30,11 @@ pub(super) fn watched(stream: Box<dyn Io>, interval: Duration, timeout: Duration
         is_pinged: false,
         is_write_blocked: false,
         read_ahead: BytesMut::new(),
-    })
+    }
 }
 
-struct Watched {
-    stream: Box<dyn Io>,
+pub(super) struct Watched<S> {
+    stream: S,
     interval: Duration,
     timeout: Duration,
     progress_at: Instant,
@@ -48,7 +46,7 @@ struct Watched {
     read_ahead: BytesMut,
 }
 
-impl Watched {
+impl<S: AsyncRead + Unpin> Watched<S> {
     fn note_progress(&mut self) {
         self.progress_at = Instant::now();
         // A busy connection does not move its timer for each read.
@@ -107,7 +105,7 @@ impl Watched {
     }
 }
 
-impl AsyncRead for Watched {
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -128,7 +126,7 @@ impl AsyncRead for Watched {
     }
 }
 
-impl AsyncWrite for Watched {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -171,9 +169,9 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn connection() -> (Box<dyn Io>, DuplexStream) {
+    fn connection() -> (Watched<DuplexStream>, DuplexStream) {
         let (near, far) = duplex(1);
-        (watched(Box::new(near), SECOND, 3 * SECOND), far)
+        (watched(near, SECOND, 3 * SECOND), far)
     }
 
     #[tokio::test(start_paused = true)]

@@ -268,9 +268,10 @@ impl ListenerState {
         let ServeOptions { watches_progress, keepalive_interval, keepalive_timeout, .. } =
             self.options;
         let received = (http2 && watches_progress).then(ReceivedBytes::default);
-        let stream = match &received {
+        let stream: Box<dyn Io> = match &received {
             Some(received) => {
-                keepalive::watched(received.of(stream), keepalive_interval, keepalive_timeout)
+                let counted = received.of(stream);
+                Box::new(keepalive::watched(counted, keepalive_interval, keepalive_timeout))
             }
             None => stream,
         };
