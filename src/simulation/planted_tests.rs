@@ -101,7 +101,7 @@ fn finds_an_applied_index_outside_its_batch() {
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_leases_that_are_ended_by_stale_leaders() {
-    finds(Planted::LeasesOfStaleLeaders, 5);
+    finds(Planted::LeasesOfStaleLeaders, 0);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn finds_version_records_that_count_although_their_batch_was_lost() {
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_version_records_that_are_put_behind_what_does_not_count() {
-    finds(Planted::VersionsAfterLeftovers, 0);
+    finds(Planted::VersionsAfterLeftovers, 108);
 }
 
 #[test]
