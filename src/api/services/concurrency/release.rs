@@ -16,7 +16,8 @@ use crate::os::task;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader};
 use crate::pb::mvccpb::KeyValue;
 
-/// After so many misses, a delete ignores the `mod_revision`, because other calls keep writing the key.
+/// Maximum retries of the conditional delete. If other calls keep writing the key, the last attempt ignores its
+/// `mod_revision`.
 const MISSES_MAX: usize = 8;
 
 /// Deletes `key`. With a `create_revision`, a key that was created at another revision stays.
