@@ -125,6 +125,8 @@ pub struct LogCache {
     pub(super) start: LogId,
     /// Size of all cached entries in bytes.
     pub(super) bytes: usize,
+    /// [`APPLIED_BYTES_MAX`], except in tests.
+    pub(super) applied_bytes_max: usize,
     entries: VecDeque<eraftpb::Entry>,
     pub(super) on_disk: OnDisk,
     /// All members have the committed entries up to this index, as far as this one knows.
@@ -155,6 +157,7 @@ impl LogCache {
         LogCache {
             start,
             bytes,
+            applied_bytes_max: APPLIED_BYTES_MAX,
             entries,
             on_disk: OnDisk::default(),
             replicated: 0,
@@ -269,11 +272,12 @@ impl LogCache {
             self.on_disk.drop_through(forget.max(unneeded));
             // The limit is lower while entries are only on disk. A member that catches up from there is then sent all
             // entries in memory at once, and its queue must have room for them.
-            let is_full = if self.on_disk.groups.is_empty() {
-                self.bytes > applied_bytes_max(members)
+            let bytes_max = if self.on_disk.groups.is_empty() {
+                applied_bytes_max(members)
             } else {
-                self.bytes > applied_bytes_max_with_disk(members)
+                applied_bytes_max_with_disk(members)
             };
+            let is_full = self.bytes > bytes_max.min(self.applied_bytes_max);
             let Some(first) = self.entries.front() else { return };
             let is_surplus = first.index <= unneeded && self.bytes > REPLICATED_BYTES_MAX;
             let must_leave = first.index <= forget || is_surplus || is_full;

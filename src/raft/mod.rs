@@ -459,6 +459,13 @@ impl Node {
         self.writes.installing.is_none().then_some((raft.raft_log.applied, configuration))
     }
 
+    /// Lowers the limits for the backlog and for the applied entries in memory, so that a simulation reaches them.
+    #[cfg(test)]
+    pub(crate) fn limit_memory(&mut self, bytes: usize) {
+        self.backlog_bytes_max = 2 * bytes;
+        self.raw.mut_store().applied_bytes_max = bytes;
+    }
+
     /// Describes the node in the report of a failed simulation.
     #[cfg(test)]
     pub(crate) fn describe(&self) -> String {

@@ -83,7 +83,9 @@ impl Node {
                 return Ok(());
             }
             // The leader sends a dropped append again.
-            MessageType::MsgAppend if self.has_backlog() => return Ok(()),
+            MessageType::MsgAppend if self.writes.installing.is_some() || self.has_backlog() => {
+                return Ok(());
+            }
             MessageType::MsgAppend => skip_committed(&mut message, self.committed()),
             MessageType::MsgTimeoutNow if !self.may_campaign() => {
                 // `persisted` steps the message once the log is on disk. It expires after an election timeout, when the
@@ -170,17 +172,16 @@ impl Node {
         raft.msgs.push(response);
     }
 
-    /// Whether this member must drop appends: while it installs a snapshot, or while its entries in memory are at their
-    /// limit and some wait to be persisted or applied. This bounds its memory, because the leader sends another append
-    /// after each heartbeat response, even if nothing was acknowledged.
+    /// Whether this member's entries in memory are at their limit, and some wait to be persisted or applied. It then
+    /// drops appends. This bounds its memory, because the leader sends another append after each heartbeat response,
+    /// even if nothing was acknowledged.
     ///
     /// A member with nothing to persist or apply accepts appends even above the limit. Otherwise it could be stuck: its
     /// uncommitted entries stay in memory, and a heartbeat commits only those that the leader knows to match.
-    pub(super) fn has_backlog(&self) -> bool {
+    pub(crate) fn has_backlog(&self) -> bool {
         let is_busy =
             self.writes.last_pending_write != 0 || self.committed.applied < self.committed();
-        let is_full = self.raw.store().bytes >= self.backlog_bytes_max;
-        self.writes.installing.is_some() || (is_busy && is_full)
+        is_busy && self.raw.store().bytes >= self.backlog_bytes_max
     }
 
     /// Resumes streaming to a member in the state Probe if it has the whole log, and responds to a heartbeat.

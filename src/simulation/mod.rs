@@ -22,7 +22,7 @@
 //! First there is a phase with faults, in which some seeds also change the members. Then all faults
 //! end, and the cluster has to reach a final state: a write succeeds through each member, all
 //! members have the same state, and every watcher has received all events. The clients and faults are random,
-//! or aimed at leases or at broken links ([`Focus`]).
+//! or aimed at leases or at progress during a lasting fault ([`Focus`]).
 //!
 //! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
 //! --release --lib simulation`. For a longer campaign use a wider range, or
@@ -43,7 +43,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use self::judge::Counts;
-use self::world::{Focus, World};
+use self::world::{Focus, LASTING_FAULT_COUNT, World};
 use crate::mvcc::watch::PROGRESS_AT_ONCE;
 use crate::runtime::lease_duty::EXPIRES_WITHOUT_READ_BARRIER;
 use crate::runtime::leases::{self, Bug};
@@ -58,11 +58,11 @@ use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 /// The defaults for `KVORUM_SIM_SEEDS`: with each [`Focus`], and for the operator.
 const SEEDS: Range<u64> = 0..120;
 const LEASE_SEEDS: Range<u64> = 0..12;
-const LINK_SEEDS: Range<u64> = 0..16;
+const PROGRESS_SEEDS: Range<u64> = 0..2 * LASTING_FAULT_COUNT;
 const OPERATOR_SEEDS: Range<u64> = 0..8;
 /// The seeds that `just test-long` adds.
 const MORE_LEASE_SEEDS: Range<u64> = LEASE_SEEDS.end..60;
-const MORE_LINK_SEEDS: Range<u64> = LINK_SEEDS.end..60;
+const MORE_PROGRESS_SEEDS: Range<u64> = PROGRESS_SEEDS.end..7 * LASTING_FAULT_COUNT;
 const MORE_OPERATOR_SEEDS: Range<u64> = OPERATOR_SEEDS.end..120;
 
 /// In every other seed, a checkpoint can be rewritten when it is larger than this: a few records.
@@ -128,6 +128,12 @@ struct Summary {
     crashes: u64,
     /// Number of stores that were reopened after their disk was full.
     reopened: u64,
+    /// Number of reads of a log on disk for a member that was behind.
+    log_reads: u64,
+    /// Number of messages that arrived at a member with a full backlog.
+    backlogged_messages: u64,
+    /// Number of clusters that ended with a voter that needs `--force-new-cluster`.
+    stranded: u64,
     checked: Counts,
 }
 
@@ -236,6 +242,9 @@ fn no_seed_violates_what_must_be_true() {
         "too few operations were checked: {all:?}"
     );
     assert!(lived < 100 || all.reopened > 0, "no full disk was simulated: {all:?}");
+    assert!(lived < 100 || all.log_reads > 0, "no entry was sent from disk: {all:?}");
+    assert!(lived < 100 || all.backlogged_messages > 0, "no backlog was full: {all:?}");
+    assert!(lived < 100 || all.stranded <= lived / 50, "too many voters were stranded: {all:?}");
 }
 
 #[test]
@@ -256,14 +265,14 @@ fn none_of_more_seeds_ends_a_lease_before_its_ttl() {
 
 #[test]
 fn a_connected_majority_commits_in_each_seed() {
-    let (seeds, limit) = campaign(LINK_SEEDS);
-    check_seeds(seeds, Focus::Links, limit);
+    let (seeds, limit) = campaign(PROGRESS_SEEDS);
+    check_seeds(seeds, Focus::Progress, limit);
 }
 
 #[test]
 #[ignore = "takes long: just test-long"]
 fn a_connected_majority_commits_in_more_seeds() {
-    check_seeds(MORE_LINK_SEEDS, Focus::Links, None);
+    check_seeds(MORE_PROGRESS_SEEDS, Focus::Progress, None);
 }
 
 /// Runs these seeds until the time limit. Returns how many have run, and the sum of their results.
@@ -283,6 +292,9 @@ fn check_seeds(seeds: Range<u64>, focus: Focus, limit: Option<Duration>) -> (u64
                 all.terms += summary.terms;
                 all.crashes += summary.crashes;
                 all.reopened += summary.reopened;
+                all.log_reads += summary.log_reads;
+                all.backlogged_messages += summary.backlogged_messages;
+                all.stranded += summary.stranded;
                 all.checked.add(&summary.checked);
             }
             Err(violation) => {

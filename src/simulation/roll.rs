@@ -42,6 +42,8 @@ pub(super) struct Roll {
     /// The current voters, and the voters before the last change of raft's configuration.
     voters: [BTreeSet<u64>; 2],
     removed: BTreeSet<u64>,
+    /// The last leader that has committed its own removal.
+    removed_leader: Option<u64>,
     pub(super) changes: Changes,
 }
 
@@ -54,7 +56,13 @@ impl Roll {
         let history = vec![Since { index, members: members.clone() }];
         let voters = ids(members.voters());
         let voters = [voters.clone(), voters];
-        Roll { history, voters, removed: BTreeSet::new(), changes: Changes::default() }
+        Roll {
+            history,
+            voters,
+            removed: BTreeSet::new(),
+            removed_leader: None,
+            changes: Changes::default(),
+        }
     }
 
     /// Records the members after the entry at `index` was applied. `is_change` tells whether the
@@ -117,12 +125,21 @@ impl Roll {
         })
     }
 
-    /// Whether a removed member may still be needed, so that the last remaining voter learns that
-    /// it is alone. raft makes changes when they are applied. So the second of two voters knows
-    /// that it needs no other vote only when it hears from the first that the change is committed.
-    pub(super) fn is_needed(&self, id: u64) -> bool {
+    /// Records the leader that has committed the last entry.
+    pub(super) fn committed_by(&mut self, leader: u64) {
+        if self.removed.contains(&leader) {
+            self.removed_leader = Some(leader);
+        }
+    }
+
+    /// The only voter, if the last change was the removal of the other one, which has committed that itself.
+    pub(super) fn voter_left_by_its_leader(&self) -> Option<u64> {
         let [now, before] = &self.voters;
-        now.len() == 1 && before.contains(&id)
+        if now.len() == 1 && before.contains(&self.removed_leader?) {
+            now.first().copied()
+        } else {
+            None
+        }
     }
 
     /// Whether this was raft's configuration as of an entry.

@@ -224,16 +224,10 @@ impl RaftThread {
         })
     }
 
-    /// See [`Node::configuration`].
+    /// The node, which the simulation checks.
     #[cfg(test)]
-    pub(crate) fn configuration(&self) -> Option<(u64, raft::Configuration)> {
-        self.parts.node.configuration()
-    }
-
-    /// The node's state, for the report of a failed simulation.
-    #[cfg(test)]
-    pub(crate) fn describe(&self) -> String {
-        self.parts.node.describe()
+    pub(crate) fn node(&self) -> &Node {
+        &self.parts.node
     }
 
     /// Runs the first turn, in which a sole voter campaigns.

@@ -200,6 +200,7 @@ impl Judge {
                         ));
                     }
                     self.apply(entry, now_us)?;
+                    self.roll.committed_by(member);
                 }
                 None => {
                     return violation(format!(

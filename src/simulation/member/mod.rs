@@ -65,6 +65,8 @@ pub(super) struct Timing {
     pub(super) entries_kept: u64,
     /// How long the log after an interrupted snapshot is kept.
     pub(super) resume_ticks: u64,
+    /// Replaces the node's limits for the entries in memory.
+    pub(super) memory_bytes_max: Option<usize>,
 }
 
 /// A command that a member forwards to the leader.
@@ -276,6 +278,9 @@ impl Life {
         parts.node.planted.sends_before_fsync = planted == Planted::SendsBeforeFsync;
         parts.node.planted.learners_vote = planted == Planted::LearnersVote;
         parts.node.planted.ignores_refusals = planted == Planted::RefusedChangesCount;
+        if let Some(bytes) = timing.memory_bytes_max {
+            parts.node.limit_memory(bytes);
+        }
         let mut sleep = Random::new(boot);
         let sleeps = [0, 500, 1000, 1000][sleep.index(4)];
         // Then a member that is alone writes its log in quick turns.

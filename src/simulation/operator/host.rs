@@ -22,6 +22,7 @@ pub(super) const TIMING: Timing = Timing {
     snapshot_entries: 10,
     entries_kept: 3,
     resume_ticks: 10,
+    memory_bytes_max: None,
 };
 
 /// Why a start can fail.

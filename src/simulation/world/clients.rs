@@ -37,7 +37,7 @@ impl World {
         }
         let next = self.random.below(self.nature.op_us * 2);
         self.schedule(next, Event::Client);
-        if self.nature.focus == Focus::Links {
+        if self.nature.focus == Focus::Progress {
             return self.write_large();
         }
         let member = self.random.index(self.machines.len());

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::super::member::Transfer;
+use super::lasting;
 use super::lease_event::LeaseEvent;
 use crate::pb::kvorumpb::{Refusal, SnapshotBegin};
 use crate::runtime::messages::Proposal;
@@ -51,7 +52,7 @@ pub(super) enum Event {
     Client,
     Lease(LeaseEvent),
     Fault,
-    BreakLinks,
+    Lasting(lasting::Fault),
     Change,
     Farewell { member: usize, boot: u64 },
     Start(usize),

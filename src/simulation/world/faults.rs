@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    fn tell(&mut self, member: usize, input: RaftInput) {
+    pub(super) fn tell(&mut self, member: usize, input: RaftInput) {
         if let Some(life) = &self.machines[member].life {
             let _ = life.to_raft.send(input);
             self.turn_later(member, Turn::Raft, 0);
@@ -153,6 +153,7 @@ impl World {
             self.wake(member, false);
             let machine = &mut self.machines[member];
             machine.slowness = 1;
+            machine.has_hung_disk = false;
             if machine.life.is_some() {
                 // The log may still fail once.
                 machine.disk.spare_store();

@@ -31,6 +31,7 @@ pub(super) struct Machine {
     pub(super) deferred: Vec<Event>,
     /// The factor by which its disk is slower.
     pub(super) slowness: u64,
+    pub(super) has_hung_disk: bool,
     pub(super) watching: Option<Watching>,
     pub(super) last_revision: i64,
     pub(super) last_compact: i64,
@@ -53,6 +54,7 @@ impl Machine {
             asleep: None,
             deferred: Vec::new(),
             slowness: 1,
+            has_hung_disk: false,
             watching: None,
             last_revision: 0,
             last_compact: -1,

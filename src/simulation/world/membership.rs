@@ -270,18 +270,21 @@ impl World {
         }
     }
 
-    /// Stops a run of a removed member for good, unless another member still needs it.
+    /// Stops a run of a removed member for good.
     pub(super) fn leave(&mut self, member: usize, boot: u64) {
         let machine = &mut self.machines[member];
-        if machine.life.as_ref().is_none_or(|life| life.boot != boot) {
-            return;
-        }
-        if !self.judge.roll.is_needed(machine.id) {
+        if machine.life.as_ref().is_some_and(|life| life.boot == boot) {
             machine.gone = true;
-            return self.crash(member);
+            self.crash(member);
         }
-        machine.leaves = true;
-        self.schedule(SECOND, Event::Farewell { member, boot });
+    }
+
+    /// Whether the last of two voters has missed that the other one has committed its own removal. As in etcd, it
+    /// then needs `--force-new-cluster`. `src/raft/README.md` describes this limit.
+    pub(super) fn is_last_voter_stranded(&self) -> bool {
+        let Some(last) = self.judge.roll.voter_left_by_its_leader() else { return false };
+        let life = self.member_of(last).and_then(|member| self.machines[member].life.as_ref());
+        life.is_some_and(|life| !life.raft.lock().node().is_only_voter())
     }
 }
 

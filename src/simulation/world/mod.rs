@@ -7,9 +7,9 @@
 mod clients;
 mod event;
 mod faults;
+mod lasting;
 mod lease_event;
 mod leases;
-mod links;
 mod machine;
 mod membership;
 mod nature;
@@ -22,8 +22,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::event::Event;
+pub(super) use self::lasting::FAULT_COUNT as LASTING_FAULT_COUNT;
+use self::lasting::Lasting;
 use self::lease_event::Lease;
-use self::links::BrokenLinks;
 use self::machine::{Machine, first_state};
 pub(super) use self::nature::Focus;
 use self::nature::Nature;
@@ -51,8 +52,8 @@ pub(super) struct World {
     cut: Vec<Vec<bool>>,
     /// Additional delay of these messages, in microseconds.
     lag: Vec<Vec<u64>>,
-    /// The lasting fault, with [`Focus::Links`].
-    broken_links: Option<BrokenLinks>,
+    /// The lasting fault, with [`Focus::Progress`].
+    lasting: Option<Lasting>,
     calm: bool,
     judge: Judge,
     ops: BTreeMap<u64, Op>,
@@ -65,6 +66,8 @@ pub(super) struct World {
     renewed: Vec<Lease>,
     events: u64,
     crashes: u64,
+    log_reads: u64,
+    backlogged_messages: u64,
     last_writes: Vec<u64>,
     wrote_last: bool,
     /// Number of members requested so far, including the first ones.
@@ -74,7 +77,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, focus: Focus, planted: Planted) -> World {
         let mut random = Random::new(seed);
-        let nature = Nature::draw(focus, &mut random);
+        let nature = Nature::draw(seed, focus, &mut random);
         let members = nature.members;
         let machines = (0..members).map(|name| first_state(members, name));
         let machines = machines.map(|state| Machine::new(state, &mut random));
@@ -88,7 +91,7 @@ impl World {
             machines,
             cut: vec![vec![false; members]; members],
             lag: vec![vec![0; members]; members],
-            broken_links: None,
+            lasting: None,
             calm: false,
             judge: Judge::new(Box::new(move || first_state(members, 0))),
             ops: BTreeMap::new(),
@@ -98,6 +101,8 @@ impl World {
             renewed: Vec::new(),
             events: 0,
             crashes: 0,
+            log_reads: 0,
+            backlogged_messages: 0,
             last_writes: Vec::new(),
             wrote_last: false,
             named: members,
@@ -124,6 +129,9 @@ impl World {
                 terms: self.judge.leaders.len() as u64,
                 crashes: self.crashes,
                 reopened: self.machines.iter().map(|machine| machine.disk.reopened()).sum(),
+                log_reads: self.log_reads,
+                backlogged_messages: self.backlogged_messages,
+                stranded: u64::from(self.is_last_voter_stranded()),
                 checked: self.judge.checked(),
             }),
             Err(Failure::Violation(what)) => {
@@ -139,8 +147,8 @@ impl World {
             self.schedule(after, Event::Start(member));
         }
         self.schedule(100 * MS, Event::Client);
-        if self.nature.focus == Focus::Links {
-            self.begin_links();
+        if let Some(fault) = self.nature.lasting_fault {
+            self.schedule_lasting(fault);
         } else {
             let first_fault = self.random.below(self.nature.fault_us * 2);
             self.schedule(first_fault, Event::Fault);
@@ -161,6 +169,9 @@ impl World {
                 break;
             }
             if self.now > self.nature.chaos_us + LIVENESS_US {
+                if self.is_last_voter_stranded() {
+                    return Ok(());
+                }
                 return Err(Failure::Violation(self.stuck()));
             }
         }
@@ -175,7 +186,7 @@ impl World {
         let members = self.machines.iter().map(|machine| match &machine.life {
             Some(life) => {
                 let applied = life.shared.state.blocking_read().applied();
-                let (role, raft) = (life.role(), life.raft.lock().describe());
+                let (role, raft) = (life.role(), life.raft.lock().node().describe());
                 format!("{:x}: {role:?}, applied {applied:?}, {raft}", machine.id)
             }
             None => format!("{:x} is down", machine.id),
@@ -194,7 +205,12 @@ impl World {
         let is_done = |machine: &Machine| {
             let is_at_end = |life: &Life| {
                 life.shared.state.blocking_read().applied().index == end
-                    && life.raft.lock().configuration().is_some_and(|(index, _)| index == end)
+                    && life
+                        .raft
+                        .lock()
+                        .node()
+                        .configuration()
+                        .is_some_and(|(index, _)| index == end)
             };
             machine.life.as_ref().is_some_and(is_at_end)
                 && machine.watching.as_ref().is_none_or(|watch| self.judge.is_told(&watch.cursor))
@@ -226,9 +242,11 @@ impl World {
             Event::Wake { member, suspended } => self.wake(member, suspended),
             Event::Heal => self.heal(),
             Event::FastAgain(member) => self.machines[member].slowness = 1,
-            Event::BreakLinks => self.break_links(),
+            Event::Lasting(fault) => self.begin_lasting(fault),
             Event::Calm => {
-                self.end_links()?;
+                if self.nature.focus == Focus::Progress {
+                    self.end_lasting()?;
+                }
                 self.calm_down();
             }
         }

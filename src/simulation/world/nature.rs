@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use super::super::member::Timing;
 use super::super::random::Random;
-use super::{MS, SECOND, links};
+use super::{MS, SECOND, lasting};
 
 /// An election timeout that is several times as long as the usual ones.
 const LONG_ELECTION_TICKS: usize = 60;
+/// In each fourth seed, a node keeps only a few entries in memory. It then sends older ones from its disk, and drops
+/// appends while it is busy.
+const SMALL_MEMORY_BYTES: usize = 1000;
 
 /// What the clients and the faults of a simulation are chosen for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,14 +19,15 @@ pub(in crate::simulation) enum Focus {
     Everything,
     /// Leases that end too early: see [`super::leases`].
     Leases,
-    /// A majority that does not commit although it is connected: see [`super::links`].
-    Links,
+    /// A majority that does not commit although it is connected: see [`super::lasting`].
+    Progress,
 }
 
 /// The properties of a seed. Chances are per mille.
 #[derive(Debug)]
 pub(super) struct Nature {
     pub(super) focus: Focus,
+    pub(super) lasting_fault: Option<lasting::Fault>,
     pub(super) members: usize,
     pub(super) timing: Timing,
     /// The election timeout of the first member in ticks, if it differs from that of the others.
@@ -53,9 +57,13 @@ pub(super) struct Nature {
 }
 
 impl Nature {
-    pub(super) fn draw(focus: Focus, random: &mut Random) -> Nature {
+    pub(super) fn draw(seed: u64, focus: Focus, random: &mut Random) -> Nature {
         let nature = Nature::draw_any(random);
         match focus {
+            Focus::Everything if seed % 4 == 3 => Nature {
+                timing: Timing { memory_bytes_max: Some(SMALL_MEMORY_BYTES), ..nature.timing },
+                ..nature
+            },
             Focus::Everything => nature,
             Focus::Leases => Nature {
                 focus,
@@ -70,9 +78,10 @@ impl Nature {
                 change_us: None,
                 ..nature
             },
-            Focus::Links => Nature {
+            Focus::Progress => Nature {
                 focus,
-                members: nature.members.max(3),
+                lasting_fault: Some(lasting::Fault::of_seed(seed)),
+                members: nature.members.max(lasting::Fault::of_seed(seed).members_min()),
                 timing: Timing {
                     // Without pre-vote, a member that hears no leader disrupts each one, as in etcd.
                     pre_vote: true,
@@ -81,7 +90,7 @@ impl Nature {
                     entries_kept: 1 << 40,
                     ..nature.timing
                 },
-                chaos_us: links::FAULT_UNTIL * nature.election_us(),
+                chaos_us: lasting::FAULT_UNTIL * nature.election_us(),
                 // Nothing but the fault may lose a write.
                 loss: 0,
                 strays: 0,
@@ -124,6 +133,7 @@ impl Nature {
         };
         Nature {
             focus: Focus::Everything,
+            lasting_fault: None,
             members,
             timing: Timing {
                 tick: Duration::from_millis(tick_ms),
@@ -133,6 +143,7 @@ impl Nature {
                 entries_kept,
                 // Not drawn at random, because another draw would change every seed from here on.
                 resume_ticks: snapshot_entries,
+                memory_bytes_max: None,
             },
             long_election_ticks: None,
             chaos_us: random.between(3, 9) * SECOND,

@@ -7,6 +7,7 @@ use super::event::{Event, Packet, Turn};
 use super::{MS, World};
 use crate::log::LogId;
 use crate::pb::kvorumpb::SnapshotBegin;
+use crate::raft::{Kind, Outgoing};
 use crate::runtime::messages::RaftInput;
 
 impl World {
@@ -27,8 +28,26 @@ impl World {
         self.schedule(delay, Event::Packet(packet));
     }
 
+    /// Sends a message of raft, sometimes twice.
+    pub(super) fn send_message(&mut self, from: usize, message: Outgoing) {
+        let Outgoing { to: id, bytes, kind, .. } = message;
+        if let Kind::Snapshot(mark) = kind {
+            return self.send_snapshot(from, id, mark, bytes);
+        }
+        let Some(to) = self.member_of(id) else { return };
+        if kind == Kind::Log
+            && let Some(delay) = self.queue_on_thin_link(from, to, bytes.len())
+        {
+            return self.schedule(delay, Event::Packet(Packet::Raft { from, to, bytes }));
+        }
+        if self.random.chance(self.nature.duplicates) && !self.calm {
+            self.send(Packet::Raft { from, to, bytes: bytes.clone() });
+        }
+        self.send(Packet::Raft { from, to, bytes });
+    }
+
     /// Sends a snapshot with raft's message, or lets the transfer fail.
-    pub(super) fn send_snapshot(&mut self, member: usize, id: u64, mark: LogId, message: Bytes) {
+    fn send_snapshot(&mut self, member: usize, id: u64, mark: LogId, message: Bytes) {
         let to = self.member_of(id);
         let Some(life) = &mut self.machines[member].life else { return };
         let fails = !self.calm && self.random.chance(200);
@@ -61,6 +80,7 @@ impl World {
                     return;
                 }
                 if let Some(life) = &mut self.machines[to].life {
+                    self.backlogged_messages += u64::from(life.raft.lock().node().has_backlog());
                     life.receive(RaftInput::Message(bytes), self.now);
                     let turn = if life.to_raft.has_work() { Turn::Raft } else { Turn::Tasks };
                     let after = self.random.below(MS / 4);

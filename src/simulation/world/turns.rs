@@ -11,7 +11,6 @@ use super::super::member::Life;
 use super::event::{Event, Packet, Turn};
 use super::{MS, World};
 use crate::log::LogId;
-use crate::raft::Kind;
 use crate::random::scramble;
 use crate::runtime::messages::RaftInput;
 
@@ -130,7 +129,10 @@ impl World {
         self.judge.note(turn as u64 ^ (member as u64) << 8 ^ now << 16);
         let went = match turn {
             Turn::Raft => life.raft_turn(now),
-            Turn::Log => life.log_turn(now),
+            Turn::Log => {
+                self.log_reads += u64::from(life.reads_log_next());
+                life.log_turn(now)
+            }
             Turn::Checkpoint => life.checkpoint_turn(now),
             Turn::Apply => life.apply_turn(now).map(|has_more| {
                 if has_more {
@@ -148,6 +150,7 @@ impl World {
                 self.turn_later(member, Turn::Raft, 0);
                 self.turn_later(member, Turn::Apply, 0);
                 self.turn_later(member, Turn::Tasks, 0);
+                self.report_thin_links(member);
                 Ok(())
             }
         };
@@ -196,6 +199,7 @@ impl World {
         let boot = life.boot;
         let (raft, log) = (life.to_raft.has_work(), life.log_has_work());
         let checkpoint = life.checkpoint_has_work();
+        let has_hung_disk = machine.has_hung_disk;
         let is_alone = life.shared.published.is_lone_leader();
         let sent = mem::take(&mut *life.sent.lock());
         let forwards = mem::take(&mut *life.forwards.lock());
@@ -216,7 +220,7 @@ impl World {
             }
             self.turn_later(member, Turn::Raft, after);
         }
-        if log {
+        if log && !has_hung_disk {
             let after = (1 + self.random.below(self.nature.fsync_us)) * slowness;
             self.turn_later(member, Turn::Log, after);
         }
@@ -224,22 +228,12 @@ impl World {
             let after = self.random.below(self.nature.apply_us);
             self.turn_later(member, Turn::Apply, after);
         }
-        if checkpoint {
+        if checkpoint && !has_hung_disk {
             let after = self.random.between(1, 50) * MS * slowness;
             self.turn_later(member, Turn::Checkpoint, after);
         }
         for message in sent {
-            if let Kind::Snapshot(mark) = message.kind {
-                self.send_snapshot(member, message.to, mark, message.bytes);
-                continue;
-            }
-            if let Some(to) = self.member_of(message.to) {
-                let bytes = message.bytes;
-                if self.random.chance(self.nature.duplicates) && !self.calm {
-                    self.send(Packet::Raft { from: member, to, bytes: bytes.clone() });
-                }
-                self.send(Packet::Raft { from: member, to, bytes });
-            }
+            self.send_message(member, message);
         }
         for forward in forwards {
             if let Some(to) = self.member_of(forward.leader) {
@@ -296,7 +290,8 @@ impl World {
 
     fn look_at_configuration(&self, member: usize) -> Result<(), Failure> {
         let machine = &self.machines[member];
-        let configuration = machine.life.as_ref().and_then(|life| life.raft.lock().configuration());
+        let configuration =
+            machine.life.as_ref().and_then(|life| life.raft.lock().node().configuration());
         let Some((index, configuration)) = configuration else { return Ok(()) };
         self.judge.configured(machine.id, index, &configuration)
     }
