@@ -183,8 +183,6 @@ pub enum Lane {
     Bulk,
     /// The responses to entries. They are small too, and commits wait for them.
     Responses,
-    /// Messages that share the queue of [`Lane::Responses`], but do not wake the stream. They go out with the next batch.
-    Deferred,
 }
 
 /// A client for calls to a peer. It adds the metadata that identifies both members.

@@ -128,8 +128,6 @@ impl Queue {
             Lane::Urgent => self.update_and_wake(|waiting| waiting.urgent.push(message)),
             Lane::Bulk => self.update_and_wake(|waiting| waiting.bulk.push(message)),
             Lane::Responses => self.update_and_wake(|waiting| waiting.responses.push(message)),
-            // This message does not wake the stream, and goes out with the next batch.
-            Lane::Deferred => self.waiting.lock().responses.push(message),
         }
     }
 
@@ -402,18 +400,6 @@ mod tests {
 
     fn bytes(length: usize) -> Bytes {
         Bytes::from(vec![7; length])
-    }
-
-    #[tokio::test]
-    async fn a_deferred_message_is_sent_with_the_next_one() {
-        let queue = Arc::new(Queue::new());
-        let mut outgoing = queue.connect(metrics(), None);
-        assert!(futures_util::FutureExt::now_or_never(outgoing.next()).is_none());
-        assert!(queue.push("repeated".into(), Lane::Deferred));
-        assert!(queue.waiting.lock().waker.is_some(), "the stream was woken");
-        assert!(queue.push("new".into(), Lane::Bulk));
-        assert!(queue.waiting.lock().waker.is_none());
-        assert_eq!(outgoing.next().await.unwrap().messages, ["repeated", "new"]);
     }
 
     #[tokio::test]

@@ -51,8 +51,6 @@ pub enum Kind {
     Log,
     /// The response to an append. It may overtake the commands that its sender forwards.
     AppendResponse,
-    /// Like [`Kind::AppendResponse`], but it can wait for the next message to the same member.
-    Deferrable,
     /// Small messages that are useless when late: heartbeats, votes, read index requests, and their
     /// responses.
     Urgent,

@@ -404,9 +404,6 @@ impl Node {
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
         self.receiving_at.remove(&id);
-        // If `id` is the leader, our last acknowledgement may not have reached it. `Writes::encode` delays one that
-        // repeats the last, so the last one is forgotten.
-        self.writes.acknowledged = None;
         // `id` is no target for a leader transfer until it responds again.
         self.forget_response(id);
     }

@@ -13,7 +13,7 @@ use raft::eraftpb::{self, MessageType};
 use raft::{Ready, StateRole};
 
 use super::committed::Committed;
-use super::message::{self, Kind, Outgoing};
+use super::message::{self, Outgoing};
 use super::receipt::is_acknowledgement;
 use super::{Append, Effects, Install, Node, RaftError, ReadReady, Removal, cache, is_change};
 use crate::invariant::invariant;
@@ -34,8 +34,6 @@ pub(super) struct Writes {
     pending_commits: VecDeque<(u64, u64)>,
     /// Messages that depend on a write, with the number of that write.
     pub(super) held: VecDeque<(u64, eraftpb::Message)>,
-    /// The term and index of the last acknowledgement, unless it may be lost.
-    pub(super) acknowledged: Option<(u64, u64)>,
     /// Messages that no longer have to wait.
     released: Vec<Outgoing>,
     /// The snapshot that is being installed: the number to wait for, and the index of its last
@@ -47,22 +45,6 @@ impl Writes {
     /// The state after a start with this commit index.
     pub(super) fn after(commit_on_disk: u64) -> Writes {
         Writes { commit_on_disk, ..Writes::default() }
-    }
-
-    /// Encodes a message, and lets the transport delay a duplicate acknowledgement.
-    ///
-    /// A follower also acknowledges an append that only carries the commit index. The leader does not wait for that
-    /// response. Sent at once, these responses would be a quarter of the messages of a single write.
-    fn encode(&mut self, message: &eraftpb::Message) -> Outgoing {
-        let mut outgoing = message::encode(message);
-        if is_acknowledgement(message) {
-            let before = self.acknowledged.replace((message.term, message.index));
-            // The message can wait if it repeats the previous term and index, and that index is already committed.
-            if before == self.acknowledged && message.commit >= message.index {
-                outgoing.kind = Kind::Deferrable;
-            }
-        }
-        outgoing
     }
 
     /// Holds a message until the last write is on disk. An acknowledgement overwrites the last held message if it
@@ -87,8 +69,7 @@ impl Writes {
             let is_superseded =
                 self.next_releasable(number).is_some_and(|next| replaces(next, &message));
             if !is_superseded {
-                let outgoing = self.encode(&message);
-                self.released.push(outgoing);
+                self.released.push(message::encode(&message));
             }
         }
     }
@@ -268,7 +249,7 @@ impl Node {
             outgoing.extend(self.receipt_for(&message));
             self.writes.hold(message);
         } else {
-            outgoing.push(self.writes.encode(&message));
+            outgoing.push(message::encode(&message));
         }
     }
 
@@ -357,28 +338,4 @@ impl Node {
 fn read_ready(state: &raft::ReadState) -> Option<ReadReady> {
     let context = state.request_ctx.as_slice().try_into().ok()?;
     Some(ReadReady { context, index: state.index })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_repeated_acknowledgement_of_committed_entries_can_wait() {
-        let mut writes = Writes::default();
-        for (term, index, commit, reject, kind) in [
-            (1, 5, 4, false, Kind::AppendResponse),
-            (1, 5, 4, false, Kind::AppendResponse),
-            (1, 5, 5, false, Kind::Deferrable),
-            (1, 5, 5, true, Kind::AppendResponse),
-            (2, 5, 5, false, Kind::AppendResponse),
-            (2, 6, 6, false, Kind::AppendResponse),
-            (2, 6, 6, false, Kind::Deferrable),
-        ] {
-            let mut message =
-                eraftpb::Message { term, index, commit, reject, ..Default::default() };
-            message.set_msg_type(MessageType::MsgAppendResponse);
-            assert_eq!(writes.encode(&message).kind, kind, "{message:?}");
-        }
-    }
 }

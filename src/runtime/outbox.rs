@@ -90,7 +90,6 @@ impl Outbox for PeerOutbox {
         match kind {
             Kind::Log => self.shared.peers.send(to, bytes, Lane::Bulk),
             Kind::AppendResponse => self.shared.peers.send(to, bytes, Lane::Responses),
-            Kind::Deferrable => self.shared.peers.send(to, bytes, Lane::Deferred),
             Kind::Urgent => self.shared.peers.send(to, bytes, Lane::Urgent),
             Kind::Snapshot(log_id) => {
                 let shared = Arc::clone(&self.shared);

@@ -13,8 +13,6 @@ pub(super) fn effects(cluster: &Cluster, id: u64, effects: &Effects) -> Vec<Stri
             " (lost)"
         } else if cluster.delayed.contains_key(&(id, sent.to)) {
             " (delayed)"
-        } else if sent.kind == Kind::Deferrable {
-            " (deferrable)"
         } else {
             ""
         };
