@@ -134,6 +134,10 @@ impl<L: LogStore> LogStore for FaultyLog<L> {
         self.inner.sync()
     }
 
+    fn read_from(&self, index: u64) -> Result<Vec<Entry>, LogError> {
+        self.inner.read_from(index)
+    }
+
     fn truncate_prefix(&mut self, to: LogId) -> Result<(), LogError> {
         self.check_poison()?;
         if !self.bounds.check_truncate(to)? {

@@ -10,7 +10,7 @@ use super::quick::{Sleeping, entries_of};
 use crate::log::Entry;
 use crate::mvcc::{KeyRange, RangeEnd};
 use crate::runtime::checkpoint_thread::CheckpointError;
-use crate::runtime::messages::{LogTask, RaftInput};
+use crate::runtime::messages::RaftInput;
 use crate::storage::StorageError;
 
 /// How often each task is polled in one turn, because tasks wait for each other.
@@ -38,9 +38,14 @@ impl Life {
         self.log_next.is_some()
     }
 
-    /// Whether the next log turn begins with a read for a member that is behind.
-    pub(in crate::simulation) fn reads_log_next(&self) -> bool {
-        matches!(self.log_next, Some(LogTask::Read(_)))
+    /// Whether entries that were read for a member that is behind wait for the raft thread.
+    pub(in crate::simulation) fn has_entries_from_disk(&self) -> bool {
+        let mut has_entries = false;
+        self.to_raft.inspect(|input| {
+            has_entries |=
+                matches!(input, RaftInput::LogRead { entries, .. } if !entries.is_empty());
+        });
+        has_entries
     }
 
     pub(in crate::simulation) fn checkpoint_has_work(&mut self) -> bool {

@@ -56,6 +56,7 @@ pub(super) enum Event {
     Change,
     Farewell { member: usize, boot: u64 },
     Start(usize),
+    Crash(usize),
     Wake { member: usize, suspended: bool },
     Heal,
     FastAgain(usize),

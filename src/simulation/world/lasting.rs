@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 
 use super::super::Failure;
 use super::super::judge::Asked;
-use super::World;
 use super::clients::put;
 use super::event::Event;
+use super::{SECOND, World};
 use crate::pb::kvorumpb::command::Request;
 use crate::runtime::messages::RaftInput;
 
@@ -27,10 +27,12 @@ const MTU_BYTES: usize = 1000;
 /// After a message that never arrives, TCP delivers no later ones. The connection is replaced after this number of
 /// election timeouts.
 const BLOCKED_TIMEOUTS: u64 = 4;
-/// A thin link carries this number of bytes in an election timeout. So one write takes more than two of them.
-const THIN_BYTES_PER_TIMEOUT: u64 = 450;
-/// A slow disk takes up to this number of election timeouts for a sync.
-const SLOW_SYNC_TIMEOUTS: u64 = 2;
+/// A large append takes this many tenths of an election timeout on a thin link. A leader that took it for lost would
+/// step down after two timeouts.
+const THIN_LINK_TENTHS: u64 = 25;
+/// A slow disk takes up to this number of election timeouts for a sync, but less than the timeout of a request.
+const SLOW_SYNC_TIMEOUTS: u64 = 5;
+const SLOW_SYNC_US_MAX: u64 = 4 * SECOND;
 
 /// What is wrong with the faulty member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -148,7 +150,7 @@ impl World {
             Fault::HungDisk => self.machines[member].has_hung_disk = true,
             Fault::HungDiskOfNeighbour => self.machines[writers.remove(1)].has_hung_disk = true,
             Fault::SlowDisksOfOthers => {
-                let sync_us = SLOW_SYNC_TIMEOUTS * self.nature.election_us();
+                let sync_us = SLOW_SYNC_US_MAX.min(SLOW_SYNC_TIMEOUTS * self.nature.election_us());
                 for other in &writers {
                     self.machines[*other].slowness = sync_us / self.nature.fsync_us;
                 }
@@ -205,7 +207,8 @@ impl World {
         if lasting.fault != Fault::ThinLinks || from != lasting.member {
             return None;
         }
-        let transfer_us = bytes as u64 * self.nature.election_us() / THIN_BYTES_PER_TIMEOUT;
+        let transfer_us =
+            (bytes / MTU_BYTES) as u64 * self.nature.election_us() * THIN_LINK_TENTHS / 10;
         let busy_until = &mut lasting.busy_until[to];
         *busy_until = self.now.max(*busy_until) + transfer_us;
         Some(*busy_until - self.now + self.nature.min_delay_us)

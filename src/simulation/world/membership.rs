@@ -41,8 +41,8 @@ const MACHINES_MAX: usize = 12;
 const VOTERS_MAX: usize = 5;
 /// `--max-learners` of every member.
 const LEARNERS_MAX: u64 = 2;
-/// Maximum time for which a member continues after it learned of its removal.
-const FAREWELL_US: u64 = 3 * SECOND;
+/// Maximum number of election timeouts for which a member continues after it learned of its removal.
+const FAREWELL_TIMEOUTS_MAX: u64 = 2;
 
 impl World {
     /// The machines of the current members.
@@ -258,6 +258,19 @@ impl World {
         members.is_removed(id) && !self.hears_removed() && members.voters().all(knows)
     }
 
+    /// Often crashes the member that has just committed a removal. Random crashes would seldom meet the moment in
+    /// which that commit may not be on its disk.
+    pub(super) fn crash_after_removal(&mut self, member: usize) {
+        let removals = self.judge.roll.changes.removed;
+        if mem::replace(&mut self.removals, removals) == removals || self.calm {
+            return;
+        }
+        if self.random.chance(500) {
+            let after = self.random.below(self.nature.fsync_us / 2);
+            self.schedule(after, Event::Crash(member));
+        }
+    }
+
     /// Schedules the stop of a member that knows that it was removed.
     pub(super) fn say_farewell(&mut self, member: usize) {
         let machine = &mut self.machines[member];
@@ -265,7 +278,7 @@ impl World {
         if life.shared.published.is_removed(machine.id) && !mem::replace(&mut machine.leaves, true)
         {
             let boot = life.boot;
-            let after = self.random.below(FAREWELL_US);
+            let after = self.random.below(FAREWELL_TIMEOUTS_MAX * self.nature.election_us());
             self.schedule(after, Event::Farewell { member, boot });
         }
     }

@@ -72,6 +72,8 @@ pub(super) struct World {
     wrote_last: bool,
     /// Number of members requested so far, including the first ones.
     named: usize,
+    /// Number of removals that [`World::crash_after_removal`] has seen.
+    removals: u64,
 }
 
 impl World {
@@ -106,6 +108,7 @@ impl World {
             last_writes: Vec::new(),
             wrote_last: false,
             named: members,
+            removals: 0,
             nature,
         }
     }
@@ -233,6 +236,7 @@ impl World {
         match event {
             Event::Turn { member, boot, turn } => return self.run_turn(member, boot, turn),
             Event::Start(member) => return self.start(member),
+            Event::Crash(member) => self.crash(member),
             Event::Packet(packet) => self.deliver(packet),
             Event::Client => self.client(),
             Event::Lease(event) => self.lease_event(event),

@@ -130,8 +130,9 @@ impl World {
         let went = match turn {
             Turn::Raft => life.raft_turn(now),
             Turn::Log => {
-                self.log_reads += u64::from(life.reads_log_next());
-                life.log_turn(now)
+                let turn = life.log_turn(now);
+                self.log_reads += u64::from(life.has_entries_from_disk());
+                turn
             }
             Turn::Checkpoint => life.checkpoint_turn(now),
             Turn::Apply => life.apply_turn(now).map(|has_more| {
@@ -185,6 +186,7 @@ impl World {
         }
         self.judge.leads(machine.id, life.role())?;
         let applies = self.commit(member)?;
+        self.crash_after_removal(member);
         let machine = &mut self.machines[member];
         let Some(life) = machine.life.as_mut() else { return Ok(()) };
         life.make_snapshots();
