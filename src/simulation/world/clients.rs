@@ -27,8 +27,8 @@ use crate::state::answer::Answer as _;
 use crate::state::{Outcome, Response};
 use crate::values::Kv;
 
-/// Time limit for an operation after the last fault.
-const LAST_WRITE: Duration = Duration::from_secs(10);
+/// Time limit for an operation that must succeed.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     pub(super) fn client(&mut self) {
@@ -182,8 +182,8 @@ impl World {
         self.ops.insert(tag, Op { tag, asked, began_us: self.now, after, at, unheard });
         let wait = self.random.below(MS);
         self.turn_later(member, Turn::Tasks, wait);
-        let patience = if self.calm {
-            LAST_WRITE
+        let patience = if self.calm || self.nature.focus == Focus::Progress {
+            PATIENT_TIMEOUT
         } else {
             Duration::from_millis(self.random.between(50, 4000))
         };

@@ -25,7 +25,9 @@ impl World {
         // Different for every run.
         let boot = scramble(machine.id ^ scramble(machine.boots)) ^ self.random.next();
         let timing = &self.nature.timing_of(member);
-        let faults = !self.calm;
+        // A disk that fails would cause an election.
+        let keeps_leader = self.nature.lasting_fault.is_some_and(|fault| fault.keeps_leader());
+        let faults = !self.calm && !keeps_leader;
         let begun =
             Life::begin(&machine.disk, boot, timing, self.planted, faults, &mut self.random);
         let mut life = match begun {
