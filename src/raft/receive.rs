@@ -94,12 +94,6 @@ impl Node {
                 self.pending_timeout_now = Some((until, message));
                 return Ok(());
             }
-            // A member that refuses a pre-vote includes its commit index, which is valid in every
-            // term. Raft ignores the response if the sender's term is lower. This response may be
-            // the only way for the last of two voters to learn that the other one was removed.
-            MessageType::MsgRequestPreVoteResponse if message.reject => {
-                message.term = message.term.max(self.raw.raft.term);
-            }
             _ => {}
         }
         self.step_raft(message);

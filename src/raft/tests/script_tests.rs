@@ -84,7 +84,6 @@ scripts!(
     short_probes,
     slow_link,
     snapshot_of_earlier_term,
-    stale_pre_vote_rejection,
     stale_vote_request,
     stalled_leader,
     transfer_retry,
