@@ -221,6 +221,12 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
         };
         let found: RangeResponse = until("a read after the fault", read).await;
         applied.push(found.count == 1);
+        // etcd's status names a new leader before it has that leader's term, and the cluster polls the status.
+        let term = found.header.unwrap().raft_term;
+        let is_reported = || async {
+            cluster.report().leaders().iter().any(|leader| leader.term >= term).then_some(())
+        };
+        until("the report of the current leader", is_reported).await;
     }
     // A member that has just been connected again may still learn of its leader.
     let serializable = RangeRequest { serializable: true, ..get("a".into()) }.encode_to_vec();
