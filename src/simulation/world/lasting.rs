@@ -87,7 +87,7 @@ impl Fault {
     }
 
     /// Whether the leader can still commit, so that an election would only do harm.
-    pub(super) fn keeps_leader(self) -> bool {
+    fn keeps_leader(self) -> bool {
         matches!(self, Fault::ThinLinks | Fault::SlowDisksOfOthers)
     }
 

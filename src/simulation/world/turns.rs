@@ -25,9 +25,8 @@ impl World {
         // Different for every run.
         let boot = scramble(machine.id ^ scramble(machine.boots)) ^ self.random.next();
         let timing = &self.nature.timing_of(member);
-        // A disk that fails would cause an election.
-        let keeps_leader = self.nature.lasting_fault.is_some_and(|fault| fault.keeps_leader());
-        let faults = !self.calm && !keeps_leader;
+        // A crash beside a lasting fault could leave no majority.
+        let faults = !self.calm && self.nature.lasting_fault.is_none();
         let begun =
             Life::begin(&machine.disk, boot, timing, self.planted, faults, &mut self.random);
         let mut life = match begun {
