@@ -16,6 +16,7 @@ use tonic::codegen::BoxFuture;
 use tonic::{Code, Status};
 use tracing::Level;
 
+use super::drain::wait_for_first_message;
 use super::messages::{Messages, Passed};
 use super::proof::Proof;
 use super::received::Received;
@@ -150,19 +151,23 @@ pub(in crate::api) struct Call {
 
 impl Call {
     pub(super) fn refused(status: &Status, accounting: Option<Accounting>) -> Call {
-        Call::answered(status.clone().into_http(), accounting)
+        let answer = Box::pin(std::future::ready(Ok(status.clone().into_http())));
+        Call { answer, stops: Stops::default(), refusable: None, accounting }
     }
 
     /// A call that a draining member does not begin. Without HTTP/2, its client gets `no leader`.
-    pub(super) fn redirected(redirect: Redirect, accounting: Accounting) -> Call {
-        let mut response: Response = status(Error::NoLeader).into_http();
-        response.extensions_mut().insert(redirect);
-        Call::answered(response, Some(accounting))
-    }
-
-    fn answered(response: Response, accounting: Option<Accounting>) -> Call {
-        let answer = Box::pin(std::future::ready(Ok(response)));
-        Call { answer, stops: Stops::default(), refusable: None, accounting }
+    pub(super) fn redirected(
+        redirect: Redirect,
+        body: axum::body::Body,
+        accounting: Accounting,
+    ) -> Call {
+        let answer = Box::pin(async move {
+            wait_for_first_message(body).await;
+            let mut response: Response = status(Error::NoLeader).into_http();
+            response.extensions_mut().insert(redirect);
+            Ok(response)
+        });
+        Call { answer, stops: Stops::default(), refusable: None, accounting: Some(accounting) }
     }
 }
 

@@ -10,7 +10,9 @@
 //! The engine tells the first two kinds apart, because that depends on the request.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
@@ -25,6 +27,9 @@ const LASTING_STREAMS: [&str; 3] = [
     "/etcdserverpb.Lease/LeaseKeepAlive",
     "/v3electionpb.Election/Observe",
 ];
+
+/// The longest time for which a redirect waits for the first message of a call.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The redirect of a call that is not even passed to its service. `needs_leader` is its `hasleader`.
 pub(super) fn early_redirect(
@@ -46,6 +51,12 @@ pub(super) fn early_redirect(
     }
     // The engine refuses the call if it turns out to need the leader.
     None
+}
+
+/// Waits until a client has begun to send its first message. Go's gRPC sends that message again when it retries a
+/// stream. If the stream has ended before, it reports EOF, and etcd's client closes the watch for good.
+pub(super) async fn wait_for_first_message(body: axum::body::Body) {
+    let _ = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, body.into_data_stream().next()).await;
 }
 
 /// Lets a drain end a lasting stream, or refuse another call. Returns the state of such another call.

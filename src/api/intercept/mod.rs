@@ -173,7 +173,7 @@ impl<D: Dispatch> Intercept<D> {
         };
         let draining = self.shared.settings.draining.as_ref();
         if let Some(redirect) = drain::early_redirect(draining, path, needs_leader) {
-            return Call::redirected(redirect, accounting);
+            return Call::redirected(redirect, request.into_body(), accounting);
         }
         if needs_leader && !(self.shared.settings.has_leader)() {
             return Call::refused(&status(Error::NoLeader), Some(accounting));
