@@ -33,6 +33,6 @@ initial-cluster-token: kvorum-one-machine
 heartbeat-interval: 100
 election-timeout: 1000
 
-# After this time without a leader, a member sends its clients to the others. Remove the key if a
+# A member that cannot serve for this time sends its clients to the others. Remove the key if a
 # client knows only one member: see docs/cluster.md.
 drain-after-leader-loss: 2s

@@ -36,7 +36,7 @@ peer-transport-security:
 heartbeat-interval: 300
 election-timeout: 3000
 
-# After this time without a leader, a member sends its clients to the others. Remove the key if a
+# A member that cannot serve for this time sends its clients to the others. Remove the key if a
 # client knows only one member: see docs/cluster.md.
 drain-after-leader-loss: 6s
 

@@ -524,7 +524,7 @@ flags! {
         /// Memory for values that are also on disk, in bytes: half for the newest ones, half for those
         /// that are read most often. The others are read when they are needed. sled keeps no more than that first half. 0 means a part of the machine's or container's memory.
         "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
-        /// After this time without a leader, send clients to the other members, such as 2s. Set it only if
+        /// Send clients to the other members after being unable to serve for this time, such as 2s. Set it only if
         /// the clients have several endpoints. 0 means never.
         "drain-after-leader-loss" drain_after_leader_loss: Duration = Duration::ZERO, Same, Works;
         /// Write the URLs that the server listens on to this file, as JSON, when it is ready. Port 0

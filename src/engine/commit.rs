@@ -3,7 +3,7 @@
 //!
 //! The texts of timeout errors are etcd's: clients and operators tell the causes apart by them.
 //!
-//! With `--drain-after-leader-loss`, a member that has lost its leader *drains*: it refuses calls that have proposed
+//! With `--drain-after-leader-loss`, a member that cannot serve *drains*: it refuses calls that have proposed
 //! nothing, so that clients can safely retry them on another member. `self.call` tracks this for the client's call, and
 //! is `None` if the call cannot be refused.
 

@@ -56,6 +56,9 @@ mod caller;
 // Comparisons of the members' data.
 mod corruption;
 
+// `--drain-after-leader-loss`.
+mod drain;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::Sender;

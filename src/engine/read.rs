@@ -49,7 +49,7 @@ impl Engine {
     pub async fn linearizable_barrier(&self) -> Result<(), Error> {
         let proposer = &self.parts.proposer;
         // `read_barrier` gets the commit index with ReadIndex, and waits until it is applied. `self.call` is set if the
-        // client's call is subject to `--drain-after-leader-loss`, with which a member that has lost its leader sends
+        // client's call is subject to `--drain-after-leader-loss`, with which a member that cannot serve sends
         // its clients to other members.
         match &self.call {
             None => proposer.read_barrier().await,

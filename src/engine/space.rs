@@ -21,6 +21,10 @@ impl Engine {
     /// member's NOSPACE alarm and refuses the write, as etcd does. The write may first be delayed if the checkpoint is
     /// far behind.
     pub(super) async fn reserve_space(&self, cost: u64) -> Result<(), Error> {
+        // A client would not retry the error of a full disk on another member.
+        if let Some(call) = &self.call {
+            call.refuse_if_draining()?;
+        }
         if self.parts.shared.shortage.is_throttled() {
             // This rare path is boxed to keep the caller's future small.
             Box::pin(self.wait_for_checkpoint(cost)).await?;

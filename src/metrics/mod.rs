@@ -313,6 +313,8 @@ metrics! {
     kvorum_follower_lag_seconds: GaugeVec = float_gauge_vec("kvorum_follower_lag_seconds", &["To"]);
     /// 1 while the member refuses writes that need space because a disk is almost full, else 0.
     kvorum_disk_writes_refused: IntGauge = gauge("kvorum_disk_writes_refused");
+    /// 1 while the member sends its clients to the others (--drain-after-leader-loss), else 0.
+    kvorum_server_draining: IntGauge = gauge("kvorum_server_draining");
     /// Log lines that were dropped because a log output was too slow or could not be written.
     kvorum_log_dropped_lines_total: IntCounter = counter("kvorum_log_dropped_lines_total");
 

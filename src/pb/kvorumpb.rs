@@ -493,6 +493,20 @@ pub struct RollingHash {
     #[prost(fixed64, tag = "2")]
     pub hash: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanServeRequest {
+    /// Ignored. It shows the caller whether its large packets arrive.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub padding: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CanServeResponse {
+    #[prost(bool, tag = "1")]
+    pub can_serve: bool,
+    /// The receiver's leader; 0 if it has none.
+    #[prost(fixed64, tag = "2")]
+    pub leader: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MembersRequest {
     /// Not from memory alone, if a majority can be asked: a member that lags behind may still know one that was removed, and
@@ -883,6 +897,28 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kvorumpb.Peer", "RollingHashes"));
             self.inner.unary(req, path, codec).await
         }
+        /// Whether the receiver can serve clients now. It answers within half an election timeout.
+        pub async fn can_serve(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CanServeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CanServeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvorumpb.Peer/CanServe");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "CanServe"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Who belongs to the cluster, for one that is about to join. A node that waits to create a cluster answers without
         /// members, and with the cluster ID and the applied index that it would begin with.
         pub async fn members(
@@ -1069,6 +1105,14 @@ pub mod peer_server {
             request: tonic::Request<super::RollingHashesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RollingHashesResponse>,
+            tonic::Status,
+        >;
+        /// Whether the receiver can serve clients now. It answers within half an election timeout.
+        async fn can_serve(
+            &self,
+            request: tonic::Request<super::CanServeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CanServeResponse>,
             tonic::Status,
         >;
         /// Who belongs to the cluster, for one that is about to join. A node that waits to create a cluster answers without
@@ -1576,6 +1620,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RollingHashesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvorumpb.Peer/CanServe" => {
+                    #[allow(non_camel_case_types)]
+                    struct CanServeSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::CanServeRequest>
+                    for CanServeSvc<T> {
+                        type Response = super::CanServeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CanServeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::can_serve(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CanServeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -53,6 +53,7 @@ mod receiver;
 pub(crate) mod refusal;
 pub(crate) mod renewal;
 pub mod reverse;
+mod serving;
 pub mod snapshot;
 mod timeouts;
 mod transit;
@@ -85,6 +86,7 @@ pub use self::queue::{
     BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
 };
 pub use self::receiver::{PeerCall, Receiver, Refusals, SnapshotReplies};
+pub(crate) use self::serving::Ability;
 pub use self::timeouts::Timeouts;
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.

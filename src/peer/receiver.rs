@@ -19,8 +19,8 @@ use crate::pb::etcdserverpb::{
     LeaseTimeToLiveResponse, MemberPromoteResponse,
 };
 use crate::pb::kvorumpb::{
-    self, JoinRequest, JoinResponse, MembersResponse, Proposal, Refusal, RollingHashesRequest,
-    RollingHashesResponse, SnapshotChunk, SnapshotProgress,
+    self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Proposal, Refusal,
+    RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 
 /// Progress messages that are sent while a snapshot is being received.
@@ -75,6 +75,10 @@ pub trait Receiver: Send + Sync + 'static {
     /// Whether another member may still be running.
     async fn may_run(&self, _member: u64) -> bool {
         true
+    }
+    /// Whether this member can serve clients now.
+    async fn can_serve(&self) -> CanServeResponse {
+        CanServeResponse::default()
     }
     /// Stops this member, which has created a second cluster by mistake, if the caller can be trusted. The caller
     /// reports that the original cluster has a leader.

@@ -1,77 +1,13 @@
-//! `--drain-after-leader-loss`: decides when a member sends its clients to the others, and which calls it may refuse.
-//!
-//! ```text
-//!              no leader                 the flag's time has passed
-//!   serving ──────────────▶ waiting ─────────────────────────────────▶ draining
-//!      ▲                       │                                           │
-//!      └───────────────────────┴───── a leader has delivered its entries ──┘
-//! ```
-//!
-//! A leader that appears for a moment and delivers no entries does not end the wait. A long apply does not prolong it,
-//! because all members would otherwise drain at once.
+//! Decides which calls a member that drains may refuse. `src/engine/drain` decides when a member drains.
 //!
 //! Invariant: a call is refused only if it has proposed nothing, and a refused call proposes nothing afterwards. So
 //! the client can safely retry the call on another member, even if it is a write. `src/api/intercept/drain.rs`
 //! selects the calls, and `src/transport/listener/drain.rs` signals the refusal to the client.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::published::Published;
 use crate::error::Error;
-
-/// Sets `draining` while the member has had no working leader for longer than `after`. Returns when the member stops.
-///
-/// A leader works if `delivery_barrier` succeeds, which waits until this member has received all committed entries.
-/// A leader ID of 0 means that there is no leader.
-pub(crate) async fn run<Barrier: Future<Output = Result<(), Error>>>(
-    published: Arc<Published>,
-    delivery_barrier: impl Fn() -> Barrier,
-    after: Duration,
-    draining: watch::Sender<bool>,
-) {
-    let mut role = published.role.subscribe();
-    // A member that starts serves no clients before it has a leader. The sender lives as long as `published`.
-    let _ = role.wait_for(|role| role.leader != 0).await;
-    while role.wait_for(|role| role.leader == 0).await.is_ok() {
-        let mut recovery = std::pin::pin!(wait_for_working_leader(&published, &delivery_barrier));
-        match tokio::time::timeout(after, &mut recovery).await {
-            Ok(Ok(())) => continue,
-            Ok(Err(_stopped)) => return,
-            Err(_elapsed) => {}
-        }
-        draining.send_replace(true);
-        tracing::warn!(
-            ?after,
-            "no working leader, sending clients to the other members; check the network between \
-             the members, and that a majority of them runs"
-        );
-        if recovery.await.is_err() {
-            return;
-        }
-        draining.send_replace(false);
-        tracing::info!("the leader works again, serving all clients");
-    }
-}
-
-/// Waits until the member has a leader and has received its committed entries. Fails only if the member stops.
-async fn wait_for_working_leader<Barrier: Future<Output = Result<(), Error>>>(
-    published: &Published,
-    delivery_barrier: impl Fn() -> Barrier,
-) -> Result<(), Error> {
-    let mut role = published.role.subscribe();
-    loop {
-        // Without a leader the read would only time out, and count as a failure in the metrics.
-        let _ = role.wait_for(|role| role.leader != 0).await;
-        match delivery_barrier().await {
-            Err(Error::Timeout | Error::LeaderChanged) => {}
-            result => return result,
-        }
-    }
-}
 
 /// Waits until the member drains. Never returns if the member stops first.
 pub(crate) async fn drained(mut draining: watch::Receiver<bool>) {
@@ -123,6 +59,18 @@ impl RefusableCall {
         }
     }
 
+    /// Refuses an unprocessed call if the member drains now.
+    ///
+    /// # Errors
+    /// [`Error::NoLeader`]: the call is refused.
+    pub(crate) fn refuse_if_draining(&self) -> Result<(), Error> {
+        let is_draining = *self.draining.borrow();
+        if is_draining && self.decide(CallState::Refused) == CallState::Refused {
+            return Err(Error::NoLeader);
+        }
+        Ok(())
+    }
+
     /// Awaits `wait`, which must have no side effects. Gives up if the call is refused before or during the wait.
     ///
     /// # Errors
@@ -158,11 +106,8 @@ mod tests {
     use std::future::pending;
 
     use futures_util::FutureExt as _;
-    use tokio::time::sleep;
 
     use super::*;
-    use crate::os::boot_clock::BootClock;
-    use crate::raft::Role;
 
     #[test]
     fn a_call_is_either_refused_or_proposed() {
@@ -184,38 +129,5 @@ mod tests {
 
         draining.send_replace(false);
         assert_eq!(waiting.begin_proposal(), Err(Error::NoLeader));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_a_leader_that_delivers_entries_prevents_and_ends_a_drain() {
-        let published = Arc::new(Published::new(0, 0, BootClock::System));
-        let follow = |leader| published.role.send_replace(Role { leader, ..Role::default() });
-        let (delivers, is_delivering) = watch::channel(true);
-        let delivery_barrier = move || {
-            let mut is_delivering = is_delivering.clone();
-            async move { is_delivering.wait_for(|is| *is).await.map(drop).map_err(|_| Error::Stopped) }
-        };
-        let (sender, draining) = watch::channel(false);
-        tokio::spawn(run(Arc::clone(&published), delivery_barrier, Duration::from_secs(2), sender));
-        // The leader, whether it delivers entries, the time for which that lasts, and the result.
-        for (step, (leader, is_delivering, millis, expected)) in [
-            (0, true, 5000, false),
-            (1, true, 100, false),
-            (0, true, 1900, false),
-            (2, true, 100, false),
-            (0, false, 1000, false),
-            (2, false, 100, false),
-            (0, false, 1000, true),
-            (2, false, 1000, true),
-            (2, true, 1, false),
-        ]
-        .into_iter()
-        .enumerate()
-        {
-            follow(leader);
-            delivers.send_replace(is_delivering);
-            sleep(Duration::from_millis(millis)).await;
-            assert_eq!(*draining.borrow(), expected, "step {step}");
-        }
     }
 }

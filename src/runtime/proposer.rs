@@ -11,7 +11,7 @@
 //!
 //! A `Role` is this member's view of the leadership: the term, the leader's ID (0 if there is none), and whether this
 //! member leads. A *lone leader* is the only member of its cluster, and has applied every acknowledged write. A member
-//! that *drains* has been without a working leader for `--drain-after-leader-loss`. It refuses each `RefusableCall`
+//! that *drains* has been unable to serve for `--drain-after-leader-loss`. It refuses each `RefusableCall`
 //! that has proposed nothing yet, so that the client can safely retry on another member.
 //!
 //! Two calls recur here. `consume_budget` makes a caller's loop yield to tokio even if each request completes at once.
@@ -386,21 +386,6 @@ impl Proposer {
                 return Ok(());
             }
         }
-    }
-
-    /// Waits until this member has received all entries that were committed before the call. The entries need not be
-    /// applied.
-    ///
-    /// # Errors
-    /// The errors of [`Proposer::read_barrier`].
-    pub(crate) async fn delivery_barrier(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + self.request_timeout();
-        let index = self.read_index(deadline).await?;
-        // Poll, because the commit index changes with each write and therefore has no watch channel.
-        while self.published.committed() < index {
-            self.back_off(deadline, |_| false).await?;
-        }
-        Ok(())
     }
 
     /// Runs ReadIndex: returns a commit index that the leader has confirmed with a quorum after the call began.

@@ -21,8 +21,8 @@ use crate::os::task;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::join_response::Outcome;
 use crate::pb::kvorumpb::{
-    self, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder, RollingHash,
-    RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
+    self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder,
+    RollingHash, RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
 use crate::peer::directories::Directories;
 use crate::peer::identity::{Identity, Secret};
@@ -139,6 +139,10 @@ impl Receiver for PeerService {
 
     async fn may_run(&self, member: u64) -> bool {
         self.engine.peers().may_run(member).await
+    }
+
+    async fn can_serve(&self) -> CanServeResponse {
+        self.engine.can_serve().await
     }
 
     async fn stop_as_second_cluster(&self, call: &PeerCall) {

@@ -1,4 +1,4 @@
-//! Clusters in which a large write takes longer than an election timeout to reach the members.
+//! Clusters in which a large write takes longer than an election timeout to reach the members, or never arrives.
 
 use crate::common::cluster::{Ask as _, Cluster, STEADY};
 use crate::common::scrape::Scrape;
@@ -9,11 +9,11 @@ use crate::common::wait::until;
 /// The link needs minutes for this value, so whatever waits behind it times out.
 const VALUE_BYTES: usize = 4_000_000;
 const BYTES_PER_SECOND: u32 = 40_000;
+const FLAGS: [&str; 2] = [STEADY, "--max-request-bytes=8000000"];
 
 /// Three members that reach each other through `link`.
-async fn three_behind(link: &mut SlowLink) -> Cluster {
-    let flags = [STEADY, "--max-request-bytes=8000000"];
-    let mut cluster = Cluster::new(&server::kvorum(), 3, &flags, false);
+async fn three_behind(link: &mut SlowLink, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(&server::kvorum(), 3, flags, false);
     let mut initial = Vec::new();
     for member in &mut cluster.members {
         let proxy = link.towards(member.peer_url().replace("http://", "")).await;
@@ -61,7 +61,7 @@ async fn begin_large_write(cluster: &Cluster, at: usize, copies: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeats_do_not_wait_for_a_large_entry() {
     let mut link = SlowLink::new(BYTES_PER_SECOND);
-    let mut cluster = three_behind(&mut link).await;
+    let mut cluster = three_behind(&mut link, &FLAGS).await;
     let leader = cluster.leader().await;
     cluster[leader].put("small", "v").await.unwrap();
     cluster.equal().await;
@@ -78,7 +78,7 @@ async fn heartbeats_do_not_wait_for_a_large_entry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
     let mut link = SlowLink::new(BYTES_PER_SECOND);
-    let mut cluster = three_behind(&mut link).await;
+    let mut cluster = three_behind(&mut link, &FLAGS).await;
     let leader = cluster.leader().await;
     cluster[leader].put("small", "v").await.unwrap();
     cluster.equal().await;
@@ -89,4 +89,27 @@ async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
     cluster[leader].put("small", "w").await.unwrap();
     assert_eq!(cluster[leader].status().await.unwrap().raft_term, term);
     assert_no_disconnects(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_drains_while_its_large_packets_do_not_arrive() {
+    let mut link = SlowLink::new(u32::MAX);
+    // A blocked connection is replaced before this time ends, and small requests then work again.
+    let mut cluster = three_behind(&mut link, &["--drain-after-leader-loss=3s"]).await;
+    let leader = cluster.leader().await;
+    let follower = &cluster[(leader + 1) % 3];
+    let drains = || Scrape::of(&follower.client_address()).sum("kvorum_server_draining") > 0.0;
+    let value = "x".repeat(10_000);
+    link.set_wrong_mtu(true);
+    until("the drain", || async {
+        if drains() {
+            return Some(());
+        }
+        let _ = follower.put("large", &value).await;
+        None
+    })
+    .await;
+    link.set_wrong_mtu(false);
+    until("the end of the drain", || async { (!drains()).then_some(()) }).await;
+    until("a large write", || async { follower.put("large", &value).await.ok() }).await;
 }

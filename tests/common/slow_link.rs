@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -12,6 +13,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// Connections take turns with pieces of this size.
 const PIECE_BYTES: usize = 4096;
+/// With a wrong MTU, a piece above this size blocks its connection.
+const MTU_BYTES: usize = 2000;
 /// The link may save up this much time. Timers are too coarse for each small piece.
 const BURST: Duration = Duration::from_millis(20);
 
@@ -30,14 +33,20 @@ enum Slow {
 
 struct Rate {
     bytes_per_second: u32,
+    has_wrong_mtu: AtomicBool,
     /// When the bytes so far have passed.
     free_at: Mutex<Instant>,
 }
 
 impl SlowLink {
     pub(crate) fn new(bytes_per_second: u32) -> SlowLink {
-        let rate = Arc::new(Rate { bytes_per_second, free_at: Mutex::new(Instant::now()) });
+        let free_at = Mutex::new(Instant::now());
+        let rate = Arc::new(Rate { bytes_per_second, has_wrong_mtu: false.into(), free_at });
         SlowLink { rate, proxies: JoinSet::new() }
+    }
+
+    pub(crate) fn set_wrong_mtu(&self, is_wrong: bool) {
+        self.rate.has_wrong_mtu.store(is_wrong, Ordering::Relaxed);
     }
 
     /// Returns the `host:port` of a proxy for the server at this one, whose responses are slow.
@@ -94,6 +103,9 @@ async fn forward(client: TcpStream, server: String, rate: Arc<Rate>, slow: Slow)
 
 impl Rate {
     async fn pass(&self, bytes: usize) {
+        if bytes > MTU_BYTES && self.has_wrong_mtu.load(Ordering::Relaxed) {
+            return std::future::pending().await;
+        }
         let mut free_at = self.free_at.lock().await;
         let takes = Duration::from_secs(bytes as u64) / self.bytes_per_second;
         *free_at = (*free_at).max(Instant::now() - BURST) + takes;

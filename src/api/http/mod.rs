@@ -75,6 +75,10 @@ pub trait HealthSource: Send + Sync + 'static {
     fn disk_shortage(&self) -> Option<String> {
         None
     }
+    /// Whether this member sends its clients to the others.
+    fn is_draining(&self) -> bool {
+        false
+    }
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
     /// The current versions.

@@ -23,6 +23,10 @@ impl HealthSource for Engine {
         Engine::disk_shortage(self)
     }
 
+    fn is_draining(&self) -> bool {
+        self.draining().is_some_and(|draining| *draining.borrow())
+    }
+
     fn is_learner(&self) -> bool {
         Engine::is_learner(self)
     }

@@ -26,7 +26,7 @@ use crate::os::task;
 pub(super) const LEADERLESS_CHECKS: u32 = 3;
 
 /// Ends a stream of a member that drains. Go's client would not resume a watch after etcd's `no leader`.
-const DRAINED: &str = "etcdserver: this member has lost its leader; connect to another member";
+const DRAINED: &str = "etcdserver: this member cannot serve; connect to another member";
 
 static TIMEOUT_KEY: HeaderName = HeaderName::from_static("grpc-timeout");
 

@@ -23,7 +23,7 @@ pub(super) use self::prepared::Prepared;
 use self::settings::{
     random, read_cache_bytes, retention, settings, tell_settings, tracing_settings,
 };
-use self::workers::{Pipeline, spawn_checks, spawn_drain};
+use self::workers::{Pipeline, spawn_checks};
 use super::StartError;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::peer_timeouts;
@@ -120,7 +120,8 @@ impl Member {
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();
         let directories = place.directories();
-        let (drain, draining) = spawn_drain(config, &shared, &assembled.proposer).unzip();
+        let drain_after = config.drain_after_leader_loss;
+        let drain = if drain_after.is_zero() { None } else { Some(watch::Sender::new(false)) };
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
@@ -145,7 +146,7 @@ impl Member {
             audit: Audit::default(),
             tracer,
             stopping: signal.subscribe(),
-            draining,
+            draining: drain.as_ref().map(watch::Sender::subscribe),
             is_absent: AtomicBool::new(false),
             has_reached_half_of_quota: AtomicBool::new(false),
             limits,
@@ -179,7 +180,9 @@ impl Member {
             peer_runtime.enter(|| task::spawn(membership.follow())),
         ];
         tasks.extend(spawn_checks(config, &engine));
-        tasks.extend(drain);
+        if let Some(drain) = drain {
+            tasks.push(task::spawn(engine.clone().drain_while_unable(drain_after, drain)));
+        }
         if let Some(retention) = retention(config) {
             let compaction = auto_compact::run(shared.clone(), assembled.proposer, retention);
             tasks.push(task::spawn(compaction));

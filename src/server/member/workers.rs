@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, Gate};
@@ -15,13 +14,12 @@ use crate::os::task;
 use crate::runtime::apply_thread::ApplyThread;
 use crate::runtime::checkpoint_thread::CheckpointThread;
 use crate::runtime::file_watch::FileWatch;
+use crate::runtime::lag_watch;
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::{CheckpointTask, RaftInput};
-use crate::runtime::proposer::Proposer;
 use crate::runtime::raft_thread::{RaftParts, RaftThread};
 use crate::runtime::shared::MemberHandles;
-use crate::runtime::{drain, lag_watch};
 use crate::server::StartError;
 use crate::server::stop::{Threads, spawn};
 
@@ -69,23 +67,6 @@ impl Pipeline {
                 .transpose()?,
         })
     }
-}
-
-/// Starts the task of `--drain-after-leader-loss`, if that is set. The receiver tells whether the member drains.
-pub(super) fn spawn_drain(
-    config: &Config,
-    shared: &MemberHandles,
-    proposer: &Arc<Proposer>,
-) -> Option<(JoinHandle<()>, watch::Receiver<bool>)> {
-    let after = config.drain_after_leader_loss;
-    if after.is_zero() {
-        return None;
-    }
-    let (published, proposer) = (Arc::clone(&shared.published), Arc::clone(proposer));
-    let (sender, draining) = watch::channel(false);
-    let run =
-        async move { drain::run(published, || proposer.delivery_barrier(), after, sender).await };
-    Some((task::spawn(run), draining))
 }
 
 /// Starts the periodic checks.

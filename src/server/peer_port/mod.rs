@@ -66,9 +66,10 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::peer_server::{self, PeerServer};
 use crate::pb::kvorumpb::{
-    ConfirmRequest, ConfirmResponse, JoinRequest, JoinResponse, MembersRequest, MembersResponse,
-    ProbeRequest, ProbeResponse, Proposal, PullImageRequest, RaftMessages, RaftMessagesReply,
-    Refusal, ReverseBytes, RollingHashesRequest, RollingHashesResponse, SnapshotChunk,
+    CanServeRequest, CanServeResponse, ConfirmRequest, ConfirmResponse, JoinRequest, JoinResponse,
+    MembersRequest, MembersResponse, ProbeRequest, ProbeResponse, Proposal, PullImageRequest,
+    RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
+    RollingHashesResponse, SnapshotChunk,
 };
 use crate::peer::identity::Secret;
 use crate::peer::pull::ImageChunks;
@@ -433,6 +434,14 @@ impl peer_server::Peer for Peer {
     ) -> Result<Response<RollingHashesResponse>, Status> {
         let (_, request) = self.callers.admit("/kvorumpb.Peer/RollingHashes", request).await?;
         Ok(Response::new(self.receiver.rolling_hashes(request)))
+    }
+
+    async fn can_serve(
+        &self,
+        request: Request<CanServeRequest>,
+    ) -> Result<Response<CanServeResponse>, Status> {
+        self.callers.admit("/kvorumpb.Peer/CanServe", request).await?;
+        Ok(Response::new(self.receiver.can_serve().await))
     }
 
     async fn members(

@@ -97,6 +97,7 @@ fn cases() -> Vec<Case> {
         ("MemberPromote", MemberPromoteRequest { id: 1 }.encode_to_vec(), root),
         ("HashKV", Vec::new(), members),
         ("RollingHashes", Vec::new(), members),
+        ("CanServe", Vec::new(), members),
         ("Probe", Vec::new(), members),
         // It needs root's password.
         ("Join", Vec::new(), |_| false),

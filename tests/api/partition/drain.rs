@@ -1,12 +1,11 @@
-//! A partitioned member with `--drain-after-leader-loss`.
+//! A member that cannot serve, with `--drain-after-leader-loss`.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvorum::pb::etcdserverpb::WatchCreateRequest;
-use kvorum::pb::etcdserverpb::WatchRequest;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum::pb::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchRequest};
 use kvorum::testing::Cluster;
 use prost::Message;
 use tokio::net::TcpStream;
@@ -23,8 +22,12 @@ const WATCH: &str = "etcdserverpb.Watch/Watch";
 
 /// Three members, the index of the leader, and that of a follower.
 async fn three() -> (Cluster, usize, usize) {
-    let builder = Cluster::builder().members(3).kvorum_errors().config(|config| {
-        config.drain_after_leader_loss = Duration::from_millis(300);
+    three_with(Duration::from_millis(300)).await
+}
+
+async fn three_with(drain_after: Duration) -> (Cluster, usize, usize) {
+    let builder = Cluster::builder().members(3).kvorum_errors().config(move |config| {
+        config.drain_after_leader_loss = drain_after;
         config.heartbeat_interval = 100;
         config.election_timeout = 1000;
         // The check would refuse membership changes before they are proposed.
@@ -58,6 +61,84 @@ async fn drain(cluster: &Cluster, member: usize) -> Status {
     watch.next().await.unwrap().expect("the watch is created");
     cluster.isolate(member).await.unwrap();
     watch.next().await.unwrap_err()
+}
+
+async fn until_metric(cluster: &Cluster, member: usize, line: &str) {
+    until(line, async || {
+        let (_, metrics) = get_page(address(cluster, member), "/metrics").await?;
+        metrics.lines().any(|one| one == line).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_whose_peers_refuse_connections_keeps_its_clients() {
+    let drain_after = Duration::from_secs(2);
+    let (cluster, leader, survivor) = three_with(drain_after).await;
+    let mut watch = connect(&cluster, survivor).open(WATCH, watch_request()).await.unwrap();
+    watch.next().await.unwrap().expect("the watch is created");
+    let others = [(survivor + 1) % 3, leader];
+    for member in others {
+        cluster.kill(member).await.unwrap();
+    }
+    until_metric(&cluster, survivor, "etcd_server_has_leader 0").await;
+    tokio::time::sleep(2 * drain_after).await;
+    for member in others {
+        cluster.restart(member).await.unwrap();
+    }
+    cluster.client(survivor).put("key", "").await.unwrap();
+    watch.next().await.expect("a drain has ended the watch").expect("the event");
+    cluster.kill_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_a_full_disk_drains_while_another_one_has_space() {
+    let (cluster, leader, follower) = three().await;
+    cluster.fill_disk(follower).await.unwrap();
+    until_metric(&cluster, follower, "kvorum_server_draining 1").await;
+    let refused = connect(&cluster, follower).call::<()>("KV/Put", put("key")).await;
+    assert!(refused.as_ref().is_err_and(is_refused), "{refused:?}");
+    let (_, ready) = get_page(address(&cluster, follower), "/readyz").await.unwrap();
+    assert!(
+        ready.contains("[-]linearizable_read failed: this member sends its clients"),
+        "{ready}"
+    );
+    assert_eq!(get_page(address(&cluster, follower), "/livez").await.unwrap().1, "ok\n");
+
+    // Now only a delete can help, and some member must accept it.
+    for member in [leader, (follower + 1) % 3] {
+        cluster.fill_disk(member).await.unwrap();
+    }
+    for member in 0..3 {
+        until_metric(&cluster, member, "kvorum_disk_writes_refused 1").await;
+    }
+    for member in 0..3 {
+        let delete = DeleteRangeRequest { key: "key".into(), ..Default::default() };
+        until("a delete", async || {
+            connect(&cluster, member).call::<()>("KV/DeleteRange", delete.clone()).await.ok()
+        })
+        .await;
+    }
+    cluster.kill_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_is_not_refused_before_its_first_message() {
+    let (cluster, _, follower) = three().await;
+    drain(&cluster, follower).await;
+    let socket = TcpStream::connect(address(&cluster, follower)).await.unwrap();
+    let (mut client, connection) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::post(format!("http://kvorum/{WATCH}"));
+    let request = request.header("content-type", "application/grpc").body(()).unwrap();
+    let (mut response, mut body) = client.send_request(request, false).unwrap();
+    // This is longer than the delay of a new connection.
+    let early = tokio::time::timeout(Duration::from_millis(1500), &mut response).await;
+    assert!(early.is_err(), "{early:?}");
+    body.send_data(Bytes::from_static(&[0; 5]), false).unwrap();
+    let refusal = soon("the refusal", response).await.unwrap_err();
+    assert_eq!(refusal.reason(), Some(h2::Reason::REFUSED_STREAM));
+    cluster.kill_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,11 +193,7 @@ async fn a_waiting_read_is_refused_and_a_proposed_write_is_not() {
         cluster.delay_disk(follower, Duration::from_secs(3600)).await.unwrap();
     }
     let read = async {
-        until("the proposal", async || {
-            let (_, metrics) = get_page(address(&cluster, leader), "/metrics").await?;
-            metrics.contains("\netcd_server_proposals_pending 1\n").then_some(())
-        })
-        .await;
+        until_metric(&cluster, leader, "etcd_server_proposals_pending 1").await;
         cluster.isolate(leader).await.unwrap();
         caller.call::<()>("KV/Range", range("key", "")).await
     };
