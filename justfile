@@ -189,7 +189,7 @@ upgrade *commits:
 kubernetes-storage *flags: build-tests
     tests/kubernetes/storage.sh {{kvorum}} {{flags}}
 
-# Inject faults into a kvorum cluster and check its consistency. tests/chaos/README.md lists the flags.
+# Inject faults into a kvorum cluster and check its consistency, or compare it with etcd. tests/chaos/README.md lists the flags.
 chaos *flags:
     cargo build --release
     cargo run --manifest-path tests/chaos/Cargo.toml --target-dir target/chaos --example kvorum-chaos -- --server target/release/kvorum {{flags}}

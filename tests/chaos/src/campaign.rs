@@ -1,4 +1,4 @@
-//! A run: starts members, sends requests, injects one fault after another, repairs everything,
+//! A run: starts members, sends requests, injects faults alone or in pairs, repairs everything,
 //! waits until the cluster is idle, and checks the history.
 
 use std::collections::BTreeMap;
@@ -10,20 +10,19 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch as signal;
 use tokio::task::JoinSet;
 
+use crate::breaker::Breaker;
 use crate::check::{Guarantee, check};
-use crate::client::{Recorder, Session, TIMEOUT, kv_of};
+use crate::client::{Recorder, Session, kv_of};
 use crate::cluster::{Cluster, Settings};
-use crate::faults::{Breaker, Fault, connect};
+use crate::faults::Fault;
 use crate::history::{Action, Final, History, Outcome, Request};
 use crate::observe;
 use crate::report::Report;
 use crate::rng::Rng;
+use crate::schedule::{Mix, Schedule};
+use crate::status::{self, POLL, RECOVERY, Roles, connect, healthy};
 use crate::traffic::{self, LEASED, Profile};
 
-/// How long a cluster has to work again once nothing is broken.
-const RECOVERY: Duration = Duration::from_secs(60);
-/// Between two looks at whether it does.
-const POLL: Duration = Duration::from_millis(100);
 /// Clients of each member alone, and of all members.
 const CLIENTS_OF_MEMBER: usize = 2;
 const CLIENTS_OF_ALL: usize = 2;
@@ -42,7 +41,7 @@ pub struct Plan {
     /// Decides what is sent and broken.
     pub seed: u64,
     /// What may be broken.
-    pub faults: Vec<Fault>,
+    pub mix: Mix,
     /// What is sent.
     pub profile: Profile,
     /// How many operations a second all clients together try to send.
@@ -117,9 +116,7 @@ pub async fn run(plan: &Plan) -> io::Result<Finding> {
     report.members = cluster.members.len();
     report.seconds = seconds;
     report.faults = faults;
-    for member in 0..cluster.members.len() {
-        cluster.end(member, rustix::process::Signal::KILL).await?;
-    }
+    cluster.stop().await?;
     Ok(Finding { report, history })
 }
 
@@ -185,67 +182,95 @@ async fn send_traffic(
         }
         compactors.push(session);
     }
+    let patient = compactors.iter().map(Session::patient).collect();
+    tasks.spawn(traffic::large_values(
+        patient,
+        cluster.links.clone(),
+        rng.fork(6_000),
+        stop.clone(),
+    ));
     if plan.compacts {
         tasks.spawn(traffic::compactor(compactors, rng.fork(4_000), stop.clone()));
     }
     Ok(())
 }
 
-/// One fault after another; each kind once before any comes again.
+/// One schedule after another; each kind of fault once before any comes again.
 async fn break_things(
     plan: &Plan,
     cluster: &mut Cluster,
-    rng: Rng,
+    mut rng: Rng,
     problems: &mut Vec<(Guarantee, String)>,
 ) -> io::Result<(BTreeMap<String, u64>, Vec<String>)> {
-    const LONGEST_MS: i64 = 3_000;
     let mut counts = BTreeMap::new();
-    let mut breaker = Breaker { cluster, rng, complaints: Vec::new(), longest_ms: LONGEST_MS };
+    let mut complaints = Vec::new();
     let began = Instant::now();
     let mut left: Vec<Fault> = Vec::new();
     while began.elapsed() < plan.duration {
-        let pause_ms = breaker.rng.between(200, 1_500) as u64;
+        let pause_ms = rng.between(200, 1_500) as u64;
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        if plan.faults.is_empty() {
+        if plan.mix.faults.is_empty() {
             continue;
         }
         if left.is_empty() {
-            left.clone_from(&plan.faults);
+            left.clone_from(&plan.mix.faults);
         }
-        let next = breaker.rng.below(left.len());
-        let fault = left.swap_remove(next);
-        println!("{:>7.1} s  {}", began.elapsed().as_secs_f64(), fault.name());
-        breaker.run(fault).await?;
-        *counts.entry(fault.name()).or_default() += 1;
-        if let Err(why) = healthy(breaker.cluster).await {
-            problems.push((Guarantee::Recovers, format!("after {}: {why}", fault.name())));
+        let fault = left.swap_remove(rng.below(left.len()));
+        let schedule = Schedule::draw(fault, &plan.mix, cluster.members.len(), &mut rng);
+        println!("{:>7.1} s  {schedule}", began.elapsed().as_secs_f64());
+        let roles = match Roles::find(cluster).await {
+            Ok(roles) => roles,
+            Err(why) => {
+                problems.push((Guarantee::Recovers, format!("before {schedule}: {why}")));
+                break;
+            }
+        };
+        let breaker = Breaker::begin(cluster, &schedule, &roles).await?;
+        hold(breaker.cluster(), &schedule, &roles, &mut rng).await;
+        complaints.extend(breaker.repair().await?);
+        for fault in schedule.faults() {
+            *counts.entry(fault.name()).or_default() += 1;
+        }
+        if let Err(why) = healthy(cluster).await {
+            problems.push((Guarantee::Recovers, format!("after {schedule}: {why}")));
             break;
         }
     }
-    let complaints = std::mem::take(&mut breaker.complaints);
     Ok((counts, complaints))
 }
 
-/// Waits until every member answers a linearizable read, and says who does not.
-async fn healthy(cluster: &Cluster) -> Result<(), String> {
-    let began = Instant::now();
-    for member in 0..cluster.members.len() {
-        loop {
-            let ask = async {
-                let mut client = connect(&[cluster.endpoint(member)]).await?;
-                client.get("health", None).await.ok()
-            };
-            if let Ok(Some(_)) = tokio::time::timeout(TIMEOUT, ask).await {
-                break;
-            }
-            if began.elapsed() > RECOVERY {
-                let name = &cluster.members[member].name;
-                return Err(format!("{name} answers no linearizable read for {RECOVERY:?}"));
-            }
+/// Waits for as long as the faults of a schedule are to last.
+async fn hold(cluster: &Cluster, schedule: &Schedule, roles: &Roles, rng: &mut Rng) {
+    let mut hold_ms = rng.between(200, 3_000) as u64;
+    match schedule.faults().collect::<Vec<_>>()[..] {
+        [Fault::Snapshot] => {
+            let other = roles.member(schedule.injections[0].target.next(1, cluster.members.len()));
+            return wait_for_truncation(cluster, other).await;
+        }
+        // These only send requests, and the repair waits for the responses.
+        [Fault::Replace | Fault::ParallelChanges | Fault::Defragment | Fault::MoveLeader] => return,
+        // These also test a return before the others have elected a leader.
+        [Fault::Kill | Fault::KillLeader | Fault::KillAll | Fault::Restart | Fault::Delay] => {}
+        _ => hold_ms += 2 * cluster.settings.timing_ms.1,
+    }
+    tokio::time::sleep(Duration::from_millis(hold_ms)).await;
+}
+
+/// Waits until a member has truncated the log entries that it has now.
+async fn wait_for_truncation(cluster: &Cluster, member: usize) {
+    const SNAPSHOTS: u64 = 3;
+    const DEADLINE: Duration = Duration::from_secs(15);
+    let endpoint = cluster.endpoint(member);
+    let applied =
+        async || status::of(&endpoint).await.map_or(0, |status| status.raft_applied_index());
+    let end = applied().await + SNAPSHOTS * cluster.settings.snapshot_count;
+    let truncated = async {
+        while applied().await < end {
             tokio::time::sleep(POLL).await;
         }
-    }
-    Ok(())
+    };
+    // Slow traffic does not reach it in time: then it was a long partition.
+    let _ = tokio::time::timeout(DEADLINE, truncated).await;
 }
 
 /// Waits until all leases are over and every watch has told everything, then asks every

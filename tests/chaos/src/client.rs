@@ -2,7 +2,7 @@
 //! [`crate::history`].
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::{
@@ -13,11 +13,16 @@ use etcd_client::{
 use crate::history::{
     Action, Answer, Compare, History, Kv, Operation, Outcome, Request, Target, Watch,
 };
+use crate::rng::Rng;
 
 /// How long an operation may take until nobody knows what became of it.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a patient client, who outlasts a fault.
 pub const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Values of this key are sent with [`PADDING`], and recorded without it, which keeps the history small.
+pub const LARGE_KEY: &str = "padded";
+static PADDING: LazyLock<Vec<u8>> = LazyLock::new(|| Rng::new(0).bytes(500_000));
 
 /// How far the history is known without a hole.
 #[derive(Debug, Default)]
@@ -208,9 +213,11 @@ fn failure(error: &Error) -> Outcome {
 
 /// A key of the crate's as one of ours.
 pub fn kv_of(kv: &KeyValue) -> Kv {
+    // A damaged padding stays in the value, so that the checks report it.
+    let value = kv.value().strip_suffix(PADDING.as_slice()).unwrap_or(kv.value());
     Kv {
         key: String::from_utf8_lossy(kv.key()).into_owned(),
-        value: String::from_utf8_lossy(kv.value()).into_owned(),
+        value: String::from_utf8_lossy(value).into_owned(),
         create_revision: kv.create_revision(),
         mod_revision: kv.mod_revision(),
         version: kv.version(),
@@ -319,6 +326,10 @@ async fn send_one(
             Ok((response.take_header(), Answer::Range { kvs, count }))
         }
         Action::Put { key, value, lease, prev } => {
+            let mut value = value.into_bytes();
+            if key == LARGE_KEY {
+                value.extend_from_slice(&PADDING);
+            }
             let mut response = client.put(key, value, Some(put_options(lease, prev))).await?;
             let prev = response.prev_key().map(kv_of);
             Ok((response.take_header(), Answer::Put { prev }))

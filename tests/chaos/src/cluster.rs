@@ -10,19 +10,24 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener as Listener};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::disk::Disk;
-use crate::proxy::Links;
+use crate::proxy::{self, Links};
 use crate::rng::Rng;
 
 /// Ports are taken from here: below those that the kernel gives to outgoing connections,
 /// so that none takes a member's place while it is down.
-const PORTS: std::ops::Range<i64> = 11_000..32_000;
+const PORTS: std::ops::Range<u64> = 11_000..32_000;
+/// Number of peer URLs at which no member ever starts.
+pub const UNUSED_URLS: usize = 3;
 /// How long a member has to end after a signal that asks it to.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -54,9 +59,10 @@ pub struct Member {
     peer: SocketAddr,
     proxy: SocketAddr,
     /// Its disk, if it has one of its own.
-    pub disk: Option<Disk>,
+    pub disk: Option<Arc<Disk>>,
     child: Option<Child>,
-    is_joining: bool,
+    /// Its `--initial-cluster`, if it was added to the running cluster.
+    joins: Option<Vec<String>>,
 }
 
 /// All members and the network between them.
@@ -67,13 +73,22 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// The network.
     pub links: Links,
+    /// Sockets that refuse connections, and keep other programs from the ports of the unused URLs.
+    unused: Vec<TcpSocket>,
 }
 
-/// A free port.
-fn free_address(rng: &mut Rng) -> io::Result<SocketAddr> {
+/// A free port. The clusters of this process get different ones, also before their members listen.
+fn free_address() -> io::Result<SocketAddr> {
     const ATTEMPTS: usize = 1_000;
+    /// A prime, so that all ports are tried before one is repeated.
+    const STRIDE: u64 = 7_919;
+    static TRIED: AtomicU64 = AtomicU64::new(0);
+    let count = PORTS.end - PORTS.start;
+    // Not of the seed: two campaigns of one seed may run side by side.
+    let first = Rng::new(u64::from(std::process::id())).next() % count;
     for _ in 0..ATTEMPTS {
-        let port = rng.between(PORTS.start, PORTS.end - 1) as u16;
+        let offset = first + STRIDE * TRIED.fetch_add(1, Ordering::Relaxed);
+        let port = (PORTS.start + offset % count) as u16;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         if Listener::bind(address).is_ok() {
             return Ok(address);
@@ -86,24 +101,28 @@ impl Cluster {
     /// Makes addresses, disks and proxies, and starts all members. Must be called in a
     /// runtime that outlives the cluster.
     pub async fn start(settings: Settings) -> io::Result<Cluster> {
-        // Not of the seed: two campaigns of one seed may run side by side.
-        let mut rng = Rng::new(u64::from(std::process::id()));
         let links = Links::new(settings.members);
         let mut members = Vec::new();
         for index in 0..settings.members {
             let name = format!("m{}", index + 1);
-            let (client, peer) = (free_address(&mut rng)?, free_address(&mut rng)?);
-            let proxy = free_address(&mut rng)?;
-            let listener = TcpListener::bind(proxy).await?;
+            let (client, peer) = (free_address()?, free_address()?);
+            let proxy = free_address()?;
+            let listener = proxy::listen(proxy)?;
             tokio::spawn(links.clone().serve(listener, index, peer));
             let dir = settings.dir.join(&name);
             fs::create_dir_all(&dir)?;
             let image = settings.dir.join(format!("{name}.img"));
             let disk = settings.has_disks.then(|| Disk::new(&image, &dir)).transpose()?;
-            let (child, is_joining) = (None, false);
-            members.push(Member { name, client, peer, proxy, disk, child, is_joining });
+            let disk = disk.map(Arc::new);
+            members.push(Member { name, client, peer, proxy, disk, child: None, joins: None });
         }
-        let mut cluster = Cluster { settings, members, links };
+        let mut unused = Vec::new();
+        for _ in 0..UNUSED_URLS {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+            unused.push(socket);
+        }
+        let mut cluster = Cluster { settings, members, links, unused };
         for member in 0..cluster.members.len() {
             cluster.spawn(member)?;
         }
@@ -120,6 +139,18 @@ impl Cluster {
         format!("http://{}", self.members[member].proxy)
     }
 
+    /// One of the [`UNUSED_URLS`].
+    pub fn unused_url(&self, index: usize) -> io::Result<String> {
+        Ok(format!("http://{}", self.unused[index].local_addr()?))
+    }
+
+    /// The entries of `--initial-cluster` for these members.
+    fn initial_cluster(&self, members: impl Iterator<Item = usize>) -> Vec<String> {
+        members
+            .map(|member| format!("{}={}", self.members[member].name, self.peer_url(member)))
+            .collect()
+    }
+
     /// Where a member keeps its data.
     fn data_dir(&self, member: usize) -> PathBuf {
         self.settings.dir.join(&self.members[member].name).join("data")
@@ -128,9 +159,10 @@ impl Cluster {
     /// Starts a member that does not run.
     pub fn spawn(&mut self, index: usize) -> io::Result<()> {
         let member = &self.members[index];
-        let initial: Vec<String> = (0..self.members.len())
-            .map(|other| format!("{}={}", self.members[other].name, self.peer_url(other)))
-            .collect();
+        let (initial, state) = match &member.joins {
+            Some(initial) => (initial.clone(), "existing"),
+            None => (self.initial_cluster(0..self.members.len()), "new"),
+        };
         let log = self.settings.dir.join(format!("{}.log", member.name));
         let log = OpenOptions::new().create(true).append(true).open(log)?;
         let (heartbeat_ms, election_ms) = self.settings.timing_ms;
@@ -142,10 +174,7 @@ impl Cluster {
             ("listen-peer-urls", format!("http://{}", member.peer)),
             ("initial-advertise-peer-urls", self.peer_url(index)),
             ("initial-cluster", initial.join(",")),
-            (
-                "initial-cluster-state",
-                if member.is_joining { "existing" } else { "new" }.to_owned(),
-            ),
+            ("initial-cluster-state", state.to_owned()),
             ("initial-cluster-token", "chaos".to_owned()),
             ("heartbeat-interval", heartbeat_ms.to_string()),
             ("election-timeout", election_ms.to_string()),
@@ -175,6 +204,11 @@ impl Cluster {
     /// Ends a member by a signal, and waits for that.
     pub async fn end(&mut self, member: usize, signal: Signal) -> io::Result<()> {
         self.signal(member, signal);
+        self.wait_for_exit(member).await
+    }
+
+    /// Waits for the exit of a member that has got a signal.
+    pub async fn wait_for_exit(&mut self, member: usize) -> io::Result<()> {
         self.links.set_pid(member, 0);
         let Some(mut child) = self.members[member].child.take() else { return Ok(()) };
         if tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
@@ -199,16 +233,39 @@ impl Cluster {
         self.members[member].child.is_some()
     }
 
-    /// Takes a member's data away, so that it joins anew when it is started.
-    pub fn wipe(&mut self, member: usize) -> io::Result<()> {
+    /// Starts a member without its data, in a running cluster that consists of `members`.
+    pub fn join(&mut self, member: usize, members: &[usize]) -> io::Result<()> {
         fs::remove_dir_all(self.data_dir(member))?;
-        self.members[member].is_joining = true;
+        self.members[member].joins = Some(self.initial_cluster(members.iter().copied()));
+        self.spawn(member)
+    }
+
+    /// Kills all members.
+    pub async fn stop(&mut self) -> io::Result<()> {
+        for member in 0..self.members.len() {
+            self.end(member, Signal::KILL).await?;
+        }
         Ok(())
     }
 }
 
+/// Waits for SIGINT or SIGTERM. The caller must then drop its cluster, because a frozen disk would
+/// outlast this process, and its member could not even be killed.
+pub async fn interrupted() -> io::Error {
+    let mut terminate = match signal(SignalKind::terminate()) {
+        Ok(terminate) => terminate,
+        Err(error) => return error,
+    };
+    tokio::select! {
+        _ = tokio::signal::ctrl_c() => {}
+        _ = terminate.recv() => {}
+    }
+    io::Error::new(io::ErrorKind::Interrupted, "interrupted")
+}
+
 /// A command whose process does not outlive this one, however this one ends: where there is
-/// `setpriv`, the kernel sees to it.
+/// `setpriv`, the kernel sees to it. It kills the process when the calling *thread* ends, so only a
+/// thread that outlives the cluster may start members.
 fn guarded(program: &Path) -> Command {
     const SETPRIV: &str = "/usr/bin/setpriv";
     if !Path::new(SETPRIV).exists() {

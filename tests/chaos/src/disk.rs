@@ -77,7 +77,8 @@ impl Drop for Disk {
     fn drop(&mut self) {
         // It is thawed already, unless a campaign ended in between.
         let _ = self.thaw();
-        if let Err(error) = run("umount", &[&self.mount]) {
+        // In that case a killed member may still have open files.
+        if let Err(error) = run("umount", &["--lazy".as_ref(), &self.mount]) {
             eprintln!("{error}");
         }
     }

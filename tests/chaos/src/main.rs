@@ -1,6 +1,7 @@
 //! The command line.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -9,16 +10,20 @@ use std::{env, fs, io};
 
 use kvorum_chaos::campaign::{self, Plan};
 use kvorum_chaos::check::check;
-use kvorum_chaos::cluster::Settings;
+use kvorum_chaos::cluster::{Settings, interrupted};
+use kvorum_chaos::compare::{self, Comparison};
 use kvorum_chaos::disk::Disk;
 use kvorum_chaos::faults::Fault;
 use kvorum_chaos::history::History;
 use kvorum_chaos::report::Report;
 use kvorum_chaos::rng::Rng;
+use kvorum_chaos::schedule::Mix;
 use kvorum_chaos::traffic::Profile;
 
 const USAGE: &str = "\
 kvorum-chaos --server PATH [flags]   break a cluster of this server, and check it
+kvorum-chaos --server PATH --compare PATH [flags]
+                                     compare how long clients of two servers wait
 kvorum-chaos --check FILE            check a history again that was kept
 
   --server PATH        etcd, kvorum, or what else takes etcd's flags
@@ -27,6 +32,7 @@ kvorum-chaos --check FILE            check a history again that was kept
   --seed N             decides what is sent and broken (of the clock)
   --faults A,B|all     what is broken; `none` for nothing (all)
   --without A,B        what is not
+  --pairs PERCENT      how many faults get a second one at the same time (40)
   --profile NAME       what is sent: etcd, kubernetes or mixed (mixed)
   --rate N             operations a second (150)
   --no-compaction      do not compact every 100 ms
@@ -36,12 +42,35 @@ kvorum-chaos --check FILE            check a history again that was kept
   --keep               keep the directory even if nothing was found
   -- FLAG…             given to every member
 
-Exit code 1 says that a promise was broken; then the directory is kept, with the history.";
+Exit code 1 says that a promise was broken; then the directory is kept, with the history.
+
+A comparison takes --members (of the seed: 3 or 5), --duration (of each schedule: 10), --faults,
+--without, --pairs, --dir, --keep, the flags for members, and:
+
+  --compare PATH       the reference, such as etcd
+  --seeds A..B         one schedule for each seed from A to B - 1; or a list, as in 3,7..9 (0..26)
+  --jobs N             how many clusters run at the same time (4)
+  --runs N             how often a schedule runs at most while the server is behind (5)
+
+Exit code 1 says that the server is behind; then the logs of those schedules are kept.";
+
+/// Flags that only a campaign takes, and those that only a comparison takes.
+const CAMPAIGN_FLAGS: [&str; 6] =
+    ["--seed", "--profile", "--rate", "--no-compaction", "--snapshot-count", "--report"];
+const COMPARISON_FLAGS: [&str; 3] = ["--seeds", "--jobs", "--runs"];
+/// Maximum number of seeds in one range.
+const SEEDS_MAX: u64 = 1_000_000;
 
 /// Set in the process that has mounts of its own.
 const INSIDE: &str = "KVORUM_CHAOS_INSIDE";
 
 /// What the command line says.
+enum Task {
+    Campaign(Options),
+    Compare(Comparison),
+}
+
+/// A campaign, and what becomes of its results.
 struct Options {
     plan: Plan,
     report: Option<PathBuf>,
@@ -73,25 +102,36 @@ fn start() -> io::Result<bool> {
         println!("{report}");
         return Ok(report.passed());
     }
-    let mut options = parse(arguments).map_err(io::Error::other)?;
-    if options.plan.faults.iter().any(|fault| fault.needs_disk()) {
-        if env::var_os(INSIDE).is_none() && can_mount() {
-            return Err(again_with_own_mounts());
+    match parse(arguments).map_err(io::Error::other)? {
+        Task::Campaign(mut options) => {
+            let Plan { mix, settings, .. } = &mut options.plan;
+            prepare_disks(mix, &settings.dir)?;
+            settings.has_disks = mix.faults.iter().any(|fault| fault.needs_disk());
+            run(&options)
         }
-        let dir = &options.plan.settings.dir;
-        match env::var_os(INSIDE).map(|_| probe_disk(dir)) {
-            Some(Ok(())) => options.plan.settings.has_disks = true,
-            missing => {
-                let why = match missing {
-                    Some(Err(error)) => error.to_string(),
-                    _ => "mounting takes root".to_owned(),
-                };
-                println!("no slow-disk, no full-disk: {why}");
-                options.plan.faults.retain(|fault| !fault.needs_disk());
-            }
+        Task::Compare(mut comparison) => {
+            prepare_disks(&mut comparison.mix, &comparison.dir)?;
+            compare::run(&comparison)
         }
     }
-    run(&options)
+}
+
+/// Makes sure that members can get disks of their own, or else drops the faults that need them.
+fn prepare_disks(mix: &mut Mix, dir: &Path) -> io::Result<()> {
+    if !mix.faults.iter().any(|fault| fault.needs_disk()) {
+        return Ok(());
+    }
+    let why = if env::var_os(INSIDE).is_some() {
+        let Err(error) = probe_disk(dir) else { return Ok(()) };
+        error.to_string()
+    } else if can_mount() {
+        return Err(again_with_own_mounts());
+    } else {
+        "mounting takes root".to_owned()
+    };
+    println!("no slow-disk, no hung-disk, no full-disk: {why}");
+    mix.faults.retain(|fault| !fault.needs_disk());
+    Ok(())
 }
 
 /// Whether this process may have mounts of its own.
@@ -127,8 +167,8 @@ fn again_with_own_mounts() -> io::Error {
 }
 
 fn run(options: &Options) -> io::Result<bool> {
-    let Plan { seed, settings, faults, .. } = &options.plan;
-    let names: Vec<String> = faults.iter().map(|fault| fault.name()).collect();
+    let Plan { seed, settings, mix, .. } = &options.plan;
+    let names: Vec<String> = mix.faults.iter().map(|fault| fault.name()).collect();
     let (dir, timing_ms) = (settings.dir.display(), settings.timing_ms);
     println!("seed {seed}, {} members in {dir}", settings.members);
     println!("snapshots every {}, timing {timing_ms:?} ms", settings.snapshot_count);
@@ -138,7 +178,7 @@ fn run(options: &Options) -> io::Result<bool> {
     let finding = runtime.block_on(async {
         tokio::select! {
             finding = campaign::run(&options.plan) => finding,
-            _ = tokio::signal::ctrl_c() => Err(io::Error::other("interrupted")),
+            error = interrupted() => Err(error),
         }
     })?;
     drop(runtime);
@@ -173,13 +213,44 @@ fn faults(names: &str) -> Result<Vec<Fault>, String> {
     }
 }
 
-fn parse(arguments: Vec<String>) -> Result<Options, String> {
+fn number<T: std::str::FromStr>(flag: &str, text: String) -> Result<T, String> {
+    text.parse().map_err(|_| format!("{flag} is {text:?}, not a number"))
+}
+
+/// Reads a list of seeds and ranges of seeds.
+fn seeds(text: &str) -> Result<Vec<u64>, String> {
+    let mut seeds = Vec::new();
+    for item in text.split(',') {
+        let Some((start, end)) = item.split_once("..") else {
+            seeds.push(number("--seeds", item.to_owned())?);
+            continue;
+        };
+        let range: Range<u64> =
+            number("--seeds", start.to_owned())?..number("--seeds", end.to_owned())?;
+        if range.is_empty() || range.end - range.start > SEEDS_MAX {
+            return Err(format!("--seeds has {item}; give 1 to {SEEDS_MAX} seeds, as in 0..200"));
+        }
+        seeds.extend(range);
+    }
+    // Each seed has one directory.
+    seeds.sort_unstable();
+    seeds.dedup();
+    Ok(seeds)
+}
+
+fn parse(arguments: Vec<String>) -> Result<Task, String> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos());
     let (mut seed, mut chosen, mut without) = (clock as u32 as u64, Fault::ALL.to_vec(), vec![]);
-    let (mut server, mut members, mut seconds) = (None, 3, 60.0);
+    let (mut server, mut members, mut seconds) = (None, None, None);
     let (mut profile, mut rate, mut compacts) = (Profile::Mixed, 150.0, true);
     let (mut snapshot_count, mut dir, mut report, mut keep) = (None, None, None, false);
+    let mut pair_percent = 40;
+    let mut reference = None;
+    let mut compared_seeds = (0..Fault::ALL.len() as u64).collect();
+    let mut jobs = 4;
+    let mut runs_max = 5;
     let mut flags = Vec::new();
+    let mut seen = Vec::new();
     let mut words = arguments.into_iter();
     while let Some(word) = words.next() {
         let (flag, mut given) = match word.split_once('=') {
@@ -188,16 +259,18 @@ fn parse(arguments: Vec<String>) -> Result<Options, String> {
         };
         let mut value =
             || given.take().or_else(|| words.next()).ok_or(format!("{flag} needs a value"));
-        fn number<T: std::str::FromStr>(flag: &str, text: String) -> Result<T, String> {
-            text.parse().map_err(|_| format!("{flag} is {text:?}, not a number"))
-        }
         match flag.as_str() {
             "--server" => server = Some(PathBuf::from(value()?)),
-            "--members" => members = number(&flag, value()?)?,
-            "--duration" => seconds = number(&flag, value()?)?,
+            "--members" => members = Some(number(&flag, value()?)?),
+            "--duration" => seconds = Some(number(&flag, value()?)?),
             "--seed" => seed = number(&flag, value()?)?,
             "--faults" => chosen = faults(&value()?)?,
             "--without" => without = faults(&value()?)?,
+            "--pairs" => pair_percent = number(&flag, value()?)?,
+            "--compare" => reference = Some(PathBuf::from(value()?)),
+            "--seeds" => compared_seeds = seeds(&value()?)?,
+            "--jobs" => jobs = number(&flag, value()?)?,
+            "--runs" => runs_max = number(&flag, value()?)?,
             "--profile" => {
                 let name = value()?;
                 profile = Profile::parse(&name).ok_or(format!("there is no profile {name:?}"))?;
@@ -211,29 +284,60 @@ fn parse(arguments: Vec<String>) -> Result<Options, String> {
             "--" => flags = words.by_ref().collect(),
             other => return Err(format!("there is no flag {other}\n\n{USAGE}")),
         }
+        seen.push(flag);
     }
-    let is_possible = (1..=9).contains(&members) && seconds > 0.0 && rate > 0.0;
+    for flag in &seen {
+        if reference.is_some() && CAMPAIGN_FLAGS.contains(&flag.as_str()) {
+            return Err(format!("a comparison does not take {flag}; see --help"));
+        }
+        if reference.is_none() && COMPARISON_FLAGS.contains(&flag.as_str()) {
+            return Err(format!("{flag} needs --compare"));
+        }
+    }
+    let seconds = seconds.unwrap_or(if reference.is_some() { 10.0 } else { 60.0 });
+    let is_possible =
+        members.is_none_or(|members| (1..=9).contains(&members)) && seconds > 0.0 && rate > 0.0;
     if !is_possible {
         return Err("--members is 1 to 9, --duration and --rate are more than 0".to_owned());
     }
+    if pair_percent > 100 || jobs == 0 || runs_max == 0 {
+        return Err("--pairs is 0 to 100, --jobs and --runs are more than 0".to_owned());
+    }
     chosen.retain(|fault| !without.contains(fault));
+    let mix = Mix { faults: chosen, pair_percent };
+    let server = server.ok_or("--server is needed: the program to break")?;
+    let duration =
+        Duration::try_from_secs_f64(seconds).map_err(|error| format!("--duration: {error}"))?;
+    let pid = std::process::id();
+    let dir = dir.unwrap_or_else(|| env::temp_dir().join(format!("kvorum-chaos-{seed}-{pid}")));
+    if let Some(reference) = reference {
+        return Ok(Task::Compare(Comparison {
+            server,
+            reference,
+            seeds: compared_seeds,
+            mix,
+            members,
+            duration,
+            jobs,
+            runs_max,
+            dir,
+            keep,
+            flags,
+        }));
+    }
     // Drawn always, so that a flag changes nothing else.
     let mut rng = Rng::new(seed).fork(0);
     let timing_ms = rng.pick(&[(100, 1_000), (50, 500), (30, 300)]);
     let drawn = rng.pick(&[50, 100, 1_000]);
-    let pid = std::process::id();
-    let dir = dir.unwrap_or_else(|| env::temp_dir().join(format!("kvorum-chaos-{seed}-{pid}")));
     let settings = Settings {
-        server: server.ok_or("--server is needed: the program to break")?,
-        members,
+        server,
+        members: members.unwrap_or(3),
         dir,
         timing_ms,
         snapshot_count: snapshot_count.unwrap_or(drawn),
         has_disks: false,
         flags,
     };
-    let duration = Duration::from_secs_f64(seconds);
-    let faults = chosen;
-    let plan = Plan { settings, duration, seed, faults, profile, rate, compacts };
-    Ok(Options { plan, report, keep })
+    let plan = Plan { settings, duration, seed, mix, profile, rate, compacts };
+    Ok(Task::Campaign(Options { plan, report, keep }))
 }

@@ -123,8 +123,9 @@ async fn follow(
     } else if watch.no_delete {
         options = options.with_filters([WatchFilterType::NoDelete]);
     }
-    let opened =
-        tokio::time::timeout(TIMEOUT, session.client.watch(watch.key.clone(), Some(options)));
+    // One response can have many large values.
+    let mut client = session.client.watch_client().max_decoding_message_size(usize::MAX);
+    let opened = tokio::time::timeout(TIMEOUT, client.watch(watch.key.clone(), Some(options)));
     let Ok(opened) = opened.await else { return Ok(()) };
     // When the request side is dropped the stream ends.
     let (mut requests, mut responses) = opened?.split();

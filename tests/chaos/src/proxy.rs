@@ -6,35 +6,45 @@
 //!                                         bytes of the answer use link m2→m1
 //! ```
 //!
-//! Members advertise the address of the proxy. All connections come from 127.0.0.1, and `sender` finds
+//! Members advertise the address of the proxy. All connections come from 127.0.0.1, and `owner` finds
 //! out which process opened them. So neither root nor network namespaces are needed.
 //!
 //! A cut link forwards nothing and reports nothing, like a network that lost a route: connections
 //! stay open, and bytes that were already received are held. When the link is repaired, the caller
 //! chooses whether these bytes arrive late or the connections are reset.
-
-#[path = "../../../src/testing/members/process/sender.rs"]
-mod sender;
+//!
+//! A thin link forwards bytes at the rate of its [`Throttle`].
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
+
+use crate::owner;
+use crate::throttle::Throttle;
 
 /// Bytes that one direction of one connection holds at most; then the sender waits.
 const BUFFER_BYTES: usize = 64 * 1024;
+/// The segment size of Ethernet.
+const SEGMENT_BYTES: u32 = 1460;
+/// A thin link forwards this much of one connection before the next one gets its turn.
+const TURN_BYTES: usize = 4 * 1024;
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: u32 = 1024;
 
 /// How a link is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 struct Link {
     is_cut: bool,
     delay: Duration,
+    throttle: Option<Arc<Throttle>>,
     /// Counts how often its connections were reset.
     resets: u64,
 }
@@ -75,6 +85,16 @@ impl Links {
         self.link(from, to).send_modify(|link| link.delay = delay);
     }
 
+    /// Limits the bandwidth. Links with the same throttle share it.
+    pub fn throttle(&self, from: usize, to: usize, throttle: Arc<Throttle>) {
+        self.link(from, to).send_modify(|link| link.throttle = Some(throttle));
+    }
+
+    /// Whether the bandwidth of any link is limited.
+    pub fn has_throttle(&self) -> bool {
+        self.links.iter().any(|link| link.borrow().throttle.is_some())
+    }
+
     /// Makes all links whole. Connections over those that were cut are reset, if that is
     /// asked for, else what they hold comes late.
     pub fn mend(&self, reset: bool) {
@@ -83,15 +103,9 @@ impl Links {
                 link.resets += u64::from(link.is_cut && reset);
                 link.is_cut = false;
                 link.delay = Duration::ZERO;
+                link.throttle = None;
             });
         }
-    }
-
-    /// The member whose socket this is.
-    fn owner(&self, from: SocketAddr, to: SocketAddr) -> Option<usize> {
-        let pids: Vec<u32> = self.pids.iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
-        let connection = sender::Connection { from, to, accepted_at: std::time::Instant::now() };
-        sender::holder(sender::Sockets::default().inode(connection)?, &pids)
     }
 
     /// Passes connections on to `member`, until the task is dropped.
@@ -99,10 +113,14 @@ impl Links {
         while let Ok((caller, address)) = listener.accept().await {
             let links = self.clone();
             tokio::spawn(async move {
-                // Who calls and hangs up at once has nothing to say.
                 let Ok(proxy) = caller.local_addr() else { return };
-                let Some(from) = links.owner(address, proxy) else { return };
-                let Ok(callee) = TcpStream::connect(target).await else { return };
+                // Connecting first saves the slow lookup for each call to a member that is down.
+                let Ok(socket) = socket() else { return };
+                let Ok(callee) = socket.connect(target).await else { return };
+                let pids: Vec<u32> =
+                    links.pids.iter().map(|pid| pid.load(Ordering::Relaxed)).collect();
+                // Who calls and hangs up at once has nothing to say.
+                let Some(from) = owner::find(address, proxy, &pids).await else { return };
                 links.join(caller, callee, from, member).await;
             });
         }
@@ -124,6 +142,23 @@ impl Links {
     }
 }
 
+/// Listens at the address of a proxy.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = socket()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// A socket with the buffers of a real link. With the defaults of the loopback device, the kernel
+/// would accept megabytes from a member, which would then never notice a thin link.
+fn socket() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(BUFFER_BYTES as u32)?;
+    SockRef::from(&socket).set_tcp_mss(SEGMENT_BYTES)?;
+    Ok(socket)
+}
+
 /// Passes bytes on while the link lets them through.
 async fn pump(
     mut input: OwnedReadHalf,
@@ -138,14 +173,24 @@ async fn pump(
             length = input.read(&mut buffer) => length?,
             _ = link.wait_for(|link| link.resets != resets) => return Ok(()),
         };
-        let state =
-            *link.wait_for(|link| !link.is_cut || link.resets != resets).await.map_err(gone)?;
+        let state = link
+            .wait_for(|link| !link.is_cut || link.resets != resets)
+            .await
+            .map_err(gone)?
+            .clone();
         if length == 0 || state.resets != resets {
             return Ok(());
         }
         if !state.delay.is_zero() {
             tokio::time::sleep(state.delay).await;
         }
-        output.write_all(&buffer[..length]).await?;
+        for turn in buffer[..length].chunks(TURN_BYTES) {
+            // Read again for each turn, so that a repair takes effect at once.
+            let throttle = link.borrow().throttle.clone();
+            if let Some(throttle) = throttle {
+                tokio::time::sleep_until(throttle.reserve(turn.len(), Instant::now()).into()).await;
+            }
+            output.write_all(turn).await?;
+        }
     }
 }

@@ -48,6 +48,11 @@ impl Rng {
         choices[self.below(choices.len())]
     }
 
+    /// Bytes that cannot be compressed.
+    pub fn bytes(&mut self, length: usize) -> Vec<u8> {
+        (0..length).map(|_| self.next() as u8).collect()
+    }
+
     /// An index into `weights`, as often as its weight says.
     pub fn weighted(&mut self, weights: &[u32]) -> usize {
         let total: u32 = weights.iter().sum();

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::Session;
+use crate::client::{LARGE_KEY, Session};
 use crate::history::{Action, Answer, Compare, Kv, Outcome, Request, Target, prefix_end};
 use crate::observe::{Stop, stopped};
+use crate::proxy::Links;
 use crate::rng::Rng;
 
 /// Keys of the etcd profile; few, so that clients meet.
@@ -266,6 +267,21 @@ pub async fn patient(mut session: Session, mut rng: Rng, mut stop: Stop) {
             () = tokio::time::sleep(pause) => {}
             () = stopped(&mut stop) => return,
         }
+    }
+}
+
+/// Writes large values through random members while a link is thin.
+pub async fn large_values(mut sessions: Vec<Session>, links: Links, mut rng: Rng, stop: Stop) {
+    const PAUSE: Duration = Duration::from_millis(500);
+    while !*stop.borrow() {
+        tokio::time::sleep(PAUSE).await;
+        if !links.has_throttle() {
+            continue;
+        }
+        let member = rng.below(sessions.len());
+        let session = &mut sessions[member];
+        let action = put(session, LARGE_KEY.to_owned(), 0, false);
+        session.run("put-large", one(action)).await;
     }
 }
 

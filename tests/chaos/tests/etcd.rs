@@ -29,16 +29,52 @@ fn server() -> (PathBuf, bool) {
     (etcd, true)
 }
 
+/// The command that runs the harness.
+fn harness() -> Command {
+    // Cargo has no variable with the path of an example, and `--test` does not build it.
+    let mut command = Command::new(env!("CARGO"));
+    command.args(["run", "--quiet", "--locked", "--example", "kvorum-chaos", "--target-dir"]);
+    command.args(Path::new(env!("CARGO_TARGET_TMPDIR")).parent()).arg("--");
+    command
+}
+
+#[test]
+fn a_comparison_measures_the_outage_of_both_servers() {
+    let (server, _) = server();
+    let dir =
+        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("compare-{}", std::process::id()));
+    let mut comparison = harness();
+    comparison.arg("--server").arg(&server).arg("--compare").arg(&server).arg("--dir").arg(&dir);
+    comparison.args(["--seeds", "0", "--members", "3", "--faults", "kill-all"]);
+    comparison.args(["--duration", "2", "--runs", "1", "--keep"]);
+    let output = comparison.output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let failed = format!(
+        "{comparison:?}: {}\n{stdout}\n{}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr)
+    );
+    // On a busy machine, a server can be behind itself.
+    assert!(output.status.success() || output.status.code() == Some(BROKEN), "{failed}");
+    let rows: Vec<&str> = stdout.lines().filter(|line| line.starts_with("kill-all")).collect();
+    assert_eq!(rows.len(), 2, "one row for writes, and one for reads: {failed}");
+    for row in rows {
+        let numbers: Vec<f64> =
+            row.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let [_schedules, server, _, reference, ..] = numbers[..] else { panic!("{failed}") };
+        assert!(server > 0.5 && reference > 0.5, "{failed}");
+    }
+    fs::remove_dir_all(&dir).unwrap();
+}
+
 #[test]
 fn etcd_keeps_its_promises() {
     let (server, is_forgiven) = server();
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("etcd-{}", std::process::id()));
-    // Cargo has no variable with the path of an example, and `--test` does not build it.
-    let mut campaign = Command::new(env!("CARGO"));
-    campaign.args(["run", "--quiet", "--locked", "--example", "kvorum-chaos", "--target-dir"]);
-    campaign.arg(Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap()).arg("--");
+    let mut campaign = harness();
     campaign.arg("--server").arg(server).arg("--dir").arg(&dir);
-    campaign.args(["--keep", "--duration", SECONDS, "--without", "snapshot,replace"]);
+    campaign.args(["--keep", "--duration", SECONDS, "--pairs", "0"]);
+    campaign.args(["--without", "snapshot,replace,parallel-changes"]);
     let output = campaign.output().unwrap();
     let (stdout, stderr) = (&output.stdout, &output.stderr);
     let (stdout, stderr) = (String::from_utf8_lossy(stdout), String::from_utf8_lossy(stderr));
