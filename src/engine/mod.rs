@@ -73,7 +73,7 @@ use crate::metrics::Metrics;
 use crate::os::paused_clock;
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::peer::Peers;
-use crate::runtime::drain::RefusableCall;
+use crate::runtime::drain::{Draining, RefusableCall};
 use crate::runtime::gauges::Gauges;
 use crate::runtime::mailbox::QUICK_BYTES_MAX;
 use crate::runtime::messages::CheckpointTask;
@@ -184,7 +184,7 @@ pub(crate) struct Parts {
     /// True when the server is stopping and accepts no new work.
     pub(crate) stopping: watch::Receiver<bool>,
     /// See [`Engine::draining`].
-    pub(crate) draining: Option<watch::Receiver<bool>>,
+    pub(crate) draining: Option<watch::Receiver<Draining>>,
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
     /// Whether the data has reached half of the quota since the start. Limits the warning about that to one.
@@ -347,8 +347,8 @@ impl Engine {
         self.parts.stopping.clone()
     }
 
-    /// True while the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
-    pub(crate) fn draining(&self) -> Option<watch::Receiver<bool>> {
+    /// Whether the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
+    pub(crate) fn draining(&self) -> Option<watch::Receiver<Draining>> {
         self.parts.draining.clone()
     }
 

@@ -21,10 +21,6 @@ impl Engine {
     /// member's NOSPACE alarm and refuses the write, as etcd does. The write may first be delayed if the checkpoint is
     /// far behind.
     pub(super) async fn reserve_space(&self, cost: u64) -> Result<(), Error> {
-        // A client would not retry the error of a full disk on another member.
-        if let Some(call) = &self.call {
-            call.refuse_if_draining()?;
-        }
         if self.parts.shared.shortage.is_throttled() {
             // This rare path is boxed to keep the caller's future small.
             Box::pin(self.wait_for_checkpoint(cost)).await?;
@@ -37,7 +33,12 @@ impl Engine {
             if size > quota / 2 && !self.parts.has_reached_half_of_quota.load(Ordering::Relaxed) {
                 Box::pin(self.warn_if_never_compacted(quota)).await;
             }
-            return self.reserve_disk_space(cost).await;
+            let reserved = self.reserve_disk_space(cost).await;
+            // A client would not retry the error of a full disk on another member.
+            if let (Err(_), Some(call)) = (&reserved, &self.call) {
+                call.refuse_if_draining();
+            }
+            return reserved;
         }
         let this = self.member_id();
         if !self.is_alarm_active(AlarmType::Nospace, this) {

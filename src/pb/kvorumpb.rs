@@ -495,16 +495,20 @@ pub struct RollingHash {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanServeRequest {
-    /// Ignored. It shows the caller whether its large packets arrive.
+    /// Unless empty, the caller only tests whether its large packets arrive, and gets an empty response at once.
     #[prost(bytes = "bytes", tag = "1")]
     pub padding: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanServeResponse {
+    /// A linearizable read has just succeeded.
     #[prost(bool, tag = "1")]
-    pub can_serve: bool,
+    pub has_working_leader: bool,
+    /// Its disks have space for new writes.
+    #[prost(bool, tag = "2")]
+    pub has_space: bool,
     /// The receiver's leader; 0 if it has none.
-    #[prost(fixed64, tag = "2")]
+    #[prost(fixed64, tag = "3")]
     pub leader: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

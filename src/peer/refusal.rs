@@ -16,6 +16,8 @@ use crate::error::Error;
 const REMOVED: &str = "kvorum-removed";
 /// A further key of that response, if `--force-new-cluster` has removed the member.
 const FORCED: &str = "kvorum-forced";
+/// Metadata key of the response of a node that does not take part in a cluster yet.
+const STARTING: &str = "kvorum-starting";
 
 /// The error that a member returned. `None` if it did not respond, or with an unknown error: then
 /// it is unknown whether it processed the request.
@@ -71,6 +73,18 @@ pub(crate) fn removed_by_force() -> Status {
 /// Whether this is the response of [`removed_by_force`].
 pub(super) fn is_removed_by_force(status: &Status) -> bool {
     status.metadata().contains_key(FORCED)
+}
+
+/// The response of a node that does not take part in a cluster yet.
+pub(crate) fn starting(text: &str) -> Status {
+    let mut status = Status::unavailable(text);
+    status.metadata_mut().insert(STARTING, 1_u64.into());
+    status
+}
+
+/// Whether this is the response of [`starting`].
+pub(super) fn is_starting(status: &Status) -> bool {
+    status.metadata().contains_key(STARTING)
 }
 
 /// The rejection of a member whose protocol version is lower than the version in use.

@@ -1,13 +1,12 @@
 //! Asks other members whether they can serve clients. A member that cannot decides with the answers whether it drains.
 
-use std::error::Error as _;
 use std::io;
 
 use bytes::Bytes;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::Peers;
+use super::{Peers, refusal};
 use crate::error::causes;
 use crate::pb::kvorumpb::{CanServeRequest, CanServeResponse};
 
@@ -20,27 +19,24 @@ static PADDING: [u8; 10_000] = [0; 10_000];
 /// What is known about another member's ability to serve clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ability {
-    Able,
-    /// It says so, or is not running. `leader` is its leader, or 0.
-    Unable {
-        leader: u64,
-    },
-    /// It is silent, or is an earlier kvorum.
-    Unknown,
+    Told(CanServeResponse),
+    /// Its port refuses connections, or it is still starting.
+    NotRunning,
+    /// It does not know the question.
+    EarlierRelease,
+    Silent,
 }
 
 impl Peers {
     /// Asks a member whether it can serve clients.
     pub(crate) async fn ask_ability(&self, member: u64) -> Ability {
-        let Some(mut client) = self.client(member) else { return Ability::Unknown };
+        let Some(mut client) = self.client(member) else { return Ability::Silent };
         let limit = ANSWER_TIMEOUTS * self.shared.timeouts.election();
         match timeout(limit, client.can_serve(CanServeRequest::default())).await {
-            Ok(Ok(response)) => match response.into_inner() {
-                CanServeResponse { can_serve: true, .. } => Ability::Able,
-                CanServeResponse { leader, .. } => Ability::Unable { leader },
-            },
-            Ok(Err(status)) if is_not_running(&status) => Ability::Unable { leader: 0 },
-            Ok(Err(_)) | Err(_) => Ability::Unknown,
+            Ok(Ok(response)) => Ability::Told(response.into_inner()),
+            Ok(Err(status)) if is_not_running(&status) => Ability::NotRunning,
+            Ok(Err(status)) if status.code() == Code::Unimplemented => Ability::EarlierRelease,
+            Ok(Err(_)) | Err(_) => Ability::Silent,
         }
     }
 
@@ -49,17 +45,16 @@ impl Peers {
         let Some(mut client) = self.client(member) else { return false };
         match client.can_serve(CanServeRequest { padding: Bytes::from_static(&PADDING) }).await {
             Ok(_) => true,
-            // An earlier kvorum has nothing better to say.
+            // An earlier release does not read the request, so nothing more can be known.
             Err(status) => status.code() == Code::Unimplemented,
         }
     }
 }
 
-/// Whether a call has failed because the member's port refuses connections, or the member is still starting.
 fn is_not_running(status: &Status) -> bool {
-    // A status without a source is a server's response, and not a transport error.
-    if status.source().is_none() {
-        return status.code() == Code::Unavailable;
+    // The code `Unavailable` alone is also what a proxy responds during a partition.
+    if refusal::is_starting(status) {
+        return true;
     }
     causes(status)
         .filter_map(|cause| cause.downcast_ref::<io::Error>())

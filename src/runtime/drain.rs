@@ -9,9 +9,24 @@ use tokio::sync::watch;
 
 use crate::error::Error;
 
-/// Waits until the member drains. Never returns if the member stops first.
-pub(crate) async fn drained(mut draining: watch::Receiver<bool>) {
-    let has_stopped = draining.wait_for(|is_draining| *is_draining).await.is_err();
+/// Why a member sends its clients to the others, if it does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Draining {
+    /// It refuses all calls that need a leader.
+    pub(crate) lacks_leader: bool,
+    /// It refuses the writes that need disk space.
+    pub(crate) lacks_space: bool,
+}
+
+impl Draining {
+    pub(crate) fn is_on(self) -> bool {
+        self.lacks_leader || self.lacks_space
+    }
+}
+
+/// Waits until the member drains for lack of a working leader. Never returns if the member stops first.
+pub(crate) async fn drained(mut draining: watch::Receiver<Draining>) {
+    let has_stopped = draining.wait_for(|draining| draining.lacks_leader).await.is_err();
     if has_stopped {
         // The stop ends the calls, with its own error.
         std::future::pending::<()>().await;
@@ -21,7 +36,7 @@ pub(crate) async fn drained(mut draining: watch::Receiver<bool>) {
 /// A client call that a drain may refuse. Used only with `--drain-after-leader-loss`.
 #[derive(Debug)]
 pub(crate) struct RefusableCall {
-    draining: watch::Receiver<bool>,
+    draining: watch::Receiver<Draining>,
     state: Mutex<CallState>,
 }
 
@@ -36,7 +51,7 @@ enum CallState {
 }
 
 impl RefusableCall {
-    pub(crate) fn new(draining: watch::Receiver<bool>) -> RefusableCall {
+    pub(crate) fn new(draining: watch::Receiver<Draining>) -> RefusableCall {
         RefusableCall { draining, state: Mutex::new(CallState::Unprocessed) }
     }
 
@@ -45,30 +60,26 @@ impl RefusableCall {
         *self.state.lock() == CallState::Refused
     }
 
-    /// Marks an unprocessed call as proposed, so that no drain can refuse it, or as refused if the member drains now.
-    /// Must be called before a command of the call is handed to raft or to the leader.
+    /// Marks an unprocessed call as proposed, so that no drain can refuse it, or as refused if the member drains for
+    /// lack of a leader. Must be called before a command of the call is handed to raft or to the leader.
     ///
     /// # Errors
     /// [`Error::NoLeader`]: the call is refused, and must not propose the command.
     pub(crate) fn begin_proposal(&self) -> Result<(), Error> {
-        let is_draining = *self.draining.borrow();
-        let wanted = if is_draining { CallState::Refused } else { CallState::Proposed };
+        let lacks_leader = self.draining.borrow().lacks_leader;
+        let wanted = if lacks_leader { CallState::Refused } else { CallState::Proposed };
         match self.decide(wanted) {
             CallState::Refused => Err(Error::NoLeader),
             CallState::Unprocessed | CallState::Proposed => Ok(()),
         }
     }
 
-    /// Refuses an unprocessed call if the member drains now.
-    ///
-    /// # Errors
-    /// [`Error::NoLeader`]: the call is refused.
-    pub(crate) fn refuse_if_draining(&self) -> Result<(), Error> {
-        let is_draining = *self.draining.borrow();
-        if is_draining && self.decide(CallState::Refused) == CallState::Refused {
-            return Err(Error::NoLeader);
+    /// Refuses an unprocessed call if the member drains. The call must have failed without an effect, for a reason
+    /// that other members need not have.
+    pub(crate) fn refuse_if_draining(&self) {
+        if self.draining.borrow().is_on() {
+            self.decide(CallState::Refused);
         }
-        Ok(())
     }
 
     /// Awaits `wait`, which must have no side effects. Gives up if the call is refused before or during the wait.
@@ -111,13 +122,13 @@ mod tests {
 
     #[test]
     fn a_call_is_either_refused_or_proposed() {
-        let (draining, receiver) = watch::channel(false);
+        let (draining, receiver) = watch::channel(Draining::default());
         let [waiting, proposed, late] = [(); 3].map(|()| RefusableCall::new(receiver.clone()));
         let mut wait = Box::pin(waiting.unless_refused(pending::<Result<(), Error>>()));
         assert_eq!((&mut wait).now_or_never(), None);
         assert_eq!(proposed.begin_proposal(), Ok(()));
 
-        draining.send_replace(true);
+        draining.send_replace(Draining { lacks_leader: true, lacks_space: false });
         assert_eq!(wait.now_or_never(), Some(Err(Error::NoLeader)));
         assert_eq!(late.begin_proposal(), Err(Error::NoLeader));
         assert_eq!(proposed.unless_refused(pending::<Result<(), Error>>()).now_or_never(), None);
@@ -127,7 +138,7 @@ mod tests {
             [true, false, true]
         );
 
-        draining.send_replace(false);
+        draining.send_replace(Draining::default());
         assert_eq!(waiting.begin_proposal(), Err(Error::NoLeader));
     }
 }

@@ -86,6 +86,9 @@ impl Check {
                 Ok(())
             }
             Check::SerializableRead => endpoints.read(true).await,
+            Check::LinearizableRead if endpoints.source.is_draining() => {
+                Err("this member sends its clients to the others; its log says why".to_owned())
+            }
             Check::LinearizableRead => endpoints.read(false).await,
             Check::NonLearner => {
                 if endpoints.source.is_learner() {
@@ -98,11 +101,8 @@ impl Check {
 }
 
 impl<H: HealthSource> Endpoints<H> {
-    /// Does one read. An error is the same text as in etcd, which has no drain.
+    /// Does one read. An error is the same text as in etcd.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        if !serializable && self.source.is_draining() {
-            return Err("this member sends its clients to the others; its log says why".to_owned());
-        }
         let read = self.source.read(serializable);
         match tokio::time::timeout(self.request_timeout, read).await {
             Ok(result) => result.map_err(|error| error.to_string()),
@@ -186,7 +186,7 @@ async fn run<H: HealthSource>(
         };
     }
     // Low disk space is only a warning, which etcd does not have. Such a member still serves reads
-    // and deletes, and a restart would not free any space. If it drains, the read above has failed.
+    // and deletes, and a restart would not free any space.
     if probe == READYZ.name
         && let Some(reason) = endpoints.source.disk_shortage()
     {

@@ -24,7 +24,7 @@ impl HealthSource for Engine {
     }
 
     fn is_draining(&self) -> bool {
-        self.draining().is_some_and(|draining| *draining.borrow())
+        self.draining().is_some_and(|draining| draining.borrow().is_on())
     }
 
     fn is_learner(&self) -> bool {

@@ -51,6 +51,7 @@ use super::status::status;
 use crate::engine::{Credentials, Traffic};
 use crate::error::Error;
 use crate::metrics::Metrics;
+use crate::runtime::drain::Draining;
 use crate::trace::Tracer;
 
 pub(super) use messages::RequestBody;
@@ -102,7 +103,7 @@ pub(super) struct Settings {
     /// When this member has last lost or found a leader.
     pub(super) role_changed_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
     /// True while this member sends its clients to the others. `None` if it never does.
-    pub(super) draining: Option<watch::Receiver<bool>>,
+    pub(super) draining: Option<watch::Receiver<Draining>>,
     /// The tracer, if distributed tracing is enabled.
     pub(super) tracer: Option<Tracer>,
     /// Whether this member is a learner.
@@ -172,10 +173,11 @@ impl<D: Dispatch> Intercept<D> {
             Err(status) => return Call::refused(&status, Some(accounting)),
         };
         let draining = self.shared.settings.draining.as_ref();
-        if let Some(redirect) = drain::early_redirect(draining, path, needs_leader) {
+        let misses_leader = needs_leader && !(self.shared.settings.has_leader)();
+        if let Some(redirect) = drain::early_redirect(draining, path, needs_leader, misses_leader) {
             return Call::redirected(redirect, request.into_body(), accounting);
         }
-        if needs_leader && !(self.shared.settings.has_leader)() {
+        if misses_leader {
             return Call::refused(&status(Error::NoLeader), Some(accounting));
         }
         let mut stops = Stops {

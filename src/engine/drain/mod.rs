@@ -3,18 +3,19 @@
 //! A member drains when it has been unable to serve for the flag's time, unless it knows that no other member can.
 //!
 //! ```text
-//!          no leader, or a failed test                others may serve, for the flag's time
+//!                  it lacks a need                   others may have it, for the flag's time
 //!   able ──────────────────────────────▶ unable ─────────────────────────────────────────────▶ draining
 //!     ▲                                    │    ◀───────────────────────────────────────────      │
-//!     │                                    │          no other can, for the flag's time           │
-//!     └────────────────────────────────────┴──────────────── a test passes ───────────────────────┘
+//!     │                                    │         no other has it, for the flag's time         │
+//!     └────────────────────────────────────┴──────────── it has the need again ───────────────────┘
 //! ```
 //!
-//! A *test* checks the free space, and makes a linearizable read. So a leader that appears for a moment and delivers no
-//! entries changes nothing. Only a member that is unable asks the others ([`survey`]).
+//! This rule runs once for each [`Need`], because a member with a full disk can still serve most calls. [`self_test`]
+//! finds out what this member lacks. Only then does it ask the others ([`survey`]).
 //!
 //! `src/runtime/drain.rs` decides which calls a member that drains may refuse.
 
+mod self_test;
 mod survey;
 
 use std::collections::BTreeSet;
@@ -24,185 +25,143 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::survey::Survey;
 use super::Engine;
-use crate::pb::kvorumpb::CanServeResponse;
+use crate::runtime::drain::Draining;
 
-/// A test fails after this number of election timeouts. On a thin link, one large write can delay a read for seconds.
-const TEST_TIMEOUTS: u32 = 3;
-/// The time between two tests of a member that is unable, and between two questions to another member.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The time between two questions to another member.
+const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether a test also sends large packets to the leader. A wrong MTU drops only those.
+/// What a member needs to serve its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LargePackets {
-    Always,
-    /// A dropped packet blocks the connection, and so the read, until the connection is replaced.
-    AfterSlowRead,
+enum Need {
+    /// A leader that gets its requests, and whose entries it applies in time.
+    WorkingLeader,
+    DiskSpace,
+}
+
+/// The task that decides.
+struct Drain {
+    engine: Engine,
+    /// The flag's time.
+    after: Duration,
+    draining: watch::Sender<Draining>,
 }
 
 impl Engine {
     /// Sets `draining` by the rule of this module, with the flag's time `after`. Returns when the member stops.
-    pub(crate) async fn drain_while_unable(self, after: Duration, draining: watch::Sender<bool>) {
+    pub(crate) async fn drain_while_unable(
+        self,
+        after: Duration,
+        draining: watch::Sender<Draining>,
+    ) {
         let mut stopped = self.shared().published.stopped.subscribe();
+        let drain = Drain { engine: self, after, draining };
         let decide = async {
             // A member that starts serves no clients before it has a leader.
-            self.until_leader_is(|leader| leader != 0).await;
-            loop {
-                self.until_unable().await;
-                tokio::select! {
-                    () = self.until_able() => {}
-                    never = self.drain_while_others_may_serve(after, &draining) => match never {},
-                }
-                if self.set_draining(&draining, false) {
-                    tracing::info!("this member can serve again, serving all clients");
-                }
-            }
+            drain.engine.until_leader_is(|leader| leader != 0).await;
+            tokio::join!(drain.follow(Need::WorkingLeader), drain.follow(Need::DiskSpace))
         };
         tokio::select! {
-            () = decide => {}
+            _ = decide => {}
             _ = stopped.wait_for(|has_stopped| *has_stopped) => {}
         }
     }
+}
 
-    /// The answer to a member that is unable. The read has much less time than that member's own, so that two slow
-    /// members do not send their clients to each other.
-    pub(crate) async fn can_serve(&self) -> CanServeResponse {
-        let can_serve = self.has_leader()
-            && !self.shared().shortage.is_present()
-            && timeout(self.limits().election_timeout / 2, self.parts.proposer.read_barrier())
-                .await
-                == Ok(Ok(()));
-        CanServeResponse { can_serve, leader: self.shared().published.role.borrow().leader }
-    }
-
-    async fn until_leader_is(&self, is_wanted: impl Fn(u64) -> bool) {
-        let mut role = self.shared().published.role.subscribe();
-        // The wait cannot fail, because the sender lives as long as the engine.
-        let _ = role.wait_for(|role| is_wanted(role.leader)).await;
-    }
-
-    async fn until_unable(&self) {
-        let failure = async {
-            while self.passes_test(LargePackets::AfterSlowRead).await {
-                sleep(self.limits().election_timeout / 2).await;
-            }
-        };
-        tokio::select! {
-            () = failure => {}
-            () = self.until_leader_is(|leader| leader == 0) => {}
-        }
-    }
-
-    async fn until_able(&self) {
+impl Drain {
+    /// Applies the rule to one need.
+    async fn follow(&self, need: Need) -> Infallible {
         loop {
-            // Without a leader the read would only time out.
-            self.until_leader_is(|leader| leader != 0).await;
-            let leader = self.shared().published.role.borrow().leader;
+            self.engine.until_lacking(need).await;
             tokio::select! {
-                has_passed = self.passes_test(LargePackets::Always) => {
-                    if has_passed {
-                        return;
-                    }
-                    sleep(RETRY_INTERVAL).await;
-                }
-                // A call to the former leader must not delay the test with the next one.
-                () = self.until_leader_is(|current| current != leader) => {}
+                () = self.engine.until_having(need) => {}
+                never = self.drain_while_others_may_serve(need) => match never {},
+            }
+            if self.set(need, false) {
+                tracing::info!(?need, "the cause of the drain has ended, serving its calls again");
             }
         }
     }
 
-    async fn passes_test(&self, large_packets: LargePackets) -> bool {
-        if self.shared().shortage.is_present() {
-            return false;
-        }
-        let election_timeout = self.limits().election_timeout;
-        let test = async {
-            let began = Instant::now();
-            if self.parts.proposer.read_barrier().await.is_err() {
-                return false;
-            }
-            let was_quick = began.elapsed() < election_timeout;
-            let role = *self.shared().published.role.borrow();
-            if role.is_leader || (was_quick && large_packets == LargePackets::AfterSlowRead) {
-                return true;
-            }
-            self.parts.peers.large_call_reaches(role.leader).await
-        };
-        timeout(TEST_TIMEOUTS * election_timeout, test).await == Ok(true)
-    }
-
-    /// Keeps asking the other voters, and begins or ends the drain when their answers have called for that for `after`.
-    async fn drain_while_others_may_serve(
-        &self,
-        after: Duration,
-        draining: &watch::Sender<bool>,
-    ) -> Infallible {
-        let (this, peers) = (self.member_id(), &self.parts.peers);
-        let mut survey = Survey::default();
+    /// Keeps asking the other voters. Begins or ends the drain when their answers have called for that for the flag's
+    /// time.
+    async fn drain_while_others_may_serve(&self, need: Need) -> Infallible {
+        let (this, peers) = (self.engine.member_id(), self.engine.peers());
+        let mut survey = Survey::of(need);
         let mut asked = BTreeSet::new();
         let mut questions = FuturesUnordered::new();
-        let mut rounds = interval(RETRY_INTERVAL);
+        let mut rounds = interval(QUESTION_INTERVAL);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // The last time at which the answers agreed with `draining`.
+        let mut is_draining = false;
+        // The last time at which the answers agreed with `is_draining`.
         let mut agreed_at = Instant::now();
         loop {
             tokio::select! {
                 // After a pause of this member, the answers that have arrived count first.
                 biased;
-                Some((voter, ability)) = questions.next() => {
+                Some((voter, answer)) = questions.next() => {
                     asked.remove(&voter);
-                    survey.record(voter, ability);
+                    survey.record(voter, answer);
                     continue;
                 }
                 _ = rounds.tick() => {}
             }
-            let voters: Vec<u64> = self.outline().members.voters().map(|voter| voter.id).collect();
+            let outline = self.engine.outline();
+            let voters: Vec<u64> = outline.members.voters().map(|voter| voter.id).collect();
             for &voter in &voters {
                 if voter != this && asked.insert(voter) {
                     questions.push(async move { (voter, peers.ask_ability(voter).await) });
                 }
             }
-            let leader = self.shared().published.role.borrow().leader;
-            let must_drain = survey.others_may_serve(&voters, this, leader);
-            if must_drain == *draining.borrow() {
+            if survey.others_may_serve(&voters, this, self.engine.leader_id()) == is_draining {
                 agreed_at = Instant::now();
-            } else if agreed_at.elapsed() >= after {
+            } else if agreed_at.elapsed() >= self.after {
                 agreed_at = Instant::now();
-                self.set_draining(draining, must_drain);
-                self.log_decision(must_drain, after);
+                is_draining = !is_draining;
+                self.set(need, is_draining);
+                if is_draining {
+                    self.warn_of_drain(need);
+                } else {
+                    tracing::info!(?need, "no other member can serve either, keeping the clients");
+                }
             }
         }
     }
 
-    /// Returns the previous value.
-    fn set_draining(&self, draining: &watch::Sender<bool>, is_draining: bool) -> bool {
-        self.metrics().kvorum_server_draining.set(is_draining.into());
-        draining.send_replace(is_draining)
+    /// Sets whether the member drains for lack of `need`. Returns whether that has changed.
+    fn set(&self, need: Need, is_draining: bool) -> bool {
+        let has_changed = self.draining.send_if_modified(|draining| {
+            let field = match need {
+                Need::WorkingLeader => &mut draining.lacks_leader,
+                Need::DiskSpace => &mut draining.lacks_space,
+            };
+            std::mem::replace(field, is_draining) != is_draining
+        });
+        self.engine.metrics().kvorum_server_draining.set(self.draining.borrow().is_on().into());
+        has_changed
     }
 
-    fn log_decision(&self, drains: bool, after: Duration) {
-        if !drains {
-            tracing::info!("no other member can serve either, keeping the clients");
-        } else if !self.has_leader() {
-            tracing::warn!(
-                ?after,
-                "no working leader, sending clients to the other members; check the network \
-                 between the members, and that a majority of them runs"
-            );
-        } else if let Some(reason) = self.disk_shortage() {
-            tracing::warn!(
-                ?after,
-                "writes are refused, sending clients to the other members: {reason}"
-            );
-        } else {
-            tracing::warn!(
+    fn warn_of_drain(&self, need: Need) {
+        let after = self.after;
+        match need {
+            Need::WorkingLeader if self.engine.has_leader() => tracing::warn!(
                 ?after,
                 "requests to the leader do not complete, sending clients to the other members; \
                  check whether this member is behind, and the MTU and the firewall of its network"
-            );
+            ),
+            Need::WorkingLeader => tracing::warn!(
+                ?after,
+                "no working leader, sending clients to the other members; check the network \
+                 between the members, and that a majority of them runs"
+            ),
+            Need::DiskSpace => tracing::warn!(
+                ?after,
+                "the disk is almost full, sending clients to the other members; free space there \
+                 or use a larger disk"
+            ),
         }
     }
 }

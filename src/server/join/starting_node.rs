@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 
 use crate::pb::kvorumpb::{ConfirmRequest, ConfirmResponse, MembersRequest};
 use crate::peer::identity::CallerClaims;
+use crate::peer::refusal;
 use crate::startup::decision::Answer;
 
 const PROOF_BYTES: usize = 16;
@@ -80,9 +81,9 @@ impl StartingNode {
 
 fn not_running(answer: &Answer) -> Status {
     if answer.is_empty() {
-        Status::unavailable("kvorum: this node has no data yet")
+        refusal::starting("kvorum: this node has no data yet")
     } else {
-        Status::unavailable("kvorum: this member is starting")
+        refusal::starting("kvorum: this member is starting")
     }
 }
 

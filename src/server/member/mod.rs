@@ -121,7 +121,7 @@ impl Member {
         let (tracer, export) = tracer(config).unzip();
         let directories = place.directories();
         let drain_after = config.drain_after_leader_loss;
-        let drain = if drain_after.is_zero() { None } else { Some(watch::Sender::new(false)) };
+        let drain = if drain_after.is_zero() { None } else { Some(watch::Sender::default()) };
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),

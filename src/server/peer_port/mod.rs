@@ -116,7 +116,7 @@ pub fn confirming_router(secret: Secret) -> Router {
         Grpc::new(tonic_prost::ProstCodec::default()).unary(confirm, request).await
     };
     let starting = || async {
-        Status::unavailable("kvorum: this member is starting").into_http::<axum::body::Body>()
+        refusal::starting("kvorum: this member is starting").into_http::<axum::body::Body>()
     };
     let path = format!("/{}/Confirm", PeerServer::<Peer>::NAME);
     Router::new().route(&path, any(confirm)).fallback(starting)
@@ -440,7 +440,10 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<CanServeRequest>,
     ) -> Result<Response<CanServeResponse>, Status> {
-        self.callers.admit("/kvorumpb.Peer/CanServe", request).await?;
+        let (_, request) = self.callers.admit("/kvorumpb.Peer/CanServe", request).await?;
+        if !request.padding.is_empty() {
+            return Ok(Response::new(CanServeResponse::default()));
+        }
         Ok(Response::new(self.receiver.can_serve().await))
     }
 

@@ -3,7 +3,7 @@
 //! 1. When the drain begins, each connection gets a GOAWAY. A client with several endpoints then uses the others,
 //!    and connects again.
 //! 2. A new connection is answered only after [`HANDSHAKE_DELAY`]. The client sends it no calls meanwhile.
-//! 3. That connection serves the calls that need no leader. The first other call gets a GOAWAY, and then
+//! 3. That connection serves the calls that the member can serve. The first other call gets a GOAWAY, and then
 //!    `REFUSED_STREAM`, which gRPC libraries retry.
 //!
 //! The libraries retry only once. Without the GOAWAY and the delay, the retry of one of several concurrent calls would
@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use axum::response::Response;
 use tokio::sync::{Notify, watch};
+
+use crate::runtime::drain::Draining;
 
 /// Longer than the half second after which Go's client opens its stream of renewals again, and shorter than the
 /// second that a probe of Kubernetes waits by default.
@@ -40,11 +42,11 @@ impl Drain {
     /// Delays a new connection while the member drains. The returned future completes when the connection must get
     /// a GOAWAY.
     pub(super) async fn admit(
-        mut draining: Option<watch::Receiver<bool>>,
+        mut draining: Option<watch::Receiver<Draining>>,
     ) -> (Drain, impl Future<Output = ()>) {
         if let Some(draining) = &mut draining {
             // This also marks the current value as seen, so that only a later drain closes the connection.
-            let ended = draining.wait_for(|is_draining| !*is_draining);
+            let ended = draining.wait_for(|draining| !draining.is_on());
             let _ = tokio::time::timeout(HANDSHAKE_DELAY, ended).await;
         }
         let drain = Drain { redirected: Arc::default() };
@@ -70,10 +72,10 @@ impl Drain {
 }
 
 /// Waits for the beginning of a drain that the receiver has not seen yet.
-async fn next_drain(draining: Option<watch::Receiver<bool>>) {
+async fn next_drain(draining: Option<watch::Receiver<Draining>>) {
     if let Some(mut draining) = draining {
         while draining.changed().await.is_ok() {
-            if *draining.borrow_and_update() {
+            if draining.borrow_and_update().is_on() {
                 return;
             }
         }

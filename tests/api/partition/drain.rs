@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::answer;
 use super::table::{LEASE, Outcome, campaign, cases};
-use crate::auth::rig::{Caller, put, range};
+use crate::auth::rig::{Call, Caller, put, range};
 use crate::common::cluster::{address, get_page};
 use crate::common::wait::{soon, until};
 
@@ -55,10 +55,15 @@ fn watch_request() -> Vec<Bytes> {
     vec![request.encode_to_vec().into()]
 }
 
-/// Isolates a member, and waits until it drains. Returns how it has ended a watch.
-async fn drain(cluster: &Cluster, member: usize) -> Status {
+async fn open_watch(cluster: &Cluster, member: usize) -> Call {
     let mut watch = connect(cluster, member).open(WATCH, watch_request()).await.unwrap();
     watch.next().await.unwrap().expect("the watch is created");
+    watch
+}
+
+/// Isolates a member, and waits until it drains. Returns how it has ended a watch.
+async fn drain(cluster: &Cluster, member: usize) -> Status {
+    let mut watch = open_watch(cluster, member).await;
     cluster.isolate(member).await.unwrap();
     watch.next().await.unwrap_err()
 }
@@ -75,8 +80,7 @@ async fn until_metric(cluster: &Cluster, member: usize, line: &str) {
 async fn a_member_whose_peers_refuse_connections_keeps_its_clients() {
     let drain_after = Duration::from_secs(2);
     let (cluster, leader, survivor) = three_with(drain_after).await;
-    let mut watch = connect(&cluster, survivor).open(WATCH, watch_request()).await.unwrap();
-    watch.next().await.unwrap().expect("the watch is created");
+    let mut watch = open_watch(&cluster, survivor).await;
     let others = [(survivor + 1) % 3, leader];
     for member in others {
         cluster.kill(member).await.unwrap();
@@ -92,8 +96,33 @@ async fn a_member_whose_peers_refuse_connections_keeps_its_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn slow_disks_and_restarts_of_the_others_cause_no_drain() {
+    let (cluster, leader, follower) = three_with(Duration::from_secs(2)).await;
+    let mut watch = open_watch(&cluster, follower).await;
+    let write = || until("a write", async || cluster.client(follower).put("other", "").await.ok());
+    for member in 0..3 {
+        cluster.delay_disk(member, Duration::from_millis(800)).await.unwrap();
+    }
+    // This is longer than a test and the flag's time together.
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(6) {
+        write().await;
+    }
+    cluster.heal().await.unwrap();
+    for member in [leader, (follower + 1) % 3] {
+        cluster.stop(member).await.unwrap();
+        cluster.restart(member).await.unwrap();
+        write().await;
+    }
+    cluster.client(follower).put("key", "").await.unwrap();
+    watch.next().await.expect("a drain has ended the watch").expect("the event");
+    cluster.kill_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_full_disk_drains_while_another_one_has_space() {
     let (cluster, leader, follower) = three().await;
+    let mut watch = open_watch(&cluster, follower).await;
     cluster.fill_disk(follower).await.unwrap();
     until_metric(&cluster, follower, "kvorum_server_draining 1").await;
     let refused = connect(&cluster, follower).call::<()>("KV/Put", put("key")).await;
@@ -105,20 +134,18 @@ async fn a_member_with_a_full_disk_drains_while_another_one_has_space() {
     );
     assert_eq!(get_page(address(&cluster, follower), "/livez").await.unwrap().1, "ok\n");
 
-    // Now only a delete can help, and some member must accept it.
+    // A full disk prevents no other call.
+    let delete = DeleteRangeRequest { key: "other".into(), ..Default::default() };
+    connect(&cluster, follower).done("KV/DeleteRange", delete).await;
+    cluster.client(leader).put("key", "").await.unwrap();
+    watch.next().await.expect("the watch goes on").expect("the event");
+
     for member in [leader, (follower + 1) % 3] {
         cluster.fill_disk(member).await.unwrap();
     }
-    for member in 0..3 {
-        until_metric(&cluster, member, "kvorum_disk_writes_refused 1").await;
-    }
-    for member in 0..3 {
-        let delete = DeleteRangeRequest { key: "key".into(), ..Default::default() };
-        until("a delete", async || {
-            connect(&cluster, member).call::<()>("KV/DeleteRange", delete.clone()).await.ok()
-        })
-        .await;
-    }
+    until_metric(&cluster, follower, "kvorum_server_draining 0").await;
+    let full = connect(&cluster, follower).call::<()>("KV/Put", put("key")).await.unwrap_err();
+    assert_eq!(full.code(), Code::ResourceExhausted, "{full:?}");
     cluster.kill_all().await;
 }
 
