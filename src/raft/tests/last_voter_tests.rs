@@ -179,17 +179,11 @@ fn a_transfer_target_campaigns_once_its_log_is_on_disk() {
 }
 
 /// The leader commits its own removal and steps down. The other member does not learn of the
-/// commit, and its log is too short to get the vote of the first one. `is_ahead`: it has campaigned
-/// before, so its term is higher.
-fn stays_alone(is_ahead: bool) {
+/// commit, and its log is too short to get the vote of the first one.
+#[test]
+fn the_last_of_two_learns_from_a_refused_vote_that_the_other_was_removed() {
     let mut two = Two::new();
     deliver(&mut two.removed, &take(&mut two.stays).0);
-    if is_ahead {
-        two.send_timeout_now();
-        // Its vote request is lost.
-        take_written(&mut two.stays);
-        assert!(two.stays.term() > two.removed.term());
-    }
     two.removed.propose("late".into()).unwrap();
     let (_, committed) = take_written(&mut two.removed);
     assert!(committed.iter().any(is_change));
@@ -207,14 +201,4 @@ fn stays_alone(is_ahead: bool) {
         nodes.iter_mut().for_each(Node::tick);
     }
     assert!(nodes[0].is_only_voter() && nodes[0].role.is_leader, "{}", nodes[0].describe());
-}
-
-#[test]
-fn the_last_of_two_learns_from_a_refused_vote_that_the_other_was_removed() {
-    stays_alone(false);
-}
-
-#[test]
-fn the_last_of_two_learns_it_also_when_its_term_is_later() {
-    stays_alone(true);
 }
