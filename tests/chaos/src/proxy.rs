@@ -25,7 +25,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use crate::owner;
 use crate::throttle::Throttle;
@@ -159,38 +159,68 @@ fn socket() -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Passes bytes on while the link lets them through.
-async fn pump(
-    mut input: OwnedReadHalf,
-    mut output: OwnedWriteHalf,
-    mut link: watch::Receiver<Link>,
-) -> io::Result<()> {
-    let gone = |_| io::Error::from(io::ErrorKind::ConnectionReset);
+/// Bytes on their way over a link. An empty chunk is the end of the connection.
+struct Chunk {
+    bytes: Vec<u8>,
+    /// When the delay of the link is over.
+    due: Instant,
+    /// Its share of [`BUFFER_BYTES`].
+    _room: OwnedSemaphorePermit,
+}
+
+/// Passes bytes on until the connection ends or is reset. Reading goes on while earlier bytes are
+/// delayed, so that their delays do not add up.
+async fn pump(input: OwnedReadHalf, output: OwnedWriteHalf, mut link: watch::Receiver<Link>) {
     let resets = link.borrow().resets;
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let (queue, chunks) = mpsc::unbounded_channel();
+    let reading = read_chunks(input, queue, link.clone());
+    let writing = write_chunks(output, chunks, link.clone());
+    tokio::select! {
+        _ = link.wait_for(|link| link.resets != resets) => {}
+        _ = writing => {}
+        _ = reading => {}
+    }
+}
+
+/// Does not return at the end of the connection, because that has to cross the link first.
+async fn read_chunks(
+    mut input: OwnedReadHalf,
+    queue: mpsc::UnboundedSender<Chunk>,
+    link: watch::Receiver<Link>,
+) -> Option<()> {
+    let room = Arc::new(Semaphore::new(BUFFER_BYTES));
+    let mut buffer = vec![0; TURN_BYTES];
     loop {
-        let length = tokio::select! {
-            length = input.read(&mut buffer) => length?,
-            _ = link.wait_for(|link| link.resets != resets) => return Ok(()),
-        };
-        let state = link
-            .wait_for(|link| !link.is_cut || link.resets != resets)
-            .await
-            .map_err(gone)?
-            .clone();
-        if length == 0 || state.resets != resets {
-            return Ok(());
+        let length = input.read(&mut buffer).await.unwrap_or(0);
+        let _room = room.clone().acquire_many_owned(length as u32).await.ok()?;
+        let due = Instant::now() + link.borrow().delay;
+        queue.send(Chunk { bytes: buffer[..length].to_vec(), due, _room }).ok()?;
+        if length == 0 {
+            return std::future::pending().await;
         }
-        if !state.delay.is_zero() {
-            tokio::time::sleep(state.delay).await;
+    }
+}
+
+async fn write_chunks(
+    mut output: OwnedWriteHalf,
+    mut chunks: mpsc::UnboundedReceiver<Chunk>,
+    mut link: watch::Receiver<Link>,
+) -> Option<()> {
+    let resets = link.borrow().resets;
+    loop {
+        let chunk = chunks.recv().await?;
+        let state = link.wait_for(|link| !link.is_cut).await.ok()?.clone();
+        if chunk.bytes.is_empty() || state.resets != resets {
+            return Some(());
         }
-        for turn in buffer[..length].chunks(TURN_BYTES) {
-            // Read again for each turn, so that a repair takes effect at once.
-            let throttle = link.borrow().throttle.clone();
-            if let Some(throttle) = throttle {
-                tokio::time::sleep_until(throttle.reserve(turn.len(), Instant::now()).into()).await;
-            }
-            output.write_all(turn).await?;
+        let mut due = chunk.due;
+        if let Some(throttle) = &state.throttle {
+            due = due.max(throttle.reserve(chunk.bytes.len(), Instant::now()));
         }
+        // Even a timer that is due waits for the next millisecond.
+        if due > Instant::now() {
+            tokio::time::sleep_until(due.into()).await;
+        }
+        output.write_all(&chunk.bytes).await.ok()?;
     }
 }
