@@ -313,15 +313,21 @@ pub struct Obstacle {
     #[prost(bool, tag = "2")]
     pub is_gone: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeRequest {
     #[prost(fixed64, tag = "1")]
     pub member: u64,
+    /// Unless empty, the receiver looks for the member only at these URLs, which the member list does not have yet.
+    #[prost(string, repeated, tag = "2")]
+    pub new_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeResponse {
     #[prost(bool, tag = "1")]
     pub may_run: bool,
+    /// Why the member was not reached at `new_urls`; empty if it was. An earlier kvorum never sets it.
+    #[prost(string, optional, tag = "2")]
+    pub unreachable: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Some of raft's messages, each in raft's own encoding.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -948,7 +954,7 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("kvorumpb.Peer", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// Whether the receiver finds a sign that another member runs.
+        /// Whether the receiver finds a sign that another member runs, or reaches a member at other URLs.
         pub async fn probe(
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
@@ -1088,7 +1094,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// Whether the receiver finds a sign that another member runs.
+        /// Whether the receiver finds a sign that another member runs, or reaches a member at other URLs.
         async fn probe(
             &self,
             request: tonic::Request<super::ProbeRequest>,

@@ -44,6 +44,7 @@ mod admission;
 pub mod directories;
 pub mod identity;
 mod link;
+mod new_urls;
 mod probe;
 pub mod proofs;
 mod protocol_versions;

@@ -103,7 +103,8 @@ impl Peers {
         let mut client = self.client(voter)?;
         // The voter's own probe can take a whole timeout before the voter responds.
         let limit = 2 * self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
-        let response = timeout(limit, client.probe(ProbeRequest { member })).await.ok()?.ok()?;
+        let request = ProbeRequest { member, new_urls: Vec::new() };
+        let response = timeout(limit, client.probe(request)).await.ok()?.ok()?;
         Some(response.into_inner().may_run)
     }
 }

@@ -76,6 +76,10 @@ pub trait Receiver: Send + Sync + 'static {
     async fn may_run(&self, _member: u64) -> bool {
         true
     }
+    /// Checks that a member answers at one of these URLs. The error is the reason, and is not empty.
+    async fn reach(&self, _member: u64, _urls: &[String]) -> Result<(), String> {
+        Err("this member makes no calls".to_owned())
+    }
     /// Stops this member, which has created a second cluster by mistake, if the caller can be trusted. The caller
     /// reports that the original cluster has a leader.
     async fn stop_as_second_cluster(&self, _call: &PeerCall) {}

@@ -4,7 +4,11 @@
 //! A lagging member may not know the leader or its address. The member then cannot respond to the leader, and never
 //! receives the entries that contain this address. So while no leader is reachable, the member also connects to the
 //! members that its peers know.
+//!
+//! With `auto`, a member also tries each peer at the URLs that `--initial-cluster` has for its name. So correct flags
+//! bring back a cluster whose stored URLs are all wrong, and let all members move at once.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::replacements::Replacements;
@@ -28,6 +32,8 @@ pub(crate) struct MembershipWatch {
     pub peers: Peers,
     /// `--election-timeout`.
     pub election_timeout: Duration,
+    /// Further URLs at which to try the members with these names.
+    pub listed_urls: BTreeMap<String, Vec<String>>,
 }
 
 /// Returns the members to connect to: the applied membership, extended and overridden by a peer's `newer` list.
@@ -106,7 +112,15 @@ impl MembershipWatch {
     /// rejects members that do not support it.
     pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
         self.peers.set_protocol(self.shared.state.outline().protocol);
-        self.peers.update(&members_to_connect(&self.shared, newer));
+        let mut members = members_to_connect(&self.shared, newer);
+        for member in &mut members {
+            for url in self.listed_urls.get(&member.name).into_iter().flatten() {
+                if !member.peer_urls.contains(url) {
+                    member.peer_urls.push(url.clone());
+                }
+            }
+        }
+        self.peers.update(&members);
     }
 
     /// Logs membership changes. The texts and fields are etcd's, because scripts look for them.

@@ -32,6 +32,7 @@
 //!    checkpoint thread, which first writes the last changes.
 
 mod absent_engine;
+mod advertised;
 mod blocking;
 #[cfg(test)]
 mod corruption_tests;

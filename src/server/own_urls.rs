@@ -1,5 +1,4 @@
-//! Checks that `--initial-cluster` has the URLs that a new member advertises, and corrects the stored URLs
-//! of a member that has moved.
+//! Checks that `--initial-cluster` has the URLs that a new member advertises.
 //!
 //! The members of a new cluster reach each other at the URLs in `--initial-cluster`, and each
 //! advertises its own in `--initial-advertise-peer-urls`. As in etcd, both must lead to the same
@@ -9,16 +8,13 @@
 
 use std::cell::Cell;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::StartError;
 use super::blocking::blocking;
-use crate::config::{ClusterState, Config, Url};
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::MemberUpdateRequest;
 use crate::startup::join;
 
 /// No new lookup starts later than this after the first one; etcd's value.
@@ -69,68 +65,6 @@ pub(super) async fn check(
     }
 }
 
-/// The URLs that a member tells the others.
-#[derive(Default)]
-pub(super) struct Advertised {
-    pub(super) client_urls: Vec<String>,
-    pub(super) peer_urls: Vec<String>,
-    /// Whether the member is part of another program, and listens for peers.
-    pub(super) is_embedded: bool,
-}
-
-/// Stores the peer URLs of a member that has `--join` or `auto`, or is embedded and the only voter. Others would not reach it
-/// at earlier ones. Any other member keeps its stored URLs, as in etcd.
-pub(super) async fn correct(engine: &Engine, config: &Config, advertised: &Advertised) {
-    let Advertised { peer_urls: advertised, is_embedded, .. } = advertised;
-    let (own, others): (Vec<_>, Vec<_>) =
-        engine.member_records().into_iter().partition(|one| one.id == engine.member_id());
-    let is_only_voter = others.iter().all(|other| other.is_learner);
-    let may_correct = config.adds_itself() || *is_embedded && is_only_voter;
-    let Some(member) = own.first().filter(|_| may_correct) else { return };
-    // These may only be left over, after an operator has set a better address with `member update`.
-    let is_default =
-        config.initial_advertise_peer_urls == Config::default().initial_advertise_peer_urls;
-    let is_less_useful = is_default || are_local(advertised) && !are_local(&member.peer_urls);
-    if is_less_useful || advertised.iter().all(|url| member.peer_urls.contains(url)) {
-        return;
-    }
-    let mut new_urls = advertised.clone();
-    if let Some(listed) = listed_urls(config) {
-        // The list can have a host name where the member advertises its address, which changes more often.
-        if listed.iter().all(|url| member.peer_urls.contains(url)) {
-            return;
-        }
-        let (own, named) = (advertised.clone(), listed.clone());
-        if blocking(move || join::same_urls(&own, &named, &join::resolve))
-            .await
-            .is_ok_and(|same| same.is_ok())
-        {
-            new_urls = listed;
-        }
-    }
-    let update = MemberUpdateRequest { id: member.id, peer_ur_ls: new_urls };
-    if let Err(error) = engine.member_update(update).await {
-        tracing::warn!(%error, "cannot store this member's peer URLs; restart the member before you add another one");
-    }
-}
-
-/// The URLs at which the other nodes with `auto` expect this one.
-fn listed_urls(config: &Config) -> Option<Vec<String>> {
-    let is_auto = config.initial_cluster_state == ClusterState::Auto && config.join.is_empty();
-    if !is_auto || config.initial_cluster.len() < 2 {
-        return None;
-    }
-    Some(config.initial_cluster.get(&config.name)?.iter().map(Url::to_string).collect())
-}
-
-fn are_local(urls: &[String]) -> bool {
-    let is_local = |host: &str| {
-        host == "localhost"
-            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
-    };
-    urls.iter().flat_map(|url| url.parse::<Url>()).all(|url| url.host().is_none_or(is_local))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -138,6 +72,7 @@ mod tests {
 
     use super::*;
     use crate::Server;
+    use crate::config::Config;
 
     async fn compare(
         in_cluster: &str,

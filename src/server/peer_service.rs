@@ -141,6 +141,10 @@ impl Receiver for PeerService {
         self.engine.peers().may_run(member).await
     }
 
+    async fn reach(&self, member: u64, urls: &[String]) -> Result<(), String> {
+        self.engine.peers().reach(member, urls).await
+    }
+
     async fn stop_as_second_cluster(&self, call: &PeerCall) {
         // This member knows no address at which it could check a proof. Without authentication, whoever
         // reaches this port can send it raft messages anyway.

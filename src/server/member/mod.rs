@@ -25,6 +25,7 @@ use self::settings::{
 };
 use self::workers::{Pipeline, spawn_checks, spawn_drain};
 use super::StartError;
+use super::advertised::listed_urls;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::peer_timeouts;
 use super::stop::{Stop, end_on_fatal, spawn_task};
@@ -225,6 +226,7 @@ impl Links {
             shared: shared.clone(),
             peers: peers.clone(),
             election_timeout: config.election(),
+            listed_urls: listed_urls(config),
         };
         membership.connect(&mut None);
         let snapshots = Arc::new(shared.outgoing_snapshots());

@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
-use crate::server::own_urls::{self, Advertised};
+use crate::server::advertised::{Advertised, store_peer_urls};
 use crate::server::{StartError, events, join};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
@@ -108,7 +108,7 @@ impl Readiness {
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
                     events::published(&self.engine, &config.name, client_urls);
-                    own_urls::correct(&self.engine, config, &advertised).await;
+                    store_peer_urls(&self.engine, config, &advertised).await;
                     self.engine.verify_alarm_at_start().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }

@@ -3,5 +3,6 @@
 //! Each container becomes a process. Its addresses become free ports, and its volume becomes a directory.
 
 mod guide;
+mod moves;
 mod nodes;
 mod starts;
