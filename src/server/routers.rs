@@ -10,6 +10,7 @@ use crate::api;
 use crate::api::http::{self, AccessControl, HealthSource};
 use crate::config::Config;
 use crate::engine::Engine;
+use crate::invariant::Must as _;
 use crate::transport::listener;
 use crate::transport::spin::Spin;
 
@@ -42,6 +43,12 @@ pub(super) fn peer_router(
 pub(super) fn monitoring_router(engine: &Engine) -> axum::Router {
     let (source, metrics) = (Arc::new(engine.clone()), Arc::clone(engine.metrics()));
     http::metrics_router(source, metrics, engine.request_timeout())
+}
+
+/// The gRPC services alone.
+pub(super) fn grpc_services(engine: &Engine) -> listener::Grpc {
+    let routes = api::grpc_routes(engine.clone(), Arc::clone(engine.metrics()));
+    routes.grpc.must("these routes have the services")
 }
 
 /// The routes of the client listeners.

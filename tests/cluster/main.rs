@@ -35,6 +35,7 @@ mod restarts;
 mod restored;
 mod slow_network;
 mod snapshot_transfer;
+mod survivor;
 mod testing;
 mod thin_link;
 mod upgrade;

@@ -50,7 +50,7 @@ use crate::transport::listener::is_grpc;
 #[cfg(feature = "gateway")]
 pub(super) use access::is_websocket;
 pub use access::{AccessControl, guarded};
-pub(crate) use starting::starting_router;
+pub(crate) use starting::Starting;
 
 /// Limit of concurrent `/metrics` requests. Further requests wait.
 pub const MAX_SCRAPES: usize = 8;

@@ -18,6 +18,8 @@ use crate::server::{StartError, events, join};
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between log messages while the member is not ready.
 const TELL_EVERY: Duration = Duration::from_secs(10);
+/// A member that has no leader after so many election timeouts is not just waiting for an election.
+const ELECTIONS_WITHOUT_QUORUM: u32 = 2;
 
 impl Member {
     /// The initial corruption check: compares this member's data on disk with the data of its
@@ -42,6 +44,22 @@ impl Member {
         advertised: Advertised,
     ) -> Result<(), StartError> {
         self.readiness().reached(config, advertised).await
+    }
+
+    /// Completes when a member that has served before has applied what it knows to be committed, and finds no leader.
+    pub(in crate::server) async fn started_without_quorum(&self, config: &Config) {
+        sleep(ELECTIONS_WITHOUT_QUORUM * config.election()).await;
+        // The senders live as long as `self`.
+        let mut applied = self.published.applied.subscribe();
+        let _ = applied.wait_for(|applied| *applied >= self.recovered_commit).await;
+        let _ = self.published.role.subscribe().wait_for(|role| role.leader == 0).await;
+        let (id, members) = (self.engine.member_id(), self.engine.member_records());
+        let has_served =
+            members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
+        if !has_served {
+            // The snapshot of a member that has lost its directory would be empty, and could replace a good backup.
+            std::future::pending::<()>().await;
+        }
     }
 
     /// What a task needs to wait until the member is ready.

@@ -4,9 +4,11 @@
 //! can wait for other nodes for a long time, and a restart would not help it. So it answers `/livez` at once. All
 //! other requests still wait, and so do HTTP/2 connections: a gRPC client would take a member that answers on one
 //! for ready, and send calls to it.
+//!
+//! In any mode, a member that has started without a quorum also offers snapshots, in the same way ([`Starting`]).
 
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -14,13 +16,13 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::api::http::starting_router;
+use crate::api::http::Starting;
 use crate::config::Config;
 use crate::faults::Gate;
 use crate::os::task;
 use crate::server::sockets::{grpc_serve_options, serve_options};
 use crate::server::{events, runtime_end};
-use crate::transport::listener::{self, Listener, Routes, ServeOptions};
+use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions};
 
 /// The listeners of one flag.
 struct Group {
@@ -28,6 +30,8 @@ struct Group {
     options: ServeOptions,
     /// Gives the listeners their routes, if they already accept connections.
     later: Option<watch::Sender<Option<Routes>>>,
+    /// See [`Starting::snapshots`].
+    snapshots: Arc<OnceLock<Grpc>>,
 }
 
 /// See the module documentation.
@@ -52,6 +56,7 @@ impl ClientPorts {
             listeners: listeners.into_iter().map(Arc::new).collect(),
             options: ServeOptions { gate: gate.clone(), ..options },
             later: None,
+            snapshots: Arc::default(),
         };
         ClientPorts {
             clients: group(clients, grpc_serve_options(config)),
@@ -67,22 +72,16 @@ impl ClientPorts {
         let with_health =
             if self.has_http_only() { &mut self.http_only } else { &mut self.clients };
         for group in [with_health, &mut self.metrics] {
-            let (sender, later) = watch::channel(None);
-            let routes = Routes::from(starting_router(later.clone()));
-            for listener in &group.listeners {
-                let stopped = group.stopped(listener, &self.stops);
-                let (routes, options) = (routes.clone(), group.options.clone());
-                let later = Some(later.clone());
-                let serving = listener::run_until_replaced(
-                    Arc::clone(listener),
-                    routes,
-                    later,
-                    options,
-                    stopped,
-                );
-                early.running.push(Box::pin(serving));
-            }
-            group.later = Some(sender);
+            group.accept_early(true, &self.stops, early);
+        }
+    }
+
+    /// Lets the listeners for clients pass calls for a snapshot to `grpc`. Adds them to `early`, unless they accept
+    /// connections already.
+    pub(super) fn offer_snapshots(&mut self, grpc: Grpc, early: &mut EarlyListeners) {
+        self.clients.snapshots.get_or_init(|| grpc);
+        if self.clients.later.is_none() {
+            self.clients.accept_early(false, &self.stops, early);
         }
     }
 
@@ -113,13 +112,18 @@ impl ClientPorts {
     }
 
     /// The tasks of the listeners. They end after the server has begun to stop.
-    pub(super) fn into_tasks(mut self, mut early: EarlyListeners) -> Vec<JoinHandle<()>> {
-        self.tasks.extend(mem::take(&mut early.running).into_iter().map(task::spawn));
+    pub(super) fn into_tasks(mut self, early: EarlyListeners) -> Vec<JoinHandle<()>> {
+        self.keep(early);
         self.tasks
+    }
+
+    /// Lets these listeners continue in tasks.
+    pub(super) fn keep(&mut self, mut early: EarlyListeners) {
+        self.tasks.extend(mem::take(&mut early.running).into_iter().map(task::spawn));
     }
 }
 
-/// The listeners that answer `/livez` during the start. They run in its future and not in tasks, so that their ports
+/// The listeners that accept connections during the start. They run in its future and not in tasks, so that their ports
 /// are free as soon as that future fails or is dropped.
 pub(super) struct EarlyListeners {
     running: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -154,6 +158,29 @@ impl Drop for EarlyListeners {
 }
 
 impl Group {
+    /// Adds the listeners to `early`, where they accept connections before the member is ready.
+    fn accept_early(
+        &mut self,
+        answers_livez: bool,
+        stops: &watch::Receiver<bool>,
+        early: &mut EarlyListeners,
+    ) {
+        let (sender, later) = watch::channel(None);
+        let snapshots = Arc::clone(&self.snapshots);
+        let routes =
+            Routes::from(Starting { answers_livez, snapshots, later: later.clone() }.router());
+        for listener in &self.listeners {
+            early.running.push(Box::pin(listener::run_until_replaced(
+                Arc::clone(listener),
+                routes.clone(),
+                Some(later.clone()),
+                self.options.clone(),
+                self.stopped(listener, stops),
+            )));
+        }
+        self.later = Some(sender);
+    }
+
     /// Hands the listeners over to tasks, which serve `routes` as soon as `is_ready` is true. If its sender is dropped
     /// before, the server has failed or stopped.
     fn serve(

@@ -1,12 +1,13 @@
 //! The phase "serve" of a start: serves the peers, and the clients when the member is ready.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::client_ports::ClientPorts;
+use super::client_ports::{ClientPorts, EarlyListeners};
 use crate::config::{Config, Gate};
 use crate::os::runtime::Runtime;
 use crate::os::task;
@@ -14,7 +15,7 @@ use crate::server::advertised::Advertised;
 use crate::server::blocking::blocking;
 use crate::server::first_start::PeerListeners;
 use crate::server::member::Member;
-use crate::server::routers::{Routers, monitoring_router, peer_router, when_ready};
+use crate::server::routers::{Routers, grpc_services, monitoring_router, peer_router, when_ready};
 use crate::server::sockets::{advertised, advertised_peer_urls, peer_serve_options};
 use crate::server::{StartError, StatusChanges, events, hooks, peer_port, peer_service};
 use crate::transport::listener::{self, Listener, Routes};
@@ -88,7 +89,7 @@ impl Serving<'_> {
         events::listening(config, &engine, &advertised.client_urls);
         let closing = events::Closing::new(config, advertised.client_urls.clone());
 
-        let is_ready = self.become_ready(member, advertised).await?;
+        let is_ready = self.become_ready(member, advertised, ports).await?;
         let router = self.serve_clients(member, ports, &is_ready).await?;
         let status = StatusChanges::new(&engine, is_ready);
         Ok(Served { peer_urls, router, status, peers_stop, peer_listeners, closing })
@@ -100,9 +101,10 @@ impl Serving<'_> {
         &self,
         member: &mut Member,
         advertised: Advertised,
+        ports: &mut ClientPorts,
     ) -> Result<watch::Receiver<bool>, StartError> {
         if self.timing == Timing::WhenReady {
-            member.ready(self.config, advertised).await?;
+            self.wait_until_ready(member, advertised, ports).await?;
             return Ok(watch::channel(true).1);
         }
         let (sender, is_ready) = watch::channel(false);
@@ -120,6 +122,29 @@ impl Serving<'_> {
             }
         }));
         Ok(is_ready)
+    }
+
+    /// Offers snapshots meanwhile, if the member finds no quorum.
+    async fn wait_until_ready(
+        &self,
+        member: &Member,
+        advertised: Advertised,
+        ports: &mut ClientPorts,
+    ) -> Result<(), StartError> {
+        let mut ready = pin!(member.ready(self.config, advertised));
+        tokio::select! {
+            biased;
+            result = &mut ready => return result,
+            () = member.started_without_quorum(self.config) => {}
+        }
+        tracing::info!(
+            "this member has no leader; `kvorum snapshot save` works while other clients wait"
+        );
+        let mut early = EarlyListeners::new(member.stop.signal.clone());
+        ports.offer_snapshots(grpc_services(&member.engine), &mut early);
+        early.during(ready).await?;
+        ports.keep(early);
+        Ok(())
     }
 
     /// Returns the router for clients without a socket.

@@ -4,6 +4,9 @@
 //! Flags, their environment variables (`ETCDCTL_ENDPOINTS` for `--endpoints`), texts and exit codes
 //! are those of etcdctl.
 
+mod without_quorum;
+
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,6 +24,9 @@ use super::{EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
 /// Without `--command-timeout`, a server that answers has so long to begin the snapshot.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+const WITHOUT_QUORUM: &str = "Warning: this member has started without a quorum, so the snapshot can lack the last writes. \
+    Its data directory has all that it has received: after you stop it, give that to `kvorum snapshot rescue`";
+
 /// Runs the command. Blocks.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let file = Path::new(arguments.only("snapshot save expects one argument <filename>")?);
@@ -33,6 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let wait = client.settings.first_wait.take().unwrap_or(client.settings.command_timeout);
     // A snapshot takes longer than other commands, so it has no timeout unless one is set.
     let limit = arguments.given("command-timeout").map(|_| client.settings.command_timeout);
+    let answer_timeout = client.settings.command_timeout;
     client.settings.command_timeout = limit.unwrap_or(BEGIN_TIMEOUT);
     let saved = client.block_on(async {
         if let endpoints @ [_, _, ..] = client.settings.endpoints.as_slice() {
@@ -41,8 +48,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
                 "snapshot must be requested to one selected node, not multiple [{endpoints}]"
             )));
         }
-        client.reach(wait).await?;
-        let saved = tokio::time::timeout(limit.unwrap_or(Duration::MAX), save(&client, file)).await;
+        let mut begun = None;
+        if let Err(unreachable) = client.reach(wait).await {
+            begun = Some(without_quorum::begin(&client, answer_timeout).await?.ok_or(unreachable)?);
+            let _ = writeln!(io::stderr(), "{WITHOUT_QUORUM}");
+        }
+        let saving = save(&client, begun, file);
+        let saved = tokio::time::timeout(limit.unwrap_or(Duration::MAX), saving).await;
         saved.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")))
     });
     let version = saved.map_err(failed)?;
@@ -53,9 +65,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     Ok(said)
 }
 
-/// Saves the snapshot and returns the server's version.
-async fn save(client: &Client, file: &Path) -> Result<String, Failure> {
-    let mut stream = begin(client).await?;
+/// Saves the snapshot and returns the server's version. Asks for the snapshot unless it has `begun`.
+async fn save(
+    client: &Client,
+    begun: Option<Streaming<SnapshotResponse>>,
+    file: &Path,
+) -> Result<String, Failure> {
+    let mut stream = match begun {
+        Some(stream) => stream,
+        None => begin(client).await?,
+    };
     let mut part = Part::create(file).map_err(Failure::new)?;
     let (progress, mut version) = (Progress::begin("saving"), String::new());
     let failed = |status| failure(client.url(), &status);
