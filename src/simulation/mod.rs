@@ -99,6 +99,7 @@ enum Planted {
     TakesAnswersByAddress,
     ServesRestoredBesideSilentNodes,
     ForcesBesideLeader,
+    ForcesAfterOrderedStop,
     QuickTurnsOvertake,
 }
 

@@ -229,3 +229,9 @@ fn finds_a_restored_member_that_serves_while_the_others_are_silent() {
 fn finds_a_forced_start_that_splits_a_working_cluster() {
     finds_a_second_cluster(Planted::ForcesBesideLeader, 3);
 }
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn finds_a_rolling_update_that_forces_a_node_whose_network_is_late() {
+    finds_a_second_cluster(Planted::ForcesAfterOrderedStop, 24);
+}

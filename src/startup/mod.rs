@@ -35,3 +35,4 @@ pub(crate) mod repair;
 pub mod rescue;
 pub mod restore;
 pub mod stage;
+pub(crate) mod stopped_with_leader;

@@ -17,6 +17,7 @@ use crate::server::{StartError, repair};
 use crate::startup::decision::{Directory, Flags, Force, Mode, Node, OwnMember};
 use crate::startup::recover::{self, Bootstrap, Recovery};
 use crate::startup::stage::RESTORED;
+use crate::startup::stopped_with_leader;
 
 /// What a start knows before it asks the other nodes.
 pub(super) struct Found {
@@ -75,14 +76,19 @@ pub(super) async fn read(
         let last_entry = recovery.start.last_entry();
         let last_removed = last_removal(&recovery.start.entries).map(|removal| removal.member);
         let member_dir = prepared.place.member_dir();
-        let peek =
-            move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
+        let peek = move || {
+            let dir = member_dir.as_deref();
+            let directories = Directories::peek(dir, identity.member_id, age, random);
+            (directories, dir.is_some_and(stopped_with_leader::exists))
+        };
+        let (directories, was_stopped_with_leader) = blocking(peek).await?;
         found.directory = Directory::Member(OwnMember {
             identity,
             members: own_members,
             applied_index,
-            directories: blocking(peek).await?,
+            directories,
             begins_with_restore,
+            was_stopped_with_leader,
             last_entry,
             last_removed,
         });

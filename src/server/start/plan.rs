@@ -34,6 +34,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// This is longer than the five seconds for which a cluster refuses changes after an earlier join.
 const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
 
+const FORCE_IS_FOR_ONE_NODE: &str =
+    "--force-new-cluster is for one start of one node, never for a template that all nodes share";
+
 /// What remains to be done with the data directory.
 pub(super) enum Plan {
     /// Create the member that these flags describe.
@@ -128,8 +131,8 @@ impl Planner<'_> {
                 Decision::IgnoreForce(peer, reason) => {
                     tracing::warn!(
                         peer,
-                        "ignored --force-new-cluster, because {peer} {reason}. Remove the flag when the cluster \
-                         works. To force this member anyway, stop the other nodes first"
+                        "ignored --force-new-cluster, because {peer} {reason}. {FORCE_IS_FOR_ONE_NODE}. To force \
+                         this member anyway, stop the other nodes first"
                     );
                     self.ignore_force().await?;
                     // The answers are still recent.
@@ -259,7 +262,11 @@ impl Planner<'_> {
                     );
                 }
                 Directory::Member(_) if self.found.flags.force == Force::IfOthersAreGone => {
-                    tracing::warn!(peer, "waiting to force a new cluster: {peer} {objection}");
+                    tracing::warn!(
+                        peer,
+                        error,
+                        "waiting to force a new cluster: {peer} {objection}. {FORCE_IS_FOR_ONE_NODE}"
+                    );
                 }
                 Directory::Member(_) => tracing::warn!(
                     peer,

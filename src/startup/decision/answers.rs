@@ -24,6 +24,8 @@ pub(crate) struct Answer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
     pub(crate) received: Vec<Answer>,
+    /// The URLs whose machine has refused the connection, because no server listens there.
+    pub(crate) refused: Vec<String>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub(crate) was_removed: bool,
     /// The time since the first round began.
@@ -45,6 +47,11 @@ impl Answers {
             Some(other) => Err(Objection::OtherNode(other.name.clone())),
             None => Err(Objection::Silent),
         }
+    }
+
+    /// Whether the machine of `node` says that no server runs at any of its URLs.
+    pub(super) fn is_down(&self, node: &Node) -> bool {
+        node.urls.iter().all(|url| self.refused.contains(url))
     }
 }
 

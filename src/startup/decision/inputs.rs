@@ -145,6 +145,8 @@ pub(crate) struct OwnMember {
     pub(crate) directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
+    /// Whether its last run was stopped in order while it had a leader and other voters, as in a rolling update.
+    pub(crate) was_stopped_with_leader: bool,
     pub(crate) last_entry: LogId,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub(crate) last_removed: Option<u64>,

@@ -116,12 +116,14 @@ fn ignore_or_delay_force(
             objections.push((node.name.clone(), Objection::MayForce));
         }
     }
-    // In the first seconds, a node that does not answer may only be late.
-    if answers.waited < GONE_AFTER {
-        for node in &flags.others {
-            if let Err(objection) = answers.of(node) {
-                objections.push((node.name.clone(), objection));
-            }
+    for node in &flags.others {
+        let Err(objection) = answers.of(node) else { continue };
+        if own.was_stopped_with_leader && !answers.is_down(node) {
+            // The cluster worked when this member left it, so the fault is more likely in this node's network or DNS.
+            objections.push((node.name.clone(), Objection::MayServe));
+        } else if answers.waited < GONE_AFTER {
+            // In the first seconds, a node that does not answer may only be late.
+            objections.push((node.name.clone(), objection));
         }
     }
     if objections.is_empty() { None } else { Some(Decision::Wait(objections)) }

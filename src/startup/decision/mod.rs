@@ -24,6 +24,7 @@
 //! | `auto`, forced   | a node has applied entries that this one lacks                         | ignore the flag |
 //! | `auto`, forced   | another forced node is starting, and has a newer log                   | ignore the flag |
 //! | `auto`, forced   | another forced node is starting, or one is silent in the first seconds | wait            |
+//! | `auto`, forced   | it had a leader when it was stopped in order, and a node is silent     | wait            |
 //! | `auto`, `--join` | a node has another cluster, which this one would join without data     | refuse          |
 //! | any, forced      | any others                                                             | force           |
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard         |
@@ -31,7 +32,7 @@
 //! | any              | any others                                                             | restart         |
 //!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
-//! (`answers`).
+//! (`answers`). After an ordered stop, a node whose machine refuses the connection counts as down, and not as silent.
 //!
 //! The mode is `--join` or the value of `--initial-cluster-state`. A *node* is a server that the flags name, with or
 //! without data. A *peer* is another member in the member list that the data directory holds.

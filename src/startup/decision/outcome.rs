@@ -48,7 +48,7 @@ pub(crate) enum Objection {
     OnlyJoins,
     #[error(
         "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or start \
-         it once with --force-new-cluster"
+         that node alone once with --force-new-cluster"
     )]
     HasData,
     #[error(
@@ -57,6 +57,12 @@ pub(crate) enum Objection {
     OtherCluster,
     #[error("starts with --force-new-cluster too, and has yet to give way; see its log")]
     MayForce,
+    #[error(
+        "does not answer, and may still serve, because this member had a leader when it was stopped. If the other \
+         nodes are gone for good, start this node alone once with --force-new-cluster and \
+         --initial-cluster-state=existing"
+    )]
+    MayServe,
 }
 
 /// Why `--force-new-cluster` has no effect. The text follows the name of a node.

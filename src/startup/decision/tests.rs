@@ -46,6 +46,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         applied_index: 9,
         directories: KnownDirectories::new(1, 0, stored),
         begins_with_restore: false,
+        was_stopped_with_leader: false,
         last_entry: LogId { index: 9, term: 2 },
     }
 }
@@ -100,7 +101,7 @@ fn at(id: u64, answer: Answer) -> Answer {
 }
 
 fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
-    decide(flags, directory, &Answers { received, was_removed: false, waited: Duration::MAX })
+    decide(flags, directory, &Answers { received, waited: Duration::MAX, ..Answers::default() })
 }
 
 fn waits_for(id: u64, objection: Objection) -> Decision {
@@ -285,6 +286,31 @@ fn with_auto_a_forced_member_asks_a_silent_node_more_than_once() {
         |received| decide(&flags, &directory, &Answers { received, ..Answers::default() });
     assert_eq!(first_round(vec![empty(2)]), waits_for(3, Objection::Silent));
     assert_eq!(first_round(vec![empty(2), empty(3)]), Decision::Force);
+}
+
+#[test]
+fn with_auto_a_member_that_was_stopped_with_a_leader_takes_no_silent_node_for_gone() {
+    use Decision::{Force, IgnoreForce, Restart};
+    let stopped = OwnMember { was_stopped_with_leader: true, ..own(&THREE, KNOWN, Usage::Used) };
+    let stopped = Directory::Member(stopped);
+    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
+    let waits = || waits_for(3, Objection::MayServe);
+    for (case, received, refused, expected) in [
+        ("one is silent", vec![empty(2)], &[][..], waits()),
+        ("another has its address", vec![empty(2), at(3, empty(2))], &[], waits()),
+        ("one is down, one is silent", vec![], &["u2"], waits()),
+        ("both are down", vec![], &["u2", "u3"], Force),
+        ("both are empty", vec![empty(2), empty(3)], &[], Force),
+        ("one has a leader", vec![leads], &[], IgnoreForce("m2".to_owned(), NotForced::HasLeader)),
+    ] {
+        let refused = refused.iter().map(|url| (*url).to_owned()).collect();
+        let answers = Answers { received, refused, waited: Duration::MAX, ..Answers::default() };
+        assert_eq!(decide(&forced(Mode::Auto, &THREE), &stopped, &answers), expected, "{case}");
+    }
+    assert_eq!(decided(&flags(Mode::Auto, &THREE), &stopped, vec![]), Restart);
+    for mode in [Mode::New, Mode::Existing, Mode::Join] {
+        assert_eq!(decided(&forced(mode, &THREE), &stopped, vec![]), Force, "{mode:?}");
+    }
 }
 
 #[test]

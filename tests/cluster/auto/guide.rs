@@ -7,12 +7,19 @@ use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, temp
 use crate::common::ca::Ca;
 use crate::common::wait::until_blocking;
 
+fn section(title: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/statefulset.md");
+    let guide = fs::read_to_string(path).unwrap();
+    guide.split("\n## ").find(|section| section.starts_with(title)).unwrap().to_owned()
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    text.split_once(start).unwrap().1.split_once(end).unwrap().0
+}
+
 /// The template with the flags that a section of the guide adds. `mount` is their directory in a pod, and `local` here.
 fn template_of_section(title: &str, mount: &str, local: &Path) -> Vec<String> {
-    let guide =
-        fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/statefulset.md"))
-            .unwrap();
-    let section = guide.split("\n## ").find(|section| section.starts_with(title)).unwrap();
+    let section = section(title);
     let flags = section.lines().filter_map(|line| line.trim().strip_prefix("- --"));
     let flags = flags.map(|flag| {
         format!("--{}", flag.replace(&format!("={mount}/"), &format!("={}/", local.display())))
@@ -74,18 +81,32 @@ fn a_backup_is_restored_in_all_pods_or_in_one() {
 }
 
 #[test]
-fn the_force_flag_in_the_template_recovers_from_a_lost_quorum() {
+fn the_steps_after_a_lost_quorum_keep_the_last_write_before_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
-    nodes[1..].iter_mut().for_each(Node::lose_volume);
-    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
+    nodes.iter_mut().for_each(|node| node.start(&template()));
+    nodes[0].members();
+    nodes[1].members();
+    nodes[2].members();
+    // The write then needs the log of the survivor, which may never record that it is committed.
+    nodes[0].stop();
+    nodes[0].lose_volume();
+    nodes[2].put();
+    nodes[2].process.kill();
+    nodes[1].lose_volume();
+    nodes.iter_mut().for_each(|node| node.start(&template()));
+    nodes[2].process.wait_for_log("`kvorum snapshot save` works");
 
-    let forcing = template_with(&["--force-new-cluster"]);
-    roll(&mut nodes[..1], &forcing);
-    assert_one_cluster(&mut nodes);
-    roll(&mut nodes[1..], &forcing);
-    roll(&mut nodes, &template());
+    let steps = section("The quorum is lost");
+    let commands = steps.lines().filter_map(|line| line.split_once("kubectl exec kvorum-2 -- "));
+    let commands = Vec::from_iter(commands.map(|(_, command)| command));
+    assert_eq!(commands.len(), 2);
+    commands.iter().for_each(|command| nodes[2].run(command));
+    nodes.iter_mut().for_each(Node::stop);
+    let list = |key| between(&steps, key, "]").replace(',', "");
+    nodes[2].run(&format!("{} {}", list("command: ["), list("args: [")));
+    let moved = template_with(&[between(&steps, "5. Set `", "`")]);
+    nodes.iter_mut().for_each(|node| node.start(&moved));
     assert_one_cluster(&mut nodes);
 }
 

@@ -139,6 +139,15 @@ impl Node {
         assert!(restore.output().unwrap().status.success());
     }
 
+    /// Runs a command line as in the node's container, and asserts that it succeeds.
+    pub(super) fn run(&self, line: &str) {
+        let words = line.strip_prefix("kvorum ").unwrap().split(' ');
+        let mut command = Command::new(kvorum());
+        command.args(words.map(|word| self.localize(word)));
+        let output = command.env("ETCDCTL_ENDPOINTS", self.address(2379)).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
     pub(super) fn etcdctl(&self, arguments: &[&str]) -> std::process::Output {
         let mut etcdctl = Command::new(kvorum());
         etcdctl.args(["etcdctl", "--endpoints", self.address(2379)]).args(PATIENT).args(arguments);

@@ -154,6 +154,79 @@ fn a_rolling_update_with_the_force_flag_changes_no_member() {
 }
 
 #[test]
+fn the_force_flag_in_a_rolling_update_recovers_beside_empty_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    nodes[1..].iter_mut().for_each(Node::lose_volume);
+    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
+
+    let forcing = template_with(&["--force-new-cluster"]);
+    roll(&mut nodes[..1], &forcing);
+    assert_one_cluster(&mut nodes);
+    roll(&mut nodes[1..], &forcing);
+    roll(&mut nodes, &template());
+    assert_one_cluster(&mut nodes);
+}
+
+/// A template with `--force-new-cluster` in which the names of the other nodes lead nowhere.
+fn forcing_without_network(directory: &tempfile::TempDir) -> Vec<String> {
+    let nowhere = directory.path().join("nowhere");
+    let list = format!(
+        "--initial-cluster=kvorum-0=http://kvorum-0:2380,kvorum-1=unix://{0}1,kvorum-2=unix://{0}2",
+        nowhere.display()
+    );
+    template_with(&["--force-new-cluster", &list])
+}
+
+#[test]
+fn a_member_that_was_stopped_with_a_leader_is_not_forced_beside_silent_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let mut forcing = forcing_without_network(&directory);
+    nodes[0].stop();
+    // A restart does not end the wait.
+    for _ in 0..2 {
+        nodes[0].start(&forcing);
+        nodes[0].process.wait_for_log("kvorum-2 does not answer, and may still serve");
+        nodes[0].process.kill();
+    }
+    // This is the step that the log advises.
+    let step = "--initial-cluster-state=existing";
+    assert!(nodes[0].process.log().contains(step));
+    nodes[1..].iter_mut().for_each(|node| node.process.kill());
+    forcing.push(step.to_owned());
+    nodes[0].start(&forcing);
+    assert_one_cluster(&mut nodes[..1]);
+
+    // The only member has nobody to wait for.
+    roll(&mut nodes[..1], &forcing_without_network(&directory));
+}
+
+#[test]
+fn the_survivor_of_a_crash_is_forced_beside_silent_nodes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    // An earlier stop in order does not count.
+    roll(&mut nodes[..1], &template());
+    nodes.iter_mut().for_each(|node| node.process.kill());
+    nodes[0].start(&forcing_without_network(&directory));
+    assert_one_cluster(&mut nodes[..1]);
+}
+
+#[test]
+fn a_member_that_was_stopped_with_a_leader_is_forced_if_the_others_refuse_the_connection() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    nodes.iter_mut().for_each(Node::stop);
+    nodes[0].start(&template_with(&["--force-new-cluster"]));
+    assert_one_cluster(&mut nodes[..1]);
+}
+
+#[test]
 fn members_that_were_forced_separately_do_not_both_serve() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = nodes(&directory, 3);

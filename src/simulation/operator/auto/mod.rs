@@ -38,6 +38,8 @@ pub(super) struct Auto<'a> {
     down_for: Vec<u64>,
     /// For how many more rounds DNS is wrong about each node.
     stale_for: Vec<u64>,
+    /// For how many more rounds the calls of each starting node get no answer.
+    offline_for: Vec<u64>,
     /// The key of the last write, until it is acknowledged.
     pending_key: Option<String>,
 }
@@ -50,7 +52,16 @@ impl Auto<'_> {
         }
         let starting = hosts.iter().map(|_| None).collect();
         let (down_for, stale_for) = (vec![0; hosts.len()], vec![0; hosts.len()]);
-        let mut auto = Auto { operator, planted, starting, down_for, stale_for, pending_key: None };
+        let offline_for = vec![0; hosts.len()];
+        let mut auto = Auto {
+            operator,
+            planted,
+            starting,
+            down_for,
+            stale_for,
+            offline_for,
+            pending_key: None,
+        };
         let random = &mut auto.operator.site.random;
         let (rounds, faults_per_1000) = (random.below(FAULTY_ROUNDS_MAX), 5 + random.below(80));
         for _ in 0..rounds {
@@ -162,7 +173,8 @@ impl Auto<'_> {
     }
 
     /// A rolling update gives `--force-new-cluster` to each node, and another one removes it. The cluster may have
-    /// lost its majority before. All nodes answer meanwhile, because a forced node takes a silent one for gone.
+    /// lost its majority before. The network of a node that had a leader can be late. Any other forced node takes a
+    /// silent one for gone, so it reaches all.
     fn force_all(&mut self) -> Result<(), Failure> {
         while self.stale_for.iter().any(|rounds| *rounds > 0) {
             self.round()?;
@@ -174,8 +186,14 @@ impl Auto<'_> {
         for has_flag in [true, false] {
             for host in self.hosts().rev() {
                 self.operator.done.push(format!("restart m{host}, with the flag: {has_flag}"));
+                self.operator.site.hosts[host].record_stop();
                 self.kill(host);
-                self.operator.site.hosts[host].flags.force_new_cluster = has_flag;
+                let node = &mut self.operator.site.hosts[host];
+                node.flags.force_new_cluster = has_flag;
+                let had_leader = node.directory.iter().any(|of| of.was_stopped_with_leader);
+                if had_leader {
+                    self.offline_for[host] = self.any_delay();
+                }
                 let rounds = self.operator.site.random.below(60);
                 self.pass(rounds)?;
                 self.wait_until_started(host)?;
@@ -206,6 +224,7 @@ impl Auto<'_> {
 
     fn round(&mut self) -> Result<(), Failure> {
         for host in self.hosts() {
+            self.offline_for[host] = self.offline_for[host].saturating_sub(1);
             self.stale_for[host] = self.stale_for[host].saturating_sub(1);
             if self.stale_for[host] == 0 {
                 self.operator.site.dns[host] = Some(host);

@@ -77,6 +77,9 @@ impl Auto<'_> {
     }
 
     fn call(&mut self, host: usize, url: &str) {
+        if self.offline_for[host] > 0 {
+            return;
+        }
         let answer = self.answer_at(url);
         if let Some(Starting { activity: Activity::Asking(_, answers), .. }) =
             &mut self.starting[host]
@@ -156,10 +159,14 @@ impl Auto<'_> {
             (Planted::ServesRestoredBesideSilentNodes, Directory::Member(own)) => {
                 own.begins_with_restore = false
             }
-            (Planted::ForcesBesideLeader, Directory::Member(_))
+            (Planted::ForcesBesideLeader, Directory::Member(own))
                 if flags.force == Force::IfOthersAreGone =>
             {
+                own.was_stopped_with_leader = false;
                 answers.received.clear()
+            }
+            (Planted::ForcesAfterOrderedStop, Directory::Member(own)) => {
+                own.was_stopped_with_leader = false
             }
             _ => {}
         }

@@ -1,0 +1,37 @@
+//! Records for the next start that a member with `auto` was stopped while its cluster worked.
+
+use std::path::PathBuf;
+
+use super::advertised::listed_urls;
+use crate::config::Config;
+use crate::engine::Engine;
+use crate::os::task;
+use crate::startup::stopped_with_leader;
+
+/// Where [`stopped_with_leader`] writes its file.
+pub(super) struct StopRecord {
+    member_dir: PathBuf,
+    fsync: bool,
+}
+
+impl StopRecord {
+    /// `None` if no start with these flags would read the file.
+    pub(super) fn of(config: &Config) -> Option<StopRecord> {
+        if config.in_memory || listed_urls(config).is_empty() {
+            return None;
+        }
+        Some(StopRecord { member_dir: config.member_dir(), fsync: !config.unsafe_no_fsync })
+    }
+
+    /// Writes the file if the member has a leader now, and if other voters can continue without it.
+    pub(super) async fn write(self, engine: &Engine) {
+        let members = engine.member_records();
+        let has_other_voter =
+            members.iter().any(|member| member.id != engine.member_id() && !member.is_learner);
+        if engine.has_leader() && has_other_voter && !engine.has_stopped() {
+            let write = move || stopped_with_leader::write(&self.member_dir, self.fsync);
+            // An error means that the runtime has ended.
+            let _ = task::spawn_blocking(write).await;
+        }
+    }
+}
