@@ -49,6 +49,8 @@ spec:
   replicas: 3
   # No member becomes ready alone, so all must start at once.
   podManagementPolicy: Parallel
+  # A restarted pod has a new address. An update waits until DNS caches, usually of 30 s, have it.
+  minReadySeconds: 35
   selector:
     matchLabels:
       app: kvorum

@@ -23,13 +23,21 @@ pub(crate) fn re_add(member: u64) -> String {
     format!(
         "stop the member and its automatic restarts, and check that the others have the data (`etcdctl \
          endpoint status`; if they do not answer, stop them and run `kvorum snapshot status \
-         $DATA_DIR` for each data directory). Then remove this member (`etcdctl member remove {id}`; without a majority, as with \
-         two members, instead stop the others and start the newest once with --force-new-cluster), move its data \
+         $DATA_DIR` for each data directory). With --join (in Rust: Config::join) or --initial-cluster-state=auto, \
+         then move its data aside and keep it, and start it with the same flags: with a majority, it removes and \
+         adds itself. With other flags, remove this member (`etcdctl member remove {id}`), move its data \
          aside and keep it, add it again (`etcdctl member add`), and start it with the printed \
-         --initial-cluster and --initial-cluster-state=existing. With a majority, a start with an empty directory and \
-         --join (in Rust: Config::join) or --initial-cluster-state=auto removes and adds it"
+         --initial-cluster and --initial-cluster-state=existing. Without a majority, as with \
+         two members, first stop the others and start the newest once with --force-new-cluster, which \
+         removes this member"
     )
 }
+
+/// How a node whose member was removed becomes a member again, once its directory is empty. A node with `auto` or
+/// `--join` cannot start as a voter that `member add` has created, and that voter can cost the quorum.
+pub(crate) const JOIN_AGAIN: &str = "With --join (in Rust: Config::join) or --initial-cluster-state=auto, start \
+    with the same flags: the node adds itself, and an added member could cost the quorum. With other flags, add a \
+    member (`etcdctl member add`), and start with the printed --initial-cluster and --initial-cluster-state=existing";
 
 /// For a server whose tokio runtime has ended.
 pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \

@@ -124,18 +124,28 @@ impl SnapshotFile {
         if self.has_hash() { self.len - TRAILER_BYTES as u64 } else { self.len }
     }
 
+    /// Reads the hash that follows the database. Does not check it.
+    ///
+    /// # Errors
+    /// [`FileError::HashMissing`], [`FileError::Read`].
+    pub(crate) fn stored_hash(&self) -> Result<[u8; TRAILER_BYTES], FileError> {
+        if !self.has_hash() {
+            return Err(FileError::HashMissing { path: self.path.clone(), len: self.len });
+        }
+        let mut hash = [0; TRAILER_BYTES];
+        let read = self.file.read_exact_at(&mut hash, self.database_bytes());
+        read.map_err(|error| FileError::Read { path: self.path.clone(), error })?;
+        Ok(hash)
+    }
+
     /// Reads the whole database and compares its hash with the one in the file.
     ///
     /// # Errors
     /// [`FileError::HashMissing`], [`FileError::HashWrong`], [`FileError::Read`].
     pub fn check_hash(&self) -> Result<(), FileError> {
-        if !self.has_hash() {
-            return Err(FileError::HashMissing { path: self.path.clone(), len: self.len });
-        }
+        let expected = self.stored_hash()?;
         let failed = |error| FileError::Read { path: self.path.clone(), error };
         let len = self.database_bytes();
-        let mut expected = [0; TRAILER_BYTES];
-        self.file.read_exact_at(&mut expected, len).map_err(failed)?;
         let mut hash = Digest::new();
         let mut buffer = vec![0; HASHED_BYTES];
         let mut at = 0;

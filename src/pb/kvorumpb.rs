@@ -566,6 +566,9 @@ pub struct Responder {
     /// The member of the last removal in its log, which need not be committed yet; 0 if it knows of none.
     #[prost(fixed64, tag = "8")]
     pub last_removed: u64,
+    /// Identifies the data of --initial-snapshot with which it would create its member, or has created it in this run. 0 if unknown.
+    #[prost(fixed64, tag = "9")]
+    pub initial_snapshot: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
+use crate::advice::JOIN_AGAIN;
 use crate::error::Error;
 use crate::invariant::{self, Violation};
 
@@ -27,19 +28,6 @@ impl std::fmt::Debug for Fatal {
         formatter.write_str(&self.text)
     }
 }
-
-/// The message of a member that was removed from its cluster.
-const REMOVED: &str = "the member has been permanently removed from the cluster, and its data \
-    directory can no longer be used. To add a new member in its place, move the directory away, run \
-    `etcdctl member add`, and start it with --initial-cluster-state=existing. A start with --join (in Rust: \
-    Config::join) or --initial-cluster-state=auto replaces the last two steps";
-
-/// The message of a member that `--force-new-cluster` on another member has removed.
-const REMOVED_BY_FORCE: &str = "the member has been permanently removed from the cluster, because another \
-    member was started with --force-new-cluster. Keep this data directory: it can have writes that the \
-    forced member lacks. To join that member, move the directory aside, run `etcdctl member add` there, and \
-    start with the flags that this prints. If the flag was a mistake, stop the forced member, and start this \
-    one again";
 
 impl Fatal {
     /// A fatal error with this text.
@@ -126,12 +114,20 @@ impl FatalCell {
 
     /// Reports that this member was removed from its cluster, which is not an error.
     pub(crate) fn raise_removal(&self) {
-        self.raise_removal_as(REMOVED);
+        self.raise_removal_as(&format!(
+            "the member has been permanently removed from the cluster, and its data directory can no longer be \
+             used. To add a new member in its place, move the directory away. {JOIN_AGAIN}"
+        ));
     }
 
     /// Like [`FatalCell::raise_removal`], after `--force-new-cluster` on another member.
     pub(crate) fn raise_removal_by_force(&self) {
-        self.raise_removal_as(REMOVED_BY_FORCE);
+        self.raise_removal_as(&format!(
+            "the member has been permanently removed from the cluster, because another member was started with \
+             --force-new-cluster. If the flag was a mistake, stop the forced member, and start this one again. \
+             Keep this data directory: it can have writes that the forced member lacks. To join that member, move \
+             the directory aside. {JOIN_AGAIN}"
+        ));
     }
 
     /// Stops the member with `text` as the notice of its removal, unless a reason to stop was already reported.

@@ -93,6 +93,14 @@ impl MemberDirs<'_> {
     }
 }
 
+/// Finds a directory `member` beside the data directory, as after a restore into the root of a volume whose
+/// subdirectory is `--data-dir`. It is no reason to refuse a start, because it can belong to another server.
+pub(crate) fn member_beside(data_dir: &Path) -> Option<PathBuf> {
+    let data_dir = std::path::absolute(data_dir).ok()?;
+    let beside = data_dir.parent()?.join("member");
+    find_member_file(&beside).map(|_| beside)
+}
+
 /// Finds a file that shows that `dir` has the content of a directory `member`. An unreadable directory is ignored,
 /// because it may belong to anybody.
 fn find_member_file(dir: &Path) -> Option<PathBuf> {

@@ -28,7 +28,7 @@ pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
-mod leftovers;
+pub(crate) mod leftovers;
 mod overwritten;
 pub mod recover;
 pub(crate) mod repair;

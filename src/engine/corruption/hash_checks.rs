@@ -38,7 +38,8 @@ pub enum Inconsistent {
     /// This member's data differs from its peers' data.
     #[error(
         "{0:x} found data inconsistency with peers: find the member with wrong data (etcdctl \
-         endpoint hashkv), remove that member, move its data directory aside, and add it again"
+         endpoint hashkv), remove that member, move its data directory aside, and add it again, which a node \
+         with --join or --initial-cluster-state=auto does itself"
     )]
     Peers(u64),
     /// This member cannot compute its own hash.

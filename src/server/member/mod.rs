@@ -64,6 +64,8 @@ pub(super) struct Data {
     pub(super) recovery: Recovery,
     pub(super) directories: Directories,
     pub(super) proofs: Proofs,
+    /// Identifies the data of `--initial-snapshot`, if this start has created the member from it.
+    pub(super) snapshot_id: Option<u64>,
 }
 
 /// A member without its sockets.
@@ -152,7 +154,8 @@ impl Member {
             limits,
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
-        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots)?);
+        let peer_service =
+            Arc::new(peer_service(config, &engine, &to_raft, snapshots, data.snapshot_id)?);
 
         let pipeline = Pipeline {
             raft: assembled.raft,
@@ -251,12 +254,14 @@ fn peer_service(
     engine: &Engine,
     to_raft: &Mailbox<RaftInput>,
     snapshots: Arc<OutgoingSnapshots>,
+    initial_snapshot_id: Option<u64>,
 ) -> Result<PeerService, StartError> {
     let MemberHandles { fatal, member_dir, identity, .. } = engine.shared();
     let responder = Responder {
         member_id: identity.member_id,
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
+        initial_snapshot: initial_snapshot_id.unwrap_or(0),
         ..Responder::default()
     };
     Ok(PeerService {

@@ -27,11 +27,16 @@ pub(super) async fn carry_out(
 ) -> Result<Data, StartError> {
     let place = prepared.place.clone();
     let is_forced = matches!(plan, Plan::Force(_));
+    let mut snapshot_id = None;
     let mut recovery = match plan {
         Plan::Create(mut bootstrap) => {
             listeners.bind()?;
             if bootstrap.initial_cluster.len() == 1 {
                 bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
+            }
+            if !bootstrap.joins && bootstrap.initial_snapshot.is_some() {
+                let bootstrap = bootstrap.clone();
+                snapshot_id = blocking(move || bootstrap.initial_snapshot_id()).await?;
             }
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
@@ -57,7 +62,7 @@ pub(super) async fn carry_out(
     if is_forced {
         directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }
-    Ok(Data { recovery, directories, proofs })
+    Ok(Data { recovery, directories, proofs, snapshot_id })
 }
 
 fn set_timing(config: &Config, limits: &Limits, recovery: &mut Recovery) -> Result<(), StartError> {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::directory::Found;
 use super::questions::{Round, ask};
+use super::warnings::warn_of_member_beside;
 use crate::config::Config;
 use crate::invariant::Must as _;
 use crate::server::blocking::blocking;
@@ -147,6 +148,9 @@ impl Planner<'_> {
                 Decision::Refuse(refusal) => return Err(self.error(refusal).into()),
             }
             sleep(backoff(began.elapsed())).await;
+            // The operator may have replaced the file.
+            self.identify_snapshot().await?;
+            self.update_answer();
             round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
         }
     }
@@ -154,6 +158,9 @@ impl Planner<'_> {
     /// Does what can fail on this machine, so that such a node changes nothing in the cluster.
     async fn check_empty_node(&mut self) -> Result<(), StartError> {
         let mode = self.found.flags.mode;
+        if let DataLocation::Disk { data_dir, .. } = self.place.clone() {
+            blocking(move || warn_of_member_beside(&data_dir)).await?;
+        }
         if matches!(mode, Mode::New | Mode::Auto) {
             check_own_urls(self.calls.config, &self.found.bootstrap).await?;
         }
@@ -165,9 +172,23 @@ impl Planner<'_> {
                 self.has_signs_of_data = true;
             }
         }
+        self.identify_snapshot().await?;
         if mode != Mode::New {
             let place = self.place.clone();
             blocking(move || recover::check_writable(&place)).await??;
+        }
+        Ok(())
+    }
+
+    /// Reads which data `--initial-snapshot` has now, if the other nodes compare it.
+    async fn identify_snapshot(&mut self) -> Result<(), StartError> {
+        let Found { flags, bootstrap, .. } = &mut self.found;
+        if flags.mode == Mode::Auto
+            && bootstrap.initial_snapshot.is_some()
+            && let Some(founder) = &mut flags.founder
+        {
+            let bootstrap = bootstrap.clone();
+            founder.snapshot_id = blocking(move || bootstrap.initial_snapshot_id()).await?;
         }
         Ok(())
     }

@@ -1,10 +1,12 @@
 //! Warns about flags that do not have the effect that the operator may expect.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use crate::config::{ClusterState, Config, Url};
 use crate::pb::kvorumpb::MemberRecord;
 use crate::server::member::settings::bootstrap;
+use crate::startup::leftovers;
 use crate::state::StateMachine;
 use crate::state::members::Members;
 
@@ -49,6 +51,17 @@ pub(super) fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool)
     }
 }
 
+/// For a node without data. Blocks.
+pub(super) fn warn_of_member_beside(data_dir: &Path) {
+    let Some(found) = leftovers::member_beside(data_dir) else { return };
+    tracing::warn!(
+        found = %found.display(),
+        data_dir = %data_dir.display(),
+        "the data directory is empty, and the member beside it is not used. If that has the data that you expect, for \
+         example from a restore, stop all nodes, move their data directories away, and restore into --data-dir itself"
+    );
+}
+
 /// Warns if `--initial-cluster` describes another cluster than the one in the data directory. The
 /// flag only matters at the first start, and it need not match the current members: there is no
 /// warning if the flag has not changed since the first start, or if members were added or removed
@@ -88,12 +101,17 @@ fn warn_of_other_cluster(config: &Config, members: &Members) {
         // Sort by name, as in the flag.
         urls.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(",")
     };
+    let add = if config.adds_itself() {
+        "start its node with an empty data directory"
+    } else {
+        "use `etcdctl member add`"
+    };
     tracing::warn!(
         initial_cluster = text(&founded.records()),
         members = text(&records),
         data_dir = %config.data_dir.display(),
         "ignored --initial-cluster: it names other members than the data directory. To add a \
-         member to this cluster, use `etcdctl member add`. To create a new cluster from \
+         member to this cluster, {add}. To create a new cluster from \
          --initial-cluster, stop the server and move the data directory away"
     );
 }

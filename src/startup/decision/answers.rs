@@ -82,6 +82,12 @@ impl Answer {
         at_url.map(|member| member.id)
     }
 
+    /// Identifies the snapshot with which the node begins, if that is known.
+    pub(super) fn snapshot_id(&self) -> Option<u64> {
+        let id = self.cluster.responder.as_ref()?.initial_snapshot;
+        if id == 0 { None } else { Some(id) }
+    }
+
     pub(super) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
         self.cluster.members.iter().filter(|member| !member.is_learner)
     }

@@ -97,6 +97,12 @@ fn objection_to_creating(founder: Founder, answer: &Answer) -> Option<Objection>
     if *cluster_id != founder.identity.cluster_id {
         return Some(Objection::OtherFlags);
     }
+    // Members that begin with different data have the same log, so raft would never make them equal.
+    if let (Some(own), Some(theirs)) = (founder.snapshot_id, answer.snapshot_id())
+        && own != theirs
+    {
+        return Some(Objection::OtherSnapshot);
+    }
     // The first applied index is higher with `--initial-snapshot`, so empty nodes differ here if only one has that
     // flag.
     let has_same_start = *applied_index == founder.first_index;

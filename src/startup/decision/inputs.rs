@@ -48,6 +48,8 @@ pub(crate) struct Founder {
     pub(crate) identity: Identity,
     /// The applied index of its first state, which is higher with `--initial-snapshot`.
     pub(crate) first_index: u64,
+    /// See [`Bootstrap::initial_snapshot_id`]. The caller sets it, because it reads the file.
+    pub(crate) snapshot_id: Option<u64>,
 }
 
 /// The flags that a decision depends on.
@@ -109,6 +111,7 @@ impl Flags {
             (Directory::Empty, Some(founder)) if self.mode == Mode::Auto => {
                 answer.cluster_id = founder.identity.cluster_id;
                 answer.applied_index = founder.first_index;
+                responder.initial_snapshot = founder.snapshot_id.unwrap_or(0);
             }
             (Directory::Empty, _) => {}
         }
@@ -123,7 +126,7 @@ impl Founder {
         let cluster_id = Members::bootstrap(&bootstrap.initial_cluster, token).cluster_id();
         let start = if bootstrap.initial_snapshot.is_some() { RESTORED } else { BOOTSTRAP };
         let identity = Identity { cluster_id, member_id: member_id(own_urls, token) };
-        Founder { identity, first_index: start.index }
+        Founder { identity, first_index: start.index, snapshot_id: None }
     }
 }
 

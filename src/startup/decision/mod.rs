@@ -16,6 +16,8 @@
 //! | `auto`        | a member of an established cluster                                        | join            |
 //! | `auto`        | any others                                                                | wait            |
 //!
+//! The *same* new cluster has the same members, the same token, and the same data from `--initial-snapshot`.
+//!
 //! A member with data (`member`). "Forced" means that it has `--force-new-cluster`:
 //!
 //! | mode             | directory and answers                                                  | decision        |

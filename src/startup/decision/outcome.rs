@@ -43,6 +43,11 @@ pub(crate) enum Objection {
     )]
     OtherFlags,
     #[error(
+        "starts from other data; give all nodes copies of one file as --initial-snapshot, and the same \
+         --initial-snapshot-bump-revision"
+    )]
+    OtherSnapshot,
+    #[error(
         "takes no part in creating a cluster, because it has --join or the files of a member; see its log"
     )]
     OnlyJoins,

@@ -23,7 +23,7 @@ fn node(id: u64) -> Node {
 
 fn flags(mode: Mode, listed: &[u64]) -> Flags {
     let others = listed[1..].iter().copied().map(node).collect();
-    let founder = Some(Founder { identity: IDENTITY, first_index: 1 });
+    let founder = Some(Founder { identity: IDENTITY, first_index: 1, snapshot_id: None });
     Flags { mode, force: Force::No, has_wal_dir: false, own: node(1), others, founder }
 }
 
@@ -179,6 +179,28 @@ fn with_auto_a_cluster_is_created_only_if_no_node_can_have_data_that_it_would_la
     ] {
         let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
         assert_eq!(decision, expected, "{case}");
+    }
+}
+
+#[test]
+fn with_auto_no_member_is_created_from_another_snapshot_than_the_others() {
+    use Decision::Create;
+    let mut flags = flags(Mode::Auto, &THREE);
+    flags.founder.as_mut().unwrap().snapshot_id = Some(5);
+    let from = |id, answer| with_responder(answer, |responder| responder.initial_snapshot = id);
+    let late = |id| member(id, &THREE, "2=b,3=c");
+    for (case, answers, expected) in [
+        ("all have the same", [from(5, empty(2)), from(5, empty(3))], Create),
+        (
+            "one has another",
+            [from(5, empty(2)), from(6, empty(3))],
+            waits_for(3, Objection::OtherSnapshot),
+        ),
+        ("one does not say", [from(5, empty(2)), of_earlier_version(empty(3))], Create),
+        ("the others began with the same", [from(5, late(2)), late(3)], Create),
+        ("the others began with another", [from(6, late(2)), late(3)], joins(&[2, 3], 7)),
+    ] {
+        assert_eq!(decided(&flags, &Directory::Empty, answers.into()), expected, "{case}");
     }
 }
 

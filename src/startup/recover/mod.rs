@@ -68,6 +68,7 @@ use super::force;
 use super::import;
 use super::overwritten;
 use super::{rescue, stage};
+use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::marker;
 use crate::invariant::Must as _;
 use crate::log::{self, HardState, Identity, Log, LogError, LogId, LogStore, Recovered};
@@ -132,6 +133,13 @@ impl Bootstrap {
             max_learners: u64::MAX,
             ..self.clone()
         }
+    }
+
+    /// Identifies the data that `--initial-snapshot` and its bump of the revision give a new member. `None` without
+    /// that flag, or if the file cannot be used, which the creation of the member reports. Blocks briefly.
+    pub(crate) fn initial_snapshot_id(&self) -> Option<u64> {
+        let hash = SnapshotFile::open(self.initial_snapshot.as_ref()?).ok()?.stored_hash().ok()?;
+        Some(u64::from_be_bytes(*hash.first_chunk()?).wrapping_add(self.bump_revision))
     }
 
     /// The peer URLs of all other members, in etcd's order.

@@ -74,8 +74,10 @@ fn a_backup_is_restored_in_all_pods_or_in_one() {
     assert_one_cluster(&mut nodes);
     roll(&mut nodes, &template());
 
-    nodes[1..].iter_mut().for_each(Node::lose_volume);
-    nodes[0].restore(&backup);
+    nodes.iter_mut().for_each(Node::lose_volume);
+    let steps = section("Restore a backup");
+    let restore = steps.lines().find(|line| line.starts_with("kvorum snapshot restore")).unwrap();
+    nodes[0].run(&restore.replace("/backup/backup.db", backup.to_str().unwrap()));
     nodes.iter_mut().for_each(|node| node.start(&template()));
     assert_one_cluster(&mut nodes);
 }

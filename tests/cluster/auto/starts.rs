@@ -245,6 +245,59 @@ fn members_that_were_forced_separately_do_not_both_serve() {
 }
 
 #[test]
+fn a_member_that_a_forced_one_has_removed_joins_as_its_log_says() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    nodes.iter_mut().for_each(|node| node.process.kill());
+    nodes[0].start(&template_with(&["--force-new-cluster"]));
+    nodes[0].assert_has_the_key();
+    nodes[1].start(&template());
+    nodes[1].process.ended();
+    let advice = "--initial-cluster-state=auto, start with the same flags";
+    assert!(nodes[1].process.log().contains(advice));
+    nodes[1].lose_volume();
+    nodes[1].start(&template());
+    assert_one_cluster(&mut nodes[..2]);
+}
+
+#[test]
+fn nodes_create_a_cluster_only_when_they_have_the_same_snapshot() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let older = nodes[0].backup();
+    nodes[1].put();
+    let newer = nodes[1].backup();
+    nodes.iter_mut().for_each(Node::lose_volume);
+    for (node, file) in nodes.iter_mut().zip([&older, &newer, &newer]) {
+        node.start(&template_with(&[&format!("--initial-snapshot={}", file.display())]));
+    }
+    for node in &nodes {
+        node.process.wait_for_log("starts from other data");
+        assert!(!node.volume.join("data/member").exists());
+    }
+    let copy = directory.path().join("copy");
+    std::fs::copy(&newer, &copy).unwrap();
+    std::fs::rename(&copy, &older).unwrap();
+    assert_one_cluster(&mut nodes);
+}
+
+#[test]
+fn an_empty_node_warns_of_a_member_in_the_root_of_its_volume() {
+    const WARNING: &str = "the member beside it is not used";
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    assert!(!nodes[0].process.log().contains(WARNING));
+    let backup = nodes[0].backup();
+    nodes[0].lose_volume();
+    nodes[0].run(&format!("kvorum snapshot restore {} --data-dir=/var/lib/etcd", backup.display()));
+    nodes[0].start(&template());
+    nodes[0].process.wait_for_log(WARNING);
+}
+
+#[test]
 fn a_host_name_in_the_list_is_not_replaced_by_the_advertised_address() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = nodes(&directory, 3);
