@@ -14,7 +14,7 @@ use crate::server::member::Prepared;
 use crate::server::member::settings::{bootstrap, random};
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, repair};
-use crate::startup::decision::{Directory, Flags, Force, Mode, Node, OwnMember};
+use crate::startup::decision::{Directory, Flags, Force, Mode, OwnMember};
 use crate::startup::recover::{self, Bootstrap, Recovery};
 use crate::startup::stage::RESTORED;
 use crate::startup::stopped_with_leader;
@@ -43,16 +43,14 @@ pub(super) async fn read(
             "ignored the --discovery-* flags, because the cluster is already initialized"
         );
     }
-    let mut flags = flags(config, &bootstrap);
+    let flags = flags(config, &bootstrap);
 
     let place = prepared.place.clone();
-    if !prepared.is_new && blocking(move || recover::is_first_start(&place)).await?? {
+    let is_imported =
+        !prepared.is_new && blocking(move || recover::is_first_start(&place)).await??;
+    if is_imported {
         // An import must not happen if the start then fails because of a port.
         listeners.bind()?;
-        // The import of a forced member changes its log, so it could not continue with its peers.
-        if flags.force == Force::IfOthersAreGone {
-            flags.force = Force::Always;
-        }
     }
     let mut for_opening = bootstrap.clone();
     if flags.mode == Mode::Join {
@@ -88,6 +86,7 @@ pub(super) async fn read(
             applied_index,
             directories,
             begins_with_restore,
+            is_imported,
             was_stopped_with_leader,
             last_entry,
             last_removed,
@@ -103,15 +102,16 @@ fn flags(config: &Config, bootstrap: &Bootstrap) -> Flags {
         ClusterState::Auto | ClusterState::New => Mode::New,
         ClusterState::Existing => Mode::Existing,
     };
-    let mut flags = Flags::new(mode, bootstrap);
+    let texts = |urls: &[Url]| Vec::from_iter(urls.iter().map(Url::to_string));
+    let own_urls = texts(&config.initial_advertise_peer_urls);
+    let mut flags = if mode == Mode::Join {
+        Flags::joining(bootstrap, own_urls, &texts(&config.join))
+    } else {
+        let mut flags = Flags::new(mode, bootstrap);
+        flags.own.urls = own_urls;
+        flags
+    };
     flags.has_wal_dir = config.wal_dir.is_some();
-    flags.own.urls = config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
-    if mode == Mode::Join {
-        // All nodes can have the same list, with their own URLs in it.
-        let urls =
-            config.join.iter().map(Url::to_string).filter(|url| !flags.own.urls.contains(url));
-        flags.others = urls.map(|url| Node { name: String::new(), urls: vec![url] }).collect();
-    }
     flags
 }
 

@@ -98,7 +98,9 @@ impl Planner<'_> {
     async fn run(mut self) -> Result<Plan, StartError> {
         let began = Instant::now();
         let mut warn_at = began + FIRST_WARNING_AFTER;
-        let mut round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+        let mut round =
+            ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
+                .await?;
         loop {
             round.answers.waited = began.elapsed();
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
@@ -111,9 +113,8 @@ impl Planner<'_> {
                         ..self.found.bootstrap
                     }));
                 }
-                Decision::StartAsAdded(cluster) => {
-                    let running = Some(cluster);
-                    return Ok(Plan::Create(Bootstrap { running, ..self.found.bootstrap }));
+                Decision::StartAsAdded(id, cluster) => {
+                    return Ok(Plan::Create(self.found.bootstrap.as_added(id, cluster)));
                 }
                 Decision::Join { urls, cluster_id } => {
                     if let Some(Added { id, cluster }) =
@@ -151,7 +152,9 @@ impl Planner<'_> {
             // The operator may have replaced the file.
             self.identify_snapshot().await?;
             self.update_answer();
-            round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+            round =
+                ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
+                    .await?;
         }
     }
 

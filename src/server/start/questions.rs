@@ -9,12 +9,14 @@ use tonic::Status;
 use crate::error::causes;
 use crate::pb::kvorumpb::MembersRequest;
 use crate::peer::refusal;
+use crate::server::blocking::blocking;
 use crate::server::join::Calls;
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, discovery};
 use crate::startup::decision::{
     self, Answer, Answers, Directory, Flags, Force, Mode, Node, nodes_to_ask,
 };
+use crate::startup::recover::Bootstrap;
 
 /// The results of one round.
 #[derive(Default)]
@@ -27,22 +29,30 @@ pub(super) struct Round {
 /// Asks the nodes whose answers the decision needs.
 ///
 /// # Errors
-/// [`StartError::Discover`], with the error of each URL.
+/// [`StartError::Discover`], with the error of each URL. With `existing`, also if the member list does not fit the flags.
 pub(super) async fn ask(
     calls: Calls<'_>,
     flags: &Flags,
+    bootstrap: &Bootstrap,
     directory: &Directory,
 ) -> Result<Round, StartError> {
     let nodes = nodes_to_ask(flags, directory);
     match (flags.mode, directory) {
         (Mode::Join | Mode::Auto, _) => Ok(ask_each(calls, flags, directory, &nodes).await),
-        (Mode::New | Mode::Existing, Directory::Empty) => ask_any(calls, flags.mode, &nodes).await,
+        (Mode::New | Mode::Existing, Directory::Empty) => {
+            ask_any(calls, flags.mode, bootstrap, &nodes).await
+        }
         (Mode::New | Mode::Existing, Directory::Member(_)) => Ok(Round::default()),
     }
 }
 
 /// With etcd's flags, the first member list that arrives is enough, whoever has sent it.
-async fn ask_any(calls: Calls<'_>, mode: Mode, nodes: &[&Node]) -> Result<Round, StartError> {
+async fn ask_any(
+    calls: Calls<'_>,
+    mode: Mode,
+    bootstrap: &Bootstrap,
+    nodes: &[&Node],
+) -> Result<Round, StartError> {
     let mut urls: Vec<String> = nodes.iter().flat_map(|node| node.urls.clone()).collect();
     // This is etcd's order.
     urls.sort_unstable();
@@ -53,9 +63,12 @@ async fn ask_any(calls: Calls<'_>, mode: Mode, nodes: &[&Node]) -> Result<Round,
         discovery::peers::when_new(&urls, connect).await
     };
     let mut round = Round::default();
-    if let Some(cluster) = cluster {
-        round.answers.received.push(Answer { cluster, ..Answer::default() });
+    let Some(cluster) = cluster else { return Ok(round) };
+    if mode == Mode::Existing && !cluster.members.is_empty() {
+        let (bootstrap, cluster) = (bootstrap.clone(), cluster.clone());
+        round.answers.added_id = Some(blocking(move || bootstrap.added_id(&cluster)).await??);
     }
+    round.answers.received.push(Answer { cluster, ..Answer::default() });
     Ok(round)
 }
 
@@ -66,8 +79,7 @@ async fn ask_each(
     nodes: &[&Node],
 ) -> Round {
     // Only a forced member needs to know who has a leader, which can take a while to confirm.
-    let may_force =
-        flags.force == Force::IfOthersAreGone && matches!(directory, Directory::Member(_));
+    let may_force = matches!(directory, Directory::Member(own) if flags.force_of(own) == Force::IfOthersAreGone);
     let request =
         MembersRequest { linearizable: may_force, has_leader: false, accepts_starting: true };
     let mut asked = Vec::new();

@@ -103,6 +103,8 @@ impl Run {
 #[derive(Default)]
 pub(super) struct Host {
     pub(super) flags: Bootstrap,
+    /// `--join`. A host that the operator empties loses this flag.
+    pub(super) join: Vec<String>,
     pub(super) directory: Option<Directory>,
     pub(super) run: Option<Run>,
     /// Whether a supervisor starts the member whenever it has stopped.
@@ -129,6 +131,7 @@ impl Host {
             applied_index: state.applied().index,
             directories: KnownDirectories::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
+            is_imported: false,
             was_stopped_with_leader: directory.was_stopped_with_leader,
             last_entry: log.last(),
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),

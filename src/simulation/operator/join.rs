@@ -6,6 +6,7 @@ use super::host::{Defect, Directory, flags, urls};
 use super::site::{HOSTS, host_of, require};
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord, Obstacle};
+use crate::startup::decision::Decision;
 use crate::state::reconfig::join::{JoinStep, is_gone, next_step, obstacle};
 
 /// A node is added or refused after so many calls.
@@ -18,6 +19,7 @@ impl Operator {
         let max_learners =
             1 + self.members.iter().filter(|member| member.is_learner).count() as u64;
         let other = (0..HOSTS).find(|other| *other != host && !self.hosts().contains(other));
+        let mut abandoned = None;
         if let Some(other) = other.filter(|_| self.site.random.chance(400)) {
             let running = self.hosts()[0];
             require(
@@ -26,7 +28,7 @@ impl Operator {
             )?;
             if !self.members.iter().any(|member| member.is_learner) {
                 // This join is never continued.
-                self.be_added(other, other, max_learners)?;
+                abandoned = self.be_added(other, other, max_learners)?.map(|id| (other, id));
                 self.stop(other);
             }
         }
@@ -44,8 +46,16 @@ impl Operator {
             self.pass(30)?;
             self.site.kill(host);
             self.wait("an interrupted join continues", |this| this.serving(host).is_some())?;
-            return self.change(Change::Promote(id));
+            self.change(Change::Promote(id))?;
+            return abandoned.map_or(Ok(()), |(other, id)| self.check_abandoned(other, id));
         }
+    }
+
+    /// Checks what the node of an abandoned join would do with its learner `id` at a start.
+    fn check_abandoned(&mut self, host: usize, id: u64) -> Result<(), Failure> {
+        let is_member = self.members.iter().any(|member| member.id == id);
+        let expected = if is_member { Decision::Restart } else { Decision::Discard };
+        require(self.site.decide(host)? == Some(expected), "only a removed learner is discarded")
     }
 
     /// Makes the calls of a node with the name of the host `name`, and creates its directory. `None` if it is refused.
@@ -57,6 +67,12 @@ impl Operator {
     ) -> Result<Option<u64>, Failure> {
         self.empty(host);
         self.stop(host);
+        self.site.hosts[host].join = self.hosts().into_iter().flat_map(urls).collect();
+        let decision = self.site.decide(host)?;
+        require(
+            matches!(decision, Some(Decision::Join { .. })),
+            "an empty node with --join joins",
+        )?;
         let mut node = JoinRequest {
             name: format!("m{name}"),
             has_own_name: true,

@@ -19,10 +19,8 @@ use crate::raft::{Kind, Outgoing, Promise};
 use crate::runtime::membership_watch::members_to_connect;
 use crate::runtime::messages::RaftInput;
 use crate::startup::decision::{
-    Answer, Answers, Decision, Flags, Mode, Refusal, decide, nodes_to_ask,
+    Answer, Answers, Decision, Flags, Mode, Refusal, decide, interrupted_join, nodes_to_ask,
 };
-use crate::startup::error::OpenError;
-use crate::startup::recover::Bootstrap;
 
 pub(super) const HOSTS: usize = 5;
 
@@ -145,49 +143,70 @@ impl Site {
         Some(Answer { url: url.to_owned(), cluster, directories: run.known.advertised_ids() })
     }
 
-    /// Starts a host that has etcd's flags. `--force-new-cluster` is used once.
-    pub(super) fn start(&mut self, host: usize) -> Result<(), Failure> {
-        let bootstrap = self.hosts[host].flags.clone();
-        self.hosts[host].flags.force_new_cluster = false;
-        let flags =
-            Flags::new(if bootstrap.joins { Mode::Existing } else { Mode::New }, &bootstrap);
-        let directory = self.hosts[host].read_directory()?;
-        let mut received = Vec::new();
-        for node in nodes_to_ask(&flags, &directory) {
-            received
-                .extend(self.listener(&node.urls).and_then(|to| self.answer_at(&node.urls[0], to)));
-        }
-        // Any peer can be the first to answer.
-        let first = received.get(self.random.index(received.len().max(1))).cloned();
-        let answers = Answers { received: Vec::from_iter(first), ..Answers::default() };
-        let running = match decide(&flags, &directory, &answers) {
-            Decision::Restart => return self.start_member(host, false),
-            Decision::Force => return self.start_member(host, true),
-            Decision::Create => None,
-            Decision::StartAsAdded(cluster) => Some(cluster),
-            Decision::Refuse(refusal) => {
-                let has_run = matches!(refusal, Refusal::Emptied(_));
-                self.note_refusal(host, has_run);
-                return Ok(());
-            }
-            other => return require(false, &format!("etcd's flags never lead to {other:?}")),
+    /// Asks the other nodes for a host that has etcd's flags or `--join`, and decides what its start does. Returns
+    /// `None` if the member list that it gets does not fit its flags.
+    pub(super) fn decide(&mut self, host: usize) -> Result<Option<Decision>, Failure> {
+        let Host { flags: bootstrap, join, .. } = &self.hosts[host];
+        let flags = match (join.is_empty(), bootstrap.joins) {
+            (false, _) => Flags::joining(bootstrap, urls(host), join),
+            (true, true) => Flags::new(Mode::Existing, bootstrap),
+            (true, false) => Flags::new(Mode::New, bootstrap),
         };
-        match Directory::create(&Bootstrap { running, ..bootstrap }, false, &mut self.random) {
-            Ok(directory) => {
-                self.hosts[host].directory = Some(directory);
-                self.hosts[host].advice = None;
-                self.start_member(host, false)
-            }
-            Err(error) => {
-                self.note_refusal(host, matches!(error, OpenError::Emptied(..)));
-                Ok(())
-            }
+        let directory = self.hosts[host].read_directory()?;
+        let mut answers = Answers::default();
+        for node in nodes_to_ask(&flags, &directory) {
+            let answer = self.listener(&node.urls).and_then(|to| self.answer_at(&node.urls[0], to));
+            answers.received.extend(answer);
         }
+        if let Some(id) = interrupted_join(&flags, &directory) {
+            let listeners = flags.others.iter().filter_map(|node| self.listener(&node.urls));
+            let mut runs = listeners.filter_map(|to| self.hosts[to].run.as_ref());
+            answers.was_removed = runs.any(|run| run.life.shared.published.is_removed(id));
+        }
+        // With etcd's flags, only the first answer counts, and any peer can be the first.
+        let first = self.random.index(answers.received.len().max(1));
+        if flags.mode != Mode::Join {
+            answers.received = Vec::from_iter(answers.received.get(first).cloned());
+        }
+        if let (Mode::Existing, Some(answer)) = (flags.mode, answers.received.first()) {
+            let Ok(id) = bootstrap.added_id(&answer.cluster) else { return Ok(None) };
+            answers.added_id = Some(id);
+        }
+        Ok(Some(decide(&flags, &directory, &answers)))
     }
 
-    fn note_refusal(&mut self, host: usize, has_run: bool) {
-        self.hosts[host].advice =
-            Some(if has_run { Advice::Replace } else { Advice::CorrectFlags });
+    /// Starts a host that has etcd's flags or `--join`. `--force-new-cluster` is used once.
+    pub(super) fn start(&mut self, host: usize) -> Result<(), Failure> {
+        let decision = self.decide(host)?;
+        let mut bootstrap = self.hosts[host].flags.clone();
+        self.hosts[host].flags.force_new_cluster = false;
+        match decision {
+            Some(Decision::Restart) => return self.start_member(host, false),
+            Some(Decision::Force) => return self.start_member(host, true),
+            Some(Decision::Create) => {}
+            Some(Decision::StartAsAdded(id, cluster)) => {
+                bootstrap = bootstrap.as_added(id, cluster)
+            }
+            Some(Decision::Discard) => {
+                self.hosts[host].directory = None;
+                return Ok(());
+            }
+            // `Operator::join` makes the calls of a join, when the operator wants that host.
+            Some(Decision::Join { .. }) => return Ok(()),
+            Some(Decision::Refuse(Refusal::Emptied(_) | Refusal::OtherCluster(_))) => {
+                self.advise(host);
+                return Ok(());
+            }
+            Some(Decision::Refuse(_)) | None => {
+                self.hosts[host].advice = Some(Advice::CorrectFlags);
+                return Ok(());
+            }
+            Some(other) => return require(false, &format!("only auto leads to {other:?}")),
+        }
+        let directory = Directory::create(&bootstrap, false, &mut self.random);
+        self.hosts[host].directory = Some(directory.expect("the decision has checked the flags"));
+        self.hosts[host].advice = None;
+        self.start_member(host, false)
     }
 
     /// Starts the member in the directory of a host.

@@ -26,6 +26,8 @@ pub(crate) struct Answers {
     pub(crate) received: Vec<Answer>,
     /// The URLs whose machine has refused the connection, because no server listens there.
     pub(crate) refused: Vec<String>,
+    /// For `existing`: the ID that the received member list has for this node. Finding it can need DNS.
+    pub(crate) added_id: Option<u64>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub(crate) was_removed: bool,
     /// The time since the first round began.

@@ -22,8 +22,8 @@ pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
         (Mode::New | Mode::Auto, None) => Decision::Refuse(Refusal::NotListed),
         (Mode::New, Some(founder)) => create_unless_known(founder, running),
         (Mode::Auto, Some(founder)) => create_or_join(flags, founder, answers),
-        (Mode::Existing, _) => match running {
-            Some(cluster) => Decision::StartAsAdded(cluster.clone()),
+        (Mode::Existing, _) => match running.zip(answers.added_id) {
+            Some((cluster, id)) => start_as_added(cluster, id),
             None => Decision::Refuse(Refusal::NoPeerAnswered),
         },
         (Mode::Join, _) => {
@@ -48,6 +48,16 @@ fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> D
         }
         _ => Decision::Create,
     }
+}
+
+/// Decides for `--initial-cluster-state=existing`: creates the member `id` unless it has run before. etcd accepts such a
+/// member, and its cluster can then lose entries that a quorum has acknowledged.
+fn start_as_added(cluster: &MembersResponse, id: u64) -> Decision {
+    // A running member publishes its client URLs.
+    if cluster.members.iter().any(|member| member.id == id && !member.client_urls.is_empty()) {
+        return Decision::Refuse(Refusal::Emptied(id));
+    }
+    Decision::StartAsAdded(id, cluster.clone())
 }
 
 /// Decides for `--initial-cluster-state=auto`: creates the member if no other node objects. Otherwise joins an

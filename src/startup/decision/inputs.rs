@@ -86,6 +86,24 @@ impl Flags {
         Flags { mode, force, has_wal_dir: false, own, others, founder }
     }
 
+    /// The flags of a node that has these URLs in `--join`. All nodes can have the same list, with their own URLs in it.
+    pub(crate) fn joining(bootstrap: &Bootstrap, own_urls: Vec<String>, join: &[String]) -> Flags {
+        let mut flags = Flags::new(Mode::Join, bootstrap);
+        let urls = join.iter().filter(|url| !own_urls.contains(url));
+        flags.others =
+            urls.map(|url| Node { name: String::new(), urls: vec![url.clone()] }).collect();
+        flags.own.urls = own_urls;
+        flags
+    }
+
+    /// The effect of `--force-new-cluster` on this member.
+    pub(crate) fn force_of(&self, own: &OwnMember) -> Force {
+        match self.force {
+            Force::IfOthersAreGone if own.is_imported => Force::Always,
+            force => force,
+        }
+    }
+
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
     /// reports the ID of the cluster that it would create, or 0 if it only joins.
     pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
@@ -102,7 +120,7 @@ impl Flags {
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.identity.member_id;
                 // Nodes that all start with `--force-new-cluster` compare their last entries to choose one of them.
-                responder.may_force = self.force == Force::IfOthersAreGone;
+                responder.may_force = self.force_of(own) == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
                 // An empty node does not create itself as a member whose removal is in the log.
@@ -148,6 +166,8 @@ pub(crate) struct OwnMember {
     pub(crate) directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
+    /// Whether this start has imported etcd's data, or has completed an interrupted import or restore.
+    pub(crate) is_imported: bool,
     /// Whether its last run was stopped in order while it had a leader and other voters, as in a rolling update.
     pub(crate) was_stopped_with_leader: bool,
     pub(crate) last_entry: LogId,

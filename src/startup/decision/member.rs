@@ -35,7 +35,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
             with_data.push((node, answer));
         }
     }
-    if flags.force == Force::IfOthersAreGone
+    if flags.force_of(own) == Force::IfOthersAreGone
         && let Some(decision) = ignore_or_delay_force(flags, own, answers, &with_data)
     {
         return decision;

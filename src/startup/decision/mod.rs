@@ -8,7 +8,8 @@
 //! | `new`, `auto` | any, if `--initial-cluster` lacks this node                               | refuse          |
 //! | `new`         | this member has run before, or was removed                                | refuse          |
 //! | `new`         | any others, or none                                                       | create          |
-//! | `existing`    | a member list                                                             | start as added  |
+//! | `existing`    | a member list in which this member has run before                         | refuse          |
+//! | `existing`    | any other member list                                                     | start as added  |
 //! | `existing`    | none                                                                      | refuse          |
 //! | `--join`      | (it asks nobody)                                                          | join            |
 //! | `auto`        | members of different clusters                                             | wait            |
@@ -32,6 +33,9 @@
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard         |
 //! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait            |
 //! | any              | any others                                                             | restart         |
+//!
+//! The rows for "`auto`, forced" do not apply to the start that imports etcd's data. The flag has already changed the
+//! imported log, so that member cannot continue with its peers.
 //!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
 //! (`answers`). After an ordered stop, a node whose machine refuses the connection counts as down, and not as silent.
@@ -60,7 +64,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
             Vec::new()
         }
         // `--force-new-cluster` applies here only if the others are gone, so the peers are asked too.
-        (Mode::Auto, Directory::Member(_)) if flags.force == Force::IfOthersAreGone => {
+        (Mode::Auto, Directory::Member(own)) if flags.force_of(own) == Force::IfOthersAreGone => {
             all.collect()
         }
         // Peers are checked later, when they connect, so a start need not wait for peers that are down.

@@ -7,8 +7,8 @@ use crate::pb::kvorumpb::MembersResponse;
 pub(crate) enum Decision {
     /// Create this member of a new cluster.
     Create,
-    /// Create the member that `member add` has put into this cluster.
-    StartAsAdded(MembersResponse),
+    /// Create the member with this ID, which `member add` has put into this cluster.
+    StartAsAdded(u64, MembersResponse),
     /// Ask the members at these URLs to add this node. A `cluster_id` of 0 accepts any cluster.
     Join {
         urls: Vec<String>,

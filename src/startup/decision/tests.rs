@@ -46,6 +46,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         applied_index: 9,
         directories: KnownDirectories::new(1, 0, stored),
         begins_with_restore: false,
+        is_imported: false,
         was_stopped_with_leader: false,
         last_entry: LogId { index: 9, term: 2 },
     }
@@ -101,7 +102,9 @@ fn at(id: u64, answer: Answer) -> Answer {
 }
 
 fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
-    decide(flags, directory, &Answers { received, waited: Duration::MAX, ..Answers::default() })
+    let added_id = Some(IDENTITY.member_id);
+    let answers = Answers { received, added_id, waited: Duration::MAX, ..Answers::default() };
+    decide(flags, directory, &answers)
 }
 
 fn waits_for(id: u64, objection: Objection) -> Decision {
@@ -126,7 +129,8 @@ fn with_etcds_flags_an_empty_node_is_refused_only_if_a_peer_knows_its_id() {
         (Mode::New, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::New, Some(member(2, &[2, 3], "")), Refuse(Refusal::Removed(1))),
         (Mode::New, Some(of_other_cluster(member(2, &[2, 3], ""))), Create),
-        (Mode::Existing, Some(running.clone()), StartAsAdded(running.cluster.clone())),
+        (Mode::Existing, Some(running.clone()), StartAsAdded(1, running.cluster.clone())),
+        (Mode::Existing, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::Existing, Some(empty(2)), Refuse(Refusal::NoPeerAnswered)),
         (Mode::Join, None, joins(&[2, 3], 0)),
     ] {
@@ -333,6 +337,16 @@ fn with_auto_a_member_that_was_stopped_with_a_leader_takes_no_silent_node_for_go
     for mode in [Mode::New, Mode::Existing, Mode::Join] {
         assert_eq!(decided(&forced(mode, &THREE), &stopped, vec![]), Force, "{mode:?}");
     }
+}
+
+#[test]
+fn with_auto_a_member_that_was_imported_with_the_flag_is_always_forced() {
+    let imported = OwnMember { is_imported: true, ..own(&THREE, KNOWN, Usage::Used) };
+    let (imported, forcing) = (Directory::Member(imported), forced(Mode::Auto, &THREE));
+    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
+    assert_eq!(decided(&forcing, &imported, vec![leads]), Decision::Force);
+    assert!(!forcing.answer(&imported).responder.unwrap().may_force);
+    assert_eq!(decided(&flags(Mode::Auto, &THREE), &imported, vec![]), Decision::Restart);
 }
 
 #[test]

@@ -245,21 +245,19 @@ fn fill_from_snapshot(
 }
 
 /// Returns the first state of a new or joining member. A joining member takes its ID and the member list from a peer's
-/// response, `bootstrap.running`. A new one computes them from the flags. `data_dir` is only for error texts.
+/// response, `bootstrap.running`. A new one computes them from the flags.
 pub(crate) fn first_state(
     bootstrap: &Bootstrap,
-    data_dir: &Path,
+    _data_dir: &Path,
 ) -> Result<StateMachine, OpenError> {
     let version = bootstrap.cluster_version.clone();
     let initial = &bootstrap.initial_cluster;
     if bootstrap.joins {
         let cluster = bootstrap.running.as_ref().ok_or(OpenError::NoPeerAnswered)?;
-        let Bootstrap { name, max_learners, .. } = bootstrap;
-        let own = join::find(cluster, initial, name, *max_learners, &join::resolve)?;
+        let id = bootstrap.added_id(cluster)?;
         join::check_version(cluster, &version)?;
-        refuse_started(own, data_dir)?;
         let MembersResponse { cluster_id, members, .. } = cluster.clone();
-        return Ok(StateMachine::joining(own.id, cluster_id, members, version));
+        return Ok(StateMachine::joining(id, cluster_id, members, version));
     }
     let own = initial.iter().find(|(name, _)| *name == bootstrap.name);
     let (_, peer_urls) = own.ok_or_else(|| OpenError::not_listed(&bootstrap.name))?;
@@ -279,17 +277,6 @@ pub(crate) fn first_state(
         let _ = members.change(Change::Update(MemberRecord { peer_urls, ..own }));
     }
     Ok(StateMachine::bootstrap(id, members, version))
-}
-
-/// Refuses to create a member that has run before. The peers know its client URLs then, because a
-/// running member publishes them. Without its data, it no longer knows its votes and the entries
-/// that it acknowledged, so the cluster could lose entries that a quorum had acknowledged. (etcd
-/// accepts such a member with `--initial-cluster-state=existing`.)
-fn refuse_started(member: &MemberRecord, data_dir: &Path) -> Result<(), OpenError> {
-    if member.client_urls.is_empty() {
-        return Ok(());
-    }
-    Err(OpenError::Emptied(member.id, data_dir.to_owned()))
 }
 
 /// Durably makes an empty log start at the applied index of a new member's state.

@@ -41,7 +41,6 @@
 //! | a log of another member or cluster             | the log or the checkpoint is misplaced    |
 //! | a log that ends before the applied index       | the missing entries were acknowledged     |
 //! | a log that starts after the applied index      | the checkpoint is an old copy             |
-//! | a joining member that the peers have seen run  | it may have acknowledged the lost entries |
 //!
 //! One case is valid: the log may end before the applied index if the checkpoint was installed from
 //! another member's snapshot. A crash then prevented the reset of the log, and `open` completes it. A
@@ -66,6 +65,7 @@ use super::directories::MemberDirs;
 use super::error::{Lost, OpenError};
 use super::force;
 use super::import;
+use super::join;
 use super::overwritten;
 use super::{rescue, stage};
 use crate::etcd_files::file::SnapshotFile;
@@ -119,7 +119,16 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// The settings for starting as the learner `id`, which `cluster` has added for `--join`.
+    /// The ID of the member of `cluster` that these flags describe. Blocks on DNS lookups if URLs differ in their text.
+    ///
+    /// # Errors
+    /// Those of [`join::find`].
+    pub(crate) fn added_id(&self, cluster: &MembersResponse) -> Result<u64, OpenError> {
+        let Bootstrap { initial_cluster, name, max_learners, .. } = self;
+        Ok(join::find(cluster, initial_cluster, name, *max_learners, &join::resolve)?.id)
+    }
+
+    /// The settings for starting as the member `id`, which `cluster` has added.
     pub(crate) fn as_added(&self, id: u64, cluster: MembersResponse) -> Bootstrap {
         // IDs serve as names, because member names need not be unique.
         let members =
@@ -129,7 +138,7 @@ impl Bootstrap {
             initial_cluster: members.collect(),
             joins: true,
             running: Some(cluster),
-            // The cluster has already accepted this learner, so the local limit does not apply.
+            // The cluster has already accepted this member, so the local limit does not apply.
             max_learners: u64::MAX,
             ..self.clone()
         }

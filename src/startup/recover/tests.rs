@@ -289,17 +289,6 @@ fn what_was_begun_for_another_is_not_completed() {
 }
 
 #[test]
-fn a_member_that_the_others_saw_running_does_not_join_again() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut cluster = running();
-    cluster.members.pop();
-    let wiped = Bootstrap { running: Some(cluster), joins: true, ..founder() };
-    let error = refusal(dir.path(), &wiped).to_string();
-    assert!(error.starts_with("member b71f75320dc06a6c has already been bootstrapped"), "{error}");
-    assert!(is_new(&place(dir.path())).expect("looks"), "nothing was made");
-}
-
-#[test]
 fn only_a_member_that_exists_is_opened_as_an_existing_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let data_dir = dir.path().join("data");

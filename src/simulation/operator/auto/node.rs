@@ -140,7 +140,7 @@ impl Auto<'_> {
             }
             // The process ends, and its supervisor starts it again.
             Decision::Refuse(_) => {}
-            Decision::StartAsAdded(_) => require(false, "a node with auto needs no member add")?,
+            Decision::StartAsAdded(..) => require(false, "a node with auto needs no member add")?,
         }
         Ok(None)
     }
