@@ -80,6 +80,10 @@ pub trait Receiver: Send + Sync + 'static {
     async fn can_serve(&self) -> CanServeResponse {
         CanServeResponse::default()
     }
+    /// Checks that a member answers at one of these URLs. The error is the reason, and is not empty.
+    async fn reach(&self, _member: u64, _urls: &[String]) -> Result<(), String> {
+        Err("this member makes no calls".to_owned())
+    }
     /// Stops this member, which has created a second cluster by mistake, if the caller can be trusted. The caller
     /// reports that the original cluster has a leader.
     async fn stop_as_second_cluster(&self, _call: &PeerCall) {}

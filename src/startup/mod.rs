@@ -28,10 +28,11 @@ pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
-mod leftovers;
+pub(crate) mod leftovers;
 mod overwritten;
 pub mod recover;
 pub(crate) mod repair;
 pub mod rescue;
 pub mod restore;
 pub mod stage;
+pub(crate) mod stopped_with_leader;

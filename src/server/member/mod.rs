@@ -25,6 +25,7 @@ use self::settings::{
 };
 use self::workers::{Pipeline, spawn_checks};
 use super::StartError;
+use super::advertised::listed_urls;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::peer_timeouts;
 use super::stop::{Stop, end_on_fatal, spawn_task};
@@ -63,6 +64,8 @@ pub(super) struct Data {
     pub(super) recovery: Recovery,
     pub(super) directories: Directories,
     pub(super) proofs: Proofs,
+    /// Identifies the data of `--initial-snapshot`, if this start has created the member from it.
+    pub(super) snapshot_id: Option<u64>,
 }
 
 /// A member without its sockets.
@@ -152,7 +155,8 @@ impl Member {
             limits,
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
-        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots)?);
+        let peer_service =
+            Arc::new(peer_service(config, &engine, &to_raft, snapshots, data.snapshot_id)?);
 
         let pipeline = Pipeline {
             raft: assembled.raft,
@@ -228,6 +232,7 @@ impl Links {
             shared: shared.clone(),
             peers: peers.clone(),
             election_timeout: config.election(),
+            listed_urls: listed_urls(config),
         };
         membership.connect(&mut None);
         let snapshots = Arc::new(shared.outgoing_snapshots());
@@ -252,12 +257,14 @@ fn peer_service(
     engine: &Engine,
     to_raft: &Mailbox<RaftInput>,
     snapshots: Arc<OutgoingSnapshots>,
+    initial_snapshot_id: Option<u64>,
 ) -> Result<PeerService, StartError> {
     let MemberHandles { fatal, member_dir, identity, .. } = engine.shared();
     let responder = Responder {
         member_id: identity.member_id,
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
+        initial_snapshot: initial_snapshot_id.unwrap_or(0),
         ..Responder::default()
     };
     Ok(PeerService {

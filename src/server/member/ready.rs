@@ -11,13 +11,15 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
-use crate::server::own_urls::{self, Advertised};
+use crate::server::advertised::{Advertised, store_peer_urls};
 use crate::server::{StartError, events, join};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between log messages while the member is not ready.
 const TELL_EVERY: Duration = Duration::from_secs(10);
+/// A member that has no leader after so many election timeouts is not just waiting for an election.
+const ELECTIONS_WITHOUT_QUORUM: u32 = 2;
 
 impl Member {
     /// The initial corruption check: compares this member's data on disk with the data of its
@@ -42,6 +44,22 @@ impl Member {
         advertised: Advertised,
     ) -> Result<(), StartError> {
         self.readiness().reached(config, advertised).await
+    }
+
+    /// Completes when a member that has served before has applied what it knows to be committed, and finds no leader.
+    pub(in crate::server) async fn started_without_quorum(&self, config: &Config) {
+        sleep(ELECTIONS_WITHOUT_QUORUM * config.election()).await;
+        // The senders live as long as `self`.
+        let mut applied = self.published.applied.subscribe();
+        let _ = applied.wait_for(|applied| *applied >= self.recovered_commit).await;
+        let _ = self.published.role.subscribe().wait_for(|role| role.leader == 0).await;
+        let (id, members) = (self.engine.member_id(), self.engine.member_records());
+        let has_served =
+            members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
+        if !has_served {
+            // The snapshot of a member that has lost its directory would be empty, and could replace a good backup.
+            std::future::pending::<()>().await;
+        }
     }
 
     /// What a task needs to wait until the member is ready.
@@ -108,7 +126,7 @@ impl Readiness {
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
                     events::published(&self.engine, &config.name, client_urls);
-                    own_urls::correct(&self.engine, config, &advertised).await;
+                    store_peer_urls(&self.engine, config, &advertised).await;
                     self.engine.verify_alarm_at_start().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));
                 }

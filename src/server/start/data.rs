@@ -16,6 +16,7 @@ use crate::server::member::{Data, Prepared};
 use crate::server::sockets::own_peer_urls;
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::recover::{self, DataLocation, Recovery};
+use crate::startup::stopped_with_leader;
 
 /// Creates or forces the member, if that is the plan, and opens its other files.
 pub(super) async fn carry_out(
@@ -26,11 +27,16 @@ pub(super) async fn carry_out(
 ) -> Result<Data, StartError> {
     let place = prepared.place.clone();
     let is_forced = matches!(plan, Plan::Force(_));
+    let mut snapshot_id = None;
     let mut recovery = match plan {
         Plan::Create(mut bootstrap) => {
             listeners.bind()?;
             if bootstrap.initial_cluster.len() == 1 {
                 bootstrap.own_peer_urls = own_peer_urls(config, listeners.bound());
+            }
+            if !bootstrap.joins && bootstrap.initial_snapshot.is_some() {
+                let bootstrap = bootstrap.clone();
+                snapshot_id = blocking(move || bootstrap.initial_snapshot_id()).await?;
             }
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
@@ -47,13 +53,16 @@ pub(super) async fn carry_out(
     let member_dir = prepared.place.member_dir();
     let open_files = move || {
         let dir = member_dir.as_deref();
+        if let Some(dir) = dir {
+            stopped_with_leader::remove(dir, fsync);
+        }
         (Directories::open(dir, fsync, member_id, age, random), Proofs::open(dir, is_new))
     };
     let (directories, proofs) = blocking(open_files).await?;
     if is_forced {
         directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }
-    Ok(Data { recovery, directories, proofs })
+    Ok(Data { recovery, directories, proofs, snapshot_id })
 }
 
 fn set_timing(config: &Config, limits: &Limits, recovery: &mut Recovery) -> Result<(), StartError> {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::directory::Found;
 use super::questions::{Round, ask};
+use super::warnings::warn_of_member_beside;
 use crate::config::Config;
 use crate::invariant::Must as _;
 use crate::server::blocking::blocking;
@@ -33,6 +34,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// With `auto`: how long a join may fail before the node asks all others again, because other nodes may run by then.
 /// This is longer than the five seconds for which a cluster refuses changes after an earlier join.
 const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
+
+const FORCE_IS_FOR_ONE_NODE: &str =
+    "--force-new-cluster is for one start of one node, never for a template that all nodes share";
 
 /// What remains to be done with the data directory.
 pub(super) enum Plan {
@@ -94,7 +98,9 @@ impl Planner<'_> {
     async fn run(mut self) -> Result<Plan, StartError> {
         let began = Instant::now();
         let mut warn_at = began + FIRST_WARNING_AFTER;
-        let mut round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+        let mut round =
+            ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
+                .await?;
         loop {
             round.answers.waited = began.elapsed();
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
@@ -107,9 +113,8 @@ impl Planner<'_> {
                         ..self.found.bootstrap
                     }));
                 }
-                Decision::StartAsAdded(cluster) => {
-                    let running = Some(cluster);
-                    return Ok(Plan::Create(Bootstrap { running, ..self.found.bootstrap }));
+                Decision::StartAsAdded(id, cluster) => {
+                    return Ok(Plan::Create(self.found.bootstrap.as_added(id, cluster)));
                 }
                 Decision::Join { urls, cluster_id } => {
                     if let Some(Added { id, cluster }) =
@@ -128,8 +133,8 @@ impl Planner<'_> {
                 Decision::IgnoreForce(peer, reason) => {
                     tracing::warn!(
                         peer,
-                        "ignored --force-new-cluster, because {peer} {reason}. Remove the flag when the cluster \
-                         works. To force this member anyway, stop the other nodes first"
+                        "ignored --force-new-cluster, because {peer} {reason}. {FORCE_IS_FOR_ONE_NODE}. To force \
+                         this member anyway, stop the other nodes first"
                     );
                     self.ignore_force().await?;
                     // The answers are still recent.
@@ -144,13 +149,21 @@ impl Planner<'_> {
                 Decision::Refuse(refusal) => return Err(self.error(refusal).into()),
             }
             sleep(backoff(began.elapsed())).await;
-            round = ask(self.calls, &self.found.flags, &self.found.directory).await?;
+            // The operator may have replaced the file.
+            self.identify_snapshot().await?;
+            self.update_answer();
+            round =
+                ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
+                    .await?;
         }
     }
 
     /// Does what can fail on this machine, so that such a node changes nothing in the cluster.
     async fn check_empty_node(&mut self) -> Result<(), StartError> {
         let mode = self.found.flags.mode;
+        if let DataLocation::Disk { data_dir, .. } = self.place.clone() {
+            blocking(move || warn_of_member_beside(&data_dir)).await?;
+        }
         if matches!(mode, Mode::New | Mode::Auto) {
             check_own_urls(self.calls.config, &self.found.bootstrap).await?;
         }
@@ -162,9 +175,23 @@ impl Planner<'_> {
                 self.has_signs_of_data = true;
             }
         }
+        self.identify_snapshot().await?;
         if mode != Mode::New {
             let place = self.place.clone();
             blocking(move || recover::check_writable(&place)).await??;
+        }
+        Ok(())
+    }
+
+    /// Reads which data `--initial-snapshot` has now, if the other nodes compare it.
+    async fn identify_snapshot(&mut self) -> Result<(), StartError> {
+        let Found { flags, bootstrap, .. } = &mut self.found;
+        if flags.mode == Mode::Auto
+            && bootstrap.initial_snapshot.is_some()
+            && let Some(founder) = &mut flags.founder
+        {
+            let bootstrap = bootstrap.clone();
+            founder.snapshot_id = blocking(move || bootstrap.initial_snapshot_id()).await?;
         }
         Ok(())
     }
@@ -259,7 +286,11 @@ impl Planner<'_> {
                     );
                 }
                 Directory::Member(_) if self.found.flags.force == Force::IfOthersAreGone => {
-                    tracing::warn!(peer, "waiting to force a new cluster: {peer} {objection}");
+                    tracing::warn!(
+                        peer,
+                        error,
+                        "waiting to force a new cluster: {peer} {objection}. {FORCE_IS_FOR_ONE_NODE}"
+                    );
                 }
                 Directory::Member(_) => tracing::warn!(
                     peer,

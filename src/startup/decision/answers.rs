@@ -24,6 +24,10 @@ pub(crate) struct Answer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
     pub(crate) received: Vec<Answer>,
+    /// The URLs whose machine has refused the connection, because no server listens there.
+    pub(crate) refused: Vec<String>,
+    /// For `existing`: the ID that the received member list has for this node. Finding it can need DNS.
+    pub(crate) added_id: Option<u64>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub(crate) was_removed: bool,
     /// The time since the first round began.
@@ -45,6 +49,11 @@ impl Answers {
             Some(other) => Err(Objection::OtherNode(other.name.clone())),
             None => Err(Objection::Silent),
         }
+    }
+
+    /// Whether the machine of `node` says that no server runs at any of its URLs.
+    pub(super) fn is_down(&self, node: &Node) -> bool {
+        node.urls.iter().all(|url| self.refused.contains(url))
     }
 }
 
@@ -73,6 +82,12 @@ impl Answer {
         let at_url =
             self.cluster.members.iter().find(|member| member.peer_urls.contains(&self.url));
         at_url.map(|member| member.id)
+    }
+
+    /// Identifies the snapshot with which the node begins, if that is known.
+    pub(super) fn snapshot_id(&self) -> Option<u64> {
+        let id = self.cluster.responder.as_ref()?.initial_snapshot;
+        if id == 0 { None } else { Some(id) }
     }
 
     pub(super) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {

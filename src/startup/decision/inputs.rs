@@ -48,6 +48,8 @@ pub(crate) struct Founder {
     pub(crate) identity: Identity,
     /// The applied index of its first state, which is higher with `--initial-snapshot`.
     pub(crate) first_index: u64,
+    /// See [`Bootstrap::initial_snapshot_id`]. The caller sets it, because it reads the file.
+    pub(crate) snapshot_id: Option<u64>,
 }
 
 /// The flags that a decision depends on.
@@ -84,6 +86,24 @@ impl Flags {
         Flags { mode, force, has_wal_dir: false, own, others, founder }
     }
 
+    /// The flags of a node that has these URLs in `--join`. All nodes can have the same list, with their own URLs in it.
+    pub(crate) fn joining(bootstrap: &Bootstrap, own_urls: Vec<String>, join: &[String]) -> Flags {
+        let mut flags = Flags::new(Mode::Join, bootstrap);
+        let urls = join.iter().filter(|url| !own_urls.contains(url));
+        flags.others =
+            urls.map(|url| Node { name: String::new(), urls: vec![url.clone()] }).collect();
+        flags.own.urls = own_urls;
+        flags
+    }
+
+    /// The effect of `--force-new-cluster` on this member.
+    pub(crate) fn force_of(&self, own: &OwnMember) -> Force {
+        match self.force {
+            Force::IfOthersAreGone if own.is_imported => Force::Always,
+            force => force,
+        }
+    }
+
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
     /// reports the ID of the cluster that it would create, or 0 if it only joins.
     pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
@@ -100,7 +120,7 @@ impl Flags {
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.identity.member_id;
                 // Nodes that all start with `--force-new-cluster` compare their last entries to choose one of them.
-                responder.may_force = self.force == Force::IfOthersAreGone;
+                responder.may_force = self.force_of(own) == Force::IfOthersAreGone;
                 responder.last_term = own.last_entry.term;
                 responder.last_index = own.last_entry.index;
                 // An empty node does not create itself as a member whose removal is in the log.
@@ -109,6 +129,7 @@ impl Flags {
             (Directory::Empty, Some(founder)) if self.mode == Mode::Auto => {
                 answer.cluster_id = founder.identity.cluster_id;
                 answer.applied_index = founder.first_index;
+                responder.initial_snapshot = founder.snapshot_id.unwrap_or(0);
             }
             (Directory::Empty, _) => {}
         }
@@ -123,7 +144,7 @@ impl Founder {
         let cluster_id = Members::bootstrap(&bootstrap.initial_cluster, token).cluster_id();
         let start = if bootstrap.initial_snapshot.is_some() { RESTORED } else { BOOTSTRAP };
         let identity = Identity { cluster_id, member_id: member_id(own_urls, token) };
-        Founder { identity, first_index: start.index }
+        Founder { identity, first_index: start.index, snapshot_id: None }
     }
 }
 
@@ -145,6 +166,10 @@ pub(crate) struct OwnMember {
     pub(crate) directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
+    /// Whether this start has imported etcd's data, or has completed an interrupted import or restore.
+    pub(crate) is_imported: bool,
+    /// Whether its last run was stopped in order while it had a leader and other voters, as in a rolling update.
+    pub(crate) was_stopped_with_leader: bool,
     pub(crate) last_entry: LogId,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub(crate) last_removed: Option<u64>,

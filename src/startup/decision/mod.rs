@@ -8,13 +8,16 @@
 //! | `new`, `auto` | any, if `--initial-cluster` lacks this node                               | refuse          |
 //! | `new`         | this member has run before, or was removed                                | refuse          |
 //! | `new`         | any others, or none                                                       | create          |
-//! | `existing`    | a member list                                                             | start as added  |
+//! | `existing`    | a member list in which this member has run before                         | refuse          |
+//! | `existing`    | any other member list                                                     | start as added  |
 //! | `existing`    | none                                                                      | refuse          |
 //! | `--join`      | (it asks nobody)                                                          | join            |
 //! | `auto`        | members of different clusters                                             | wait            |
 //! | `auto`        | each node is empty, or in the same new cluster and has never met this one | create          |
 //! | `auto`        | a member of an established cluster                                        | join            |
 //! | `auto`        | any others                                                                | wait            |
+//!
+//! The *same* new cluster has the same members, the same token, and the same data from `--initial-snapshot`.
 //!
 //! A member with data (`member`). "Forced" means that it has `--force-new-cluster`:
 //!
@@ -24,14 +27,18 @@
 //! | `auto`, forced   | a node has applied entries that this one lacks                         | ignore the flag |
 //! | `auto`, forced   | another forced node is starting, and has a newer log                   | ignore the flag |
 //! | `auto`, forced   | another forced node is starting, or one is silent in the first seconds | wait            |
+//! | `auto`, forced   | it had a leader when it was stopped in order, and a node is silent     | wait            |
 //! | `auto`, `--join` | a node has another cluster, which this one would join without data     | refuse          |
 //! | any, forced      | any others                                                             | force           |
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard         |
 //! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait            |
 //! | any              | any others                                                             | restart         |
 //!
+//! The rows for "`auto`, forced" do not apply to the start that imports etcd's data. The flag has already changed the
+//! imported log, so that member cannot continue with its peers.
+//!
 //! After "ignore the flag" and "discard", the table applies again. An answer counts only for the node that gave it
-//! (`answers`).
+//! (`answers`). After an ordered stop, a node whose machine refuses the connection counts as down, and not as silent.
 //!
 //! The mode is `--join` or the value of `--initial-cluster-state`. A *node* is a server that the flags name, with or
 //! without data. A *peer* is another member in the member list that the data directory holds.
@@ -57,7 +64,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
             Vec::new()
         }
         // `--force-new-cluster` applies here only if the others are gone, so the peers are asked too.
-        (Mode::Auto, Directory::Member(_)) if flags.force == Force::IfOthersAreGone => {
+        (Mode::Auto, Directory::Member(own)) if flags.force_of(own) == Force::IfOthersAreGone => {
             all.collect()
         }
         // Peers are checked later, when they connect, so a start need not wait for peers that are down.

@@ -7,8 +7,8 @@ use crate::pb::kvorumpb::MembersResponse;
 pub(crate) enum Decision {
     /// Create this member of a new cluster.
     Create,
-    /// Create the member that `member add` has put into this cluster.
-    StartAsAdded(MembersResponse),
+    /// Create the member with this ID, which `member add` has put into this cluster.
+    StartAsAdded(u64, MembersResponse),
     /// Ask the members at these URLs to add this node. A `cluster_id` of 0 accepts any cluster.
     Join {
         urls: Vec<String>,
@@ -43,12 +43,17 @@ pub(crate) enum Objection {
     )]
     OtherFlags,
     #[error(
+        "starts from other data; give all nodes copies of one file as --initial-snapshot, and the same \
+         --initial-snapshot-bump-revision"
+    )]
+    OtherSnapshot,
+    #[error(
         "takes no part in creating a cluster, because it has --join or the files of a member; see its log"
     )]
     OnlyJoins,
     #[error(
         "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or start \
-         it once with --force-new-cluster"
+         that node alone once with --force-new-cluster"
     )]
     HasData,
     #[error(
@@ -57,6 +62,12 @@ pub(crate) enum Objection {
     OtherCluster,
     #[error("starts with --force-new-cluster too, and has yet to give way; see its log")]
     MayForce,
+    #[error(
+        "does not answer, and may still serve, because this member had a leader when it was stopped. If the other \
+         nodes are gone for good, start this node alone once with --force-new-cluster and \
+         --initial-cluster-state=existing"
+    )]
+    MayServe,
 }
 
 /// Why `--force-new-cluster` has no effect. The text follows the name of a node.

@@ -23,7 +23,7 @@ fn node(id: u64) -> Node {
 
 fn flags(mode: Mode, listed: &[u64]) -> Flags {
     let others = listed[1..].iter().copied().map(node).collect();
-    let founder = Some(Founder { identity: IDENTITY, first_index: 1 });
+    let founder = Some(Founder { identity: IDENTITY, first_index: 1, snapshot_id: None });
     Flags { mode, force: Force::No, has_wal_dir: false, own: node(1), others, founder }
 }
 
@@ -46,6 +46,8 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         applied_index: 9,
         directories: KnownDirectories::new(1, 0, stored),
         begins_with_restore: false,
+        is_imported: false,
+        was_stopped_with_leader: false,
         last_entry: LogId { index: 9, term: 2 },
     }
 }
@@ -100,7 +102,9 @@ fn at(id: u64, answer: Answer) -> Answer {
 }
 
 fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
-    decide(flags, directory, &Answers { received, was_removed: false, waited: Duration::MAX })
+    let added_id = Some(IDENTITY.member_id);
+    let answers = Answers { received, added_id, waited: Duration::MAX, ..Answers::default() };
+    decide(flags, directory, &answers)
 }
 
 fn waits_for(id: u64, objection: Objection) -> Decision {
@@ -125,7 +129,8 @@ fn with_etcds_flags_an_empty_node_is_refused_only_if_a_peer_knows_its_id() {
         (Mode::New, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::New, Some(member(2, &[2, 3], "")), Refuse(Refusal::Removed(1))),
         (Mode::New, Some(of_other_cluster(member(2, &[2, 3], ""))), Create),
-        (Mode::Existing, Some(running.clone()), StartAsAdded(running.cluster.clone())),
+        (Mode::Existing, Some(running.clone()), StartAsAdded(1, running.cluster.clone())),
+        (Mode::Existing, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::Existing, Some(empty(2)), Refuse(Refusal::NoPeerAnswered)),
         (Mode::Join, None, joins(&[2, 3], 0)),
     ] {
@@ -178,6 +183,28 @@ fn with_auto_a_cluster_is_created_only_if_no_node_can_have_data_that_it_would_la
     ] {
         let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
         assert_eq!(decision, expected, "{case}");
+    }
+}
+
+#[test]
+fn with_auto_no_member_is_created_from_another_snapshot_than_the_others() {
+    use Decision::Create;
+    let mut flags = flags(Mode::Auto, &THREE);
+    flags.founder.as_mut().unwrap().snapshot_id = Some(5);
+    let from = |id, answer| with_responder(answer, |responder| responder.initial_snapshot = id);
+    let late = |id| member(id, &THREE, "2=b,3=c");
+    for (case, answers, expected) in [
+        ("all have the same", [from(5, empty(2)), from(5, empty(3))], Create),
+        (
+            "one has another",
+            [from(5, empty(2)), from(6, empty(3))],
+            waits_for(3, Objection::OtherSnapshot),
+        ),
+        ("one does not say", [from(5, empty(2)), of_earlier_version(empty(3))], Create),
+        ("the others began with the same", [from(5, late(2)), late(3)], Create),
+        ("the others began with another", [from(6, late(2)), late(3)], joins(&[2, 3], 7)),
+    ] {
+        assert_eq!(decided(&flags, &Directory::Empty, answers.into()), expected, "{case}");
     }
 }
 
@@ -285,6 +312,41 @@ fn with_auto_a_forced_member_asks_a_silent_node_more_than_once() {
         |received| decide(&flags, &directory, &Answers { received, ..Answers::default() });
     assert_eq!(first_round(vec![empty(2)]), waits_for(3, Objection::Silent));
     assert_eq!(first_round(vec![empty(2), empty(3)]), Decision::Force);
+}
+
+#[test]
+fn with_auto_a_member_that_was_stopped_with_a_leader_takes_no_silent_node_for_gone() {
+    use Decision::{Force, IgnoreForce, Restart};
+    let stopped = OwnMember { was_stopped_with_leader: true, ..own(&THREE, KNOWN, Usage::Used) };
+    let stopped = Directory::Member(stopped);
+    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
+    let waits = || waits_for(3, Objection::MayServe);
+    for (case, received, refused, expected) in [
+        ("one is silent", vec![empty(2)], &[][..], waits()),
+        ("another has its address", vec![empty(2), at(3, empty(2))], &[], waits()),
+        ("one is down, one is silent", vec![], &["u2"], waits()),
+        ("both are down", vec![], &["u2", "u3"], Force),
+        ("both are empty", vec![empty(2), empty(3)], &[], Force),
+        ("one has a leader", vec![leads], &[], IgnoreForce("m2".to_owned(), NotForced::HasLeader)),
+    ] {
+        let refused = refused.iter().map(|url| (*url).to_owned()).collect();
+        let answers = Answers { received, refused, waited: Duration::MAX, ..Answers::default() };
+        assert_eq!(decide(&forced(Mode::Auto, &THREE), &stopped, &answers), expected, "{case}");
+    }
+    assert_eq!(decided(&flags(Mode::Auto, &THREE), &stopped, vec![]), Restart);
+    for mode in [Mode::New, Mode::Existing, Mode::Join] {
+        assert_eq!(decided(&forced(mode, &THREE), &stopped, vec![]), Force, "{mode:?}");
+    }
+}
+
+#[test]
+fn with_auto_a_member_that_was_imported_with_the_flag_is_always_forced() {
+    let imported = OwnMember { is_imported: true, ..own(&THREE, KNOWN, Usage::Used) };
+    let (imported, forcing) = (Directory::Member(imported), forced(Mode::Auto, &THREE));
+    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
+    assert_eq!(decided(&forcing, &imported, vec![leads]), Decision::Force);
+    assert!(!forcing.answer(&imported).responder.unwrap().may_force);
+    assert_eq!(decided(&flags(Mode::Auto, &THREE), &imported, vec![]), Decision::Restart);
 }
 
 #[test]
