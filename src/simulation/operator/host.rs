@@ -1,7 +1,6 @@
 //! A machine with its flags and its data directory, and the start of its member.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
 use super::super::disk::Disk;
@@ -63,7 +62,7 @@ impl Directory {
         is_restored: bool,
         random: &mut Random,
     ) -> Result<Directory, OpenError> {
-        let state = recover::first_state(flags, Path::new("(none)"))?;
+        let state = recover::first_state(flags)?;
         let usage = Usage::first(&state.members().records(), !is_restored);
         Ok(Directory {
             stored: Stored::new(state.member_id(), random.next(), usage),

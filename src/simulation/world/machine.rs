@@ -1,7 +1,5 @@
 //! A simulated machine, and the state with which its member starts for the first time.
 
-use std::path::Path;
-
 use super::super::disk::Disk;
 use super::super::judge::Cursor;
 use super::super::member::Life;
@@ -85,6 +83,5 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
 }
 
 pub(super) fn first_state(members: usize, name: usize) -> StateMachine {
-    recover::first_state(&bootstrap(members, name), Path::new("(none)"))
-        .expect("the member is one of them")
+    recover::first_state(&bootstrap(members, name)).expect("the member is one of them")
 }

@@ -17,7 +17,6 @@
 //! some seeds raft receives them nevertheless and has to tolerate them.
 
 use std::mem;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -214,7 +213,7 @@ impl World {
             max_learners: MACHINES_MAX as u64,
             ..bootstrap(0, 0)
         };
-        recover::first_state(&bootstrap, Path::new("(none)")).expect("it was added")
+        recover::first_state(&bootstrap).expect("it was added")
     }
 
     /// Publishes the name of a joined member each time it starts.

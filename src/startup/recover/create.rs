@@ -66,7 +66,7 @@ impl MemberDirs<'_> {
         separate_log: bool,
         bootstrap: &Bootstrap,
     ) -> Result<Recovery, OpenError> {
-        let mut state = first_state(bootstrap, self.data_dir)?;
+        let mut state = first_state(bootstrap)?;
         let snapshot = initial_snapshot(bootstrap)?;
         if !bootstrap.joins && snapshot.is_none() {
             // This member would serve an empty store, which is wrong if leftover or misplaced files suggest data.
@@ -190,7 +190,7 @@ impl MemberDirs<'_> {
 /// Creates a new or joining member whose log and checkpoint are in memory.
 pub(super) fn in_memory(bootstrap: &Bootstrap) -> Result<Recovery, OpenError> {
     let mut storage = MemoryStorage::new();
-    let mut state = first_state(bootstrap, Path::new("(memory)"))?;
+    let mut state = first_state(bootstrap)?;
     if let Some(snapshot) = initial_snapshot(bootstrap)? {
         fill_from_snapshot(&snapshot, bootstrap.bump_revision, &state, &mut storage)?;
         state = StateMachine::restore(records::recover(&storage)?);
@@ -246,10 +246,7 @@ fn fill_from_snapshot(
 
 /// Returns the first state of a new or joining member. A joining member takes its ID and the member list from a peer's
 /// response, `bootstrap.running`. A new one computes them from the flags.
-pub(crate) fn first_state(
-    bootstrap: &Bootstrap,
-    _data_dir: &Path,
-) -> Result<StateMachine, OpenError> {
+pub(crate) fn first_state(bootstrap: &Bootstrap) -> Result<StateMachine, OpenError> {
     let version = bootstrap.cluster_version.clone();
     let initial = &bootstrap.initial_cluster;
     if bootstrap.joins {

@@ -320,7 +320,7 @@ impl Damage {
     pub(crate) fn rebuild(&mut self, bootstrap: &Bootstrap) -> Result<(), OpenError> {
         // The flags give the state before the first entry. That state is usable only if the log was never truncated,
         // and the flags still describe the same member and cluster.
-        let first = first_state(bootstrap, &self.data_dir);
+        let first = first_state(bootstrap);
         let first = first.ok().filter(|state| {
             self.log.start == BOOTSTRAP
                 && state.applied() == BOOTSTRAP

@@ -75,7 +75,7 @@ fn examine(dir: &Path, members: usize) -> Result<Damage, OpenError> {
 /// The snapshot of member `b`, which has applied entries up to `index`. The last one has term
 /// `term`.
 fn snapshot(damage: &Damage, members: &Bootstrap, index: u64, term: u64) -> Pulled {
-    let mut state = first_state(members, Path::new("b")).expect("a state");
+    let mut state = first_state(members).expect("a state");
     for at in 2..=index {
         let mark = LogId { index: at, term: if at == index { term } else { 2.min(term) } };
         let command = Command { request: Some(put(at)), ..Command::default() };
