@@ -317,7 +317,7 @@ pub struct Obstacle {
 pub struct ProbeRequest {
     #[prost(fixed64, tag = "1")]
     pub member: u64,
-    /// Unless empty, the receiver looks for the member only at these URLs, which the member list does not have yet.
+    /// Unless empty, the receiver looks for the caller, and only at these URLs, which the member list does not have yet.
     #[prost(string, repeated, tag = "2")]
     pub new_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }

@@ -16,6 +16,7 @@
 //! outgoing connection to one peer.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -115,12 +116,22 @@ impl Peers {
         }
         let urls = self.urls_of(claims.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
-        // The first answer from any URL decides. If all URLs fail, retry briefly: a starting member calls its peers
-        // shortly before it listens.
+        let is_denied = AtomicBool::new(false);
+        // If no URL answers, retry briefly: a starting member calls its peers shortly before it listens.
         loop {
-            match first_ok(urls.iter().map(|url| self.confirm_at(url, claims))).await {
-                Ok(true) => break,
-                Ok(false) => return Err("that member does not confirm the call".to_owned()),
+            // Another server can answer at an outdated URL, so a denial counts only if no URL confirms.
+            let calls = urls.iter().map(|url| async {
+                if self.confirm_at(url, claims).await? {
+                    return Ok(());
+                }
+                is_denied.store(true, Ordering::Relaxed);
+                Err(String::new())
+            });
+            match first_ok(calls).await {
+                Ok(()) => break,
+                Err(_) if is_denied.load(Ordering::Relaxed) => {
+                    return Err("that member does not confirm the call".to_owned());
+                }
                 Err(error) if began.elapsed() >= RETRY_WINDOW => return Err(error),
                 Err(_) => sleep(RETRY_BACKOFF).await,
             }

@@ -6,11 +6,12 @@
 //! unknown what the other member did.
 
 use std::error::Error as _;
+use std::io;
 
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
-use crate::error::Error;
+use crate::error::{Error, causes};
 
 /// Metadata key of the response to a member that was removed from the cluster.
 const REMOVED: &str = "kvorum-removed";
@@ -54,6 +55,13 @@ pub(crate) fn reason(status: &Status) -> String {
         );
     }
     text
+}
+
+/// Whether the called machine has answered that no server listens at the port.
+pub(crate) fn is_connection_refused(status: &Status) -> bool {
+    causes(status)
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// The response to a member that was removed.

@@ -1,13 +1,11 @@
 //! Asks other members whether they can serve clients. A member that cannot decides with the answers whether it drains.
 
-use std::io;
-
 use bytes::Bytes;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Code;
 
-use super::{Peers, refusal};
-use crate::error::causes;
+use super::Peers;
+use super::refusal::{is_connection_refused, is_starting};
 use crate::pb::kvorumpb::{CanServeRequest, CanServeResponse};
 
 /// A peer is silent if it has not answered within this number of election timeouts. Its test read takes up to half of
@@ -34,7 +32,10 @@ impl Peers {
         let limit = ANSWER_TIMEOUTS * self.shared.timeouts.election();
         match timeout(limit, client.can_serve(CanServeRequest::default())).await {
             Ok(Ok(response)) => Ability::Told(response.into_inner()),
-            Ok(Err(status)) if is_not_running(&status) => Ability::NotRunning,
+            // The code `Unavailable` alone is also what a proxy responds during a partition.
+            Ok(Err(status)) if is_connection_refused(&status) || is_starting(&status) => {
+                Ability::NotRunning
+            }
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ability::EarlierRelease,
             Ok(Err(_)) | Err(_) => Ability::Silent,
         }
@@ -49,14 +50,4 @@ impl Peers {
             Err(status) => status.code() == Code::Unimplemented,
         }
     }
-}
-
-fn is_not_running(status: &Status) -> bool {
-    // The code `Unavailable` alone is also what a proxy responds during a partition.
-    if refusal::is_starting(status) {
-        return true;
-    }
-    causes(status)
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }

@@ -150,10 +150,38 @@ pub(super) fn listed_urls(config: &Config) -> BTreeMap<String, Vec<String>> {
     listed
 }
 
+/// The [listed URLs](listed_urls) at which to try the peers. A member that accepts only TLS leaves out the others: its
+/// list can be from before the move to TLS, and whoever listens there would get its traffic without a certificate.
+pub(super) fn fallback_urls(config: &Config) -> BTreeMap<String, Vec<String>> {
+    let mut listed = listed_urls(config);
+    if config.listen_peer_urls.iter().all(|url| url.scheme().is_tls()) {
+        for urls in listed.values_mut() {
+            urls.retain(|url| url.parse::<Url>().is_ok_and(|url| url.scheme().is_tls()));
+        }
+    }
+    listed
+}
+
 fn are_local(urls: &[String]) -> bool {
     let is_local = |host: &str| {
         host == "localhost"
             || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified())
     };
     urls.iter().flat_map(|url| url.parse::<Url>()).all(|url| url.host().is_none_or(is_local))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_accepts_only_tls_tries_no_listed_url_without_it() {
+        let urls = |urls: &[&str]| Vec::from_iter(urls.iter().map(|url| url.parse().unwrap()));
+        let mut config = Config { initial_cluster_state: ClusterState::Auto, ..Config::default() };
+        config.initial_cluster.insert("a".to_owned(), urls(&["http://a:2380"]));
+        config.initial_cluster.insert("b".to_owned(), urls(&["http://b:2380", "https://b:2381"]));
+        assert_eq!(fallback_urls(&config)["b"], ["http://b:2380", "https://b:2381"]);
+        config.listen_peer_urls = urls(&["https://0.0.0.0:2381"]);
+        assert_eq!(fallback_urls(&config)["b"], ["https://b:2381"]);
+    }
 }

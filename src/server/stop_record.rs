@@ -14,6 +14,17 @@ pub(super) struct StopRecord {
     fsync: bool,
 }
 
+/// Removes the record of the last stop. A member calls this when it is ready, and not at its start, so that
+/// a run that ends while it waits for its network does not count as a crash.
+pub(super) async fn remove(config: &Config) {
+    if config.in_memory {
+        return;
+    }
+    let (member_dir, fsync) = (config.member_dir(), !config.unsafe_no_fsync);
+    // An error means that the runtime has ended.
+    let _ = task::spawn_blocking(move || stopped_with_leader::remove(&member_dir, fsync)).await;
+}
+
 impl StopRecord {
     /// `None` if no start with these flags would read the file.
     pub(super) fn of(config: &Config) -> Option<StopRecord> {

@@ -2,7 +2,7 @@
 //! works.
 //!
 //! That is what a rolling update does. The next start then does not take silent nodes for gone, because they most
-//! likely still run (`super::decision`). The file stays until the member runs again, so a start that is repeated does not
+//! likely still run (`super::decision`). The file stays until the member is ready again, so a start that is repeated does not
 //! end that wait. Only the file's name matters, and earlier versions ignore it.
 
 use std::path::Path;

@@ -91,3 +91,19 @@ async fn a_member_that_has_never_served_gives_no_snapshot() {
     assert!(!save(&cluster[0], &file, &[]).status.success());
     assert!(!file.exists() && !cluster[0].log().contains(OFFERED));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_crashed_just_after_auth_enable_gives_no_snapshot_without_a_login() {
+    let mut cluster = Cluster::start(&["--bcrypt-cost=4"]).await;
+    // Two members are a quorum only together, so both logs have each acknowledged entry.
+    cluster[2].kill();
+    for line in ["user add root:secret", "auth enable"] {
+        cluster.etcdctl_until(0, &Vec::from_iter(line.split(' '))).await;
+    }
+    (0..2).for_each(|at| cluster[at].kill());
+    cluster[0].spawn();
+    cluster[0].wait_for_log("no leader");
+    let file = cluster.directory.path().join("last.db");
+    assert!(!save(&cluster[0], &file, &[]).status.success());
+    assert!(!file.exists());
+}

@@ -25,7 +25,7 @@ use self::settings::{
 };
 use self::workers::{Pipeline, spawn_checks};
 use super::StartError;
-use super::advertised::listed_urls;
+use super::advertised::fallback_urls;
 use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
 use super::sockets::peer_timeouts;
 use super::stop::{Stop, end_on_fatal, spawn_task};
@@ -76,6 +76,8 @@ pub(super) struct Member {
     published: Arc<Published>,
     /// The commit index that was on disk before the start.
     recovered_commit: u64,
+    /// Whether the log had an `auth enable` after that index.
+    may_enable_auth: bool,
     pub(super) fatal: FatalCell,
     pub(super) stop: Stop,
 }
@@ -115,6 +117,7 @@ impl Member {
             peer_runtime.enter(|| links.connect(config, &shared));
         let to_raft = network.to_raft.clone();
         let recovered_commit = start.hard_state.commit;
+        let may_enable_auth = ready::enables_auth_after(recovered_commit, &start.entries);
         let settings = settings(config, &limits, &place)?;
         let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
         let durable = Durable { start, log, storage, generations };
@@ -198,7 +201,15 @@ impl Member {
         peer_runtime
             .enter(|| task::spawn(end_on_fatal(shared.clone(), hub, to_raft, stop.signal.clone())));
         let MemberHandles { published, fatal, .. } = shared;
-        Ok(Member { engine, peer_service, published, recovered_commit, fatal, stop })
+        Ok(Member {
+            engine,
+            peer_service,
+            published,
+            recovered_commit,
+            may_enable_auth,
+            fatal,
+            stop,
+        })
     }
 }
 
@@ -232,7 +243,7 @@ impl Links {
             shared: shared.clone(),
             peers: peers.clone(),
             election_timeout: config.election(),
-            listed_urls: listed_urls(config),
+            listed_urls: fallback_urls(config),
         };
         membership.connect(&mut None);
         let snapshots = Arc::new(shared.outgoing_snapshots());

@@ -3,16 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Member;
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
+use crate::log::Entry;
+use crate::pb::kvorumpb::auth_change::Change;
+use crate::pb::kvorumpb::command::Request;
+use crate::pb::kvorumpb::{AuthChange, Command};
+use crate::raft;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
 use crate::server::advertised::{Advertised, store_peer_urls};
-use crate::server::{StartError, events, join};
+use crate::server::{StartError, events, join, stop_record};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -20,6 +26,15 @@ const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
 const TELL_EVERY: Duration = Duration::from_secs(10);
 /// A member that has no leader after so many election timeouts is not just waiting for an election.
 const ELECTIONS_WITHOUT_QUORUM: u32 = 2;
+
+/// Whether one of the entries after `index` enables authentication.
+pub(super) fn enables_auth_after(index: u64, entries: &[Entry]) -> bool {
+    let commands = entries.iter().filter(|entry| entry.index > index).filter_map(raft::command);
+    // The apply thread reports a command that cannot be decoded.
+    commands.filter_map(|bytes| Command::decode(bytes.clone()).ok()?.request).any(|request| {
+        matches!(request, Request::Auth(AuthChange { change: Some(Change::Enable(_)), .. }))
+    })
+}
 
 impl Member {
     /// The initial corruption check: compares this member's data on disk with the data of its
@@ -56,8 +71,9 @@ impl Member {
         let (id, members) = (self.engine.member_id(), self.engine.member_records());
         let has_served =
             members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
-        if !has_served {
-            // The snapshot of a member that has lost its directory would be empty, and could replace a good backup.
+        // The snapshot of a member that has lost its directory would be empty, and could replace a good backup. And
+        // an `auth enable` may have been acknowledged, although this member has not recorded its commit.
+        if !has_served || self.may_enable_auth {
             std::future::pending::<()>().await;
         }
     }
@@ -126,6 +142,7 @@ impl Readiness {
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
                     events::published(&self.engine, &config.name, client_urls);
+                    stop_record::remove(config).await;
                     store_peer_urls(&self.engine, config, &advertised).await;
                     self.engine.verify_alarm_at_start().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));

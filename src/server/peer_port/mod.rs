@@ -466,13 +466,14 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<ProbeRequest>,
     ) -> Result<Response<ProbeResponse>, Status> {
-        let (_, request) = self.callers.admit("/kvorumpb.Peer/Probe", request).await?;
+        let (call, request) = self.callers.admit("/kvorumpb.Peer/Probe", request).await?;
         let ProbeRequest { member, new_urls } = request;
         if new_urls.is_empty() {
             let may_run = self.receiver.may_run(member).await;
             return Ok(Response::new(ProbeResponse { may_run, unreachable: None }));
         }
-        let reason = self.receiver.reach(member, &new_urls).await.err().unwrap_or_default();
+        let reason =
+            self.receiver.reach(call.claims.from, &new_urls).await.err().unwrap_or_default();
         Ok(Response::new(ProbeResponse { may_run: true, unreachable: Some(reason) }))
     }
 

@@ -16,7 +16,6 @@ use crate::server::member::{Data, Prepared};
 use crate::server::sockets::own_peer_urls;
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::recover::{self, DataLocation, Recovery};
-use crate::startup::stopped_with_leader;
 
 /// Creates or forces the member, if that is the plan, and opens its other files.
 pub(super) async fn carry_out(
@@ -53,9 +52,6 @@ pub(super) async fn carry_out(
     let member_dir = prepared.place.member_dir();
     let open_files = move || {
         let dir = member_dir.as_deref();
-        if let Some(dir) = dir {
-            stopped_with_leader::remove(dir, fsync);
-        }
         (Directories::open(dir, fsync, member_id, age, random), Proofs::open(dir, is_new))
     };
     let (directories, proofs) = blocking(open_files).await?;

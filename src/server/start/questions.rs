@@ -1,12 +1,9 @@
 //! One round of calls to the other nodes.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use futures_util::future::join_all;
-use tonic::Status;
 
-use crate::error::causes;
 use crate::pb::kvorumpb::MembersRequest;
 use crate::peer::refusal;
 use crate::server::blocking::blocking;
@@ -93,7 +90,7 @@ async fn ask_each(
         match result {
             Ok(answer) => round.answers.received.push(answer),
             Err(status) => {
-                if is_refused(&status) {
+                if refusal::is_connection_refused(&status) {
                     round.answers.refused.push(url.clone());
                 }
                 let error = format!("{url}: {}", refusal::reason(&status));
@@ -107,11 +104,4 @@ async fn ask_each(
         round.answers.was_removed = answers.contains(&true);
     }
     round
-}
-
-/// Whether the machine at a URL has answered that no server listens there.
-fn is_refused(status: &Status) -> bool {
-    causes(status)
-        .filter_map(|cause| cause.downcast_ref::<io::Error>())
-        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }

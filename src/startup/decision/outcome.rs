@@ -64,8 +64,8 @@ pub(crate) enum Objection {
     MayForce,
     #[error(
         "does not answer, and may still serve, because this member had a leader when it was stopped. If the other \
-         nodes are gone for good, start this node alone once with --force-new-cluster and \
-         --initial-cluster-state=existing"
+         nodes are gone for good, start this node alone once with --force-new-cluster, and with \
+         --initial-cluster-state=existing instead of auto, in the flag or its variable"
     )]
     MayServe,
 }

@@ -185,7 +185,7 @@ fn a_member_that_was_stopped_with_a_leader_is_not_forced_beside_silent_nodes() {
     let mut nodes = nodes(&directory, 3);
     create(&mut nodes);
     let mut forcing = forcing_without_network(&directory);
-    nodes[0].stop();
+    nodes[0].stop_with_leader();
     // A restart does not end the wait.
     for _ in 0..2 {
         nodes[0].start(&forcing);
