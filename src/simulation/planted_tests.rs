@@ -101,7 +101,7 @@ fn finds_an_applied_index_outside_its_batch() {
 #[test]
 #[ignore = "takes long: just test-long"]
 fn finds_leases_that_are_ended_by_stale_leaders() {
-    finds(Planted::LeasesOfStaleLeaders, 0);
+    finds(Planted::LeasesOfStaleLeaders, 5);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::super::member::Transfer;
-use super::lasting;
 use super::lease_event::LeaseEvent;
 use crate::pb::kvorumpb::{Refusal, SnapshotBegin};
 use crate::runtime::messages::Proposal;
@@ -52,7 +51,7 @@ pub(super) enum Event {
     Client,
     Lease(LeaseEvent),
     Fault,
-    Lasting(lasting::Fault),
+    Lasting,
     Change,
     Farewell { member: usize, boot: u64 },
     Start(usize),

@@ -123,14 +123,15 @@ pub(super) struct Lasting {
 }
 
 impl World {
-    pub(super) fn schedule_lasting(&mut self, fault: Fault) {
-        self.schedule(FAULT_AT * self.nature.election_us(), Event::Lasting(fault));
+    pub(super) fn schedule_lasting(&mut self) {
+        self.schedule(FAULT_AT * self.nature.election_us(), Event::Lasting);
     }
 
     /// Begins the fault, usually at the leader.
-    pub(super) fn begin_lasting(&mut self, fault: Fault) {
+    pub(super) fn begin_lasting(&mut self) {
+        let fault = self.nature.lasting_fault.expect("a seed with a lasting fault");
         let Some(leader) = self.leader() else {
-            return self.schedule(self.nature.election_us(), Event::Lasting(fault));
+            return self.schedule(self.nature.election_us(), Event::Lasting);
         };
         let members = self.machines.len();
         let needs_leader = fault.keeps_leader() || fault == Fault::HungDiskOfNeighbour;

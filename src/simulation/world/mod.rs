@@ -150,8 +150,8 @@ impl World {
             self.schedule(after, Event::Start(member));
         }
         self.schedule(100 * MS, Event::Client);
-        if let Some(fault) = self.nature.lasting_fault {
-            self.schedule_lasting(fault);
+        if self.nature.focus == Focus::Progress {
+            self.schedule_lasting();
         } else {
             let first_fault = self.random.below(self.nature.fault_us * 2);
             self.schedule(first_fault, Event::Fault);
@@ -246,7 +246,7 @@ impl World {
             Event::Wake { member, suspended } => self.wake(member, suspended),
             Event::Heal => self.heal(),
             Event::FastAgain(member) => self.machines[member].slowness = 1,
-            Event::Lasting(fault) => self.begin_lasting(fault),
+            Event::Lasting => self.begin_lasting(),
             Event::Calm => {
                 if self.nature.focus == Focus::Progress {
                     self.end_lasting()?;
