@@ -35,7 +35,7 @@ const ERRORS_MAX: usize = 16;
 const CHECK_MEMBERS: &str = "Check that its members run, that these are their peer URLs with the right one of http \
     and https, and the peer certificates";
 const RESTORE_MAJORITY: &str = "Start the other members. If too few of them still have their data, start the one with \
-    the newest data once with --force-new-cluster";
+    the newest data once with --force-new-cluster, never from a template that all nodes share";
 const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this node, and \
     check --listen-peer-urls and the peer certificates";
 const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
