@@ -77,7 +77,7 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
             let engine = engine.clone();
             Box::new(move || engine.shared().published.role_changed_at())
         },
-        draining: engine.draining(),
+        draining: engine.drain_signals().map(|drain| drain.causes.subscribe()),
         is_learner: {
             let engine = engine.clone();
             Box::new(move || engine.is_learner())
@@ -89,5 +89,6 @@ pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let grpc: listener::Grpc = Arc::new(move |request| {
         Box::pin(intercept.begin(request).map_ok(|response| response.map(axum::body::Body::new)))
     });
-    listener::Routes { router, grpc: Some(grpc), draining: engine.draining(), spin: None }
+    let draining = engine.drain_signals().map(|drain| drain.is_on.subscribe());
+    listener::Routes { router, grpc: Some(grpc), draining, spin: None }
 }

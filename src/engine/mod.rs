@@ -73,7 +73,7 @@ use crate::metrics::Metrics;
 use crate::os::paused_clock;
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::peer::Peers;
-use crate::runtime::drain::{Draining, RefusableCall};
+use crate::runtime::drain::{DrainSignals, RefusableCall};
 use crate::runtime::gauges::Gauges;
 use crate::runtime::mailbox::QUICK_BYTES_MAX;
 use crate::runtime::messages::CheckpointTask;
@@ -183,8 +183,8 @@ pub(crate) struct Parts {
     pub(crate) tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.
     pub(crate) stopping: watch::Receiver<bool>,
-    /// See [`Engine::draining`].
-    pub(crate) draining: Option<watch::Receiver<Draining>>,
+    /// See [`Engine::drain_signals`].
+    pub(crate) drain: Option<DrainSignals>,
     /// See [`Engine::as_absent`].
     pub(crate) is_absent: AtomicBool,
     /// Whether the data has reached half of the quota since the start. Limits the warning about that to one.
@@ -348,8 +348,8 @@ impl Engine {
     }
 
     /// Whether the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
-    pub(crate) fn draining(&self) -> Option<watch::Receiver<Draining>> {
-        self.parts.draining.clone()
+    pub(crate) fn drain_signals(&self) -> Option<&DrainSignals> {
+        self.parts.drain.as_ref()
     }
 
     /// Whether this is the only member and has writes in flight, of at most [`QUICK_BYTES_MAX`] in total.

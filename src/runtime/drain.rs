@@ -11,7 +11,7 @@ use crate::error::Error;
 
 /// Why a member sends its clients to the others, if it does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Draining {
+pub(crate) struct Draining {
     /// It refuses all calls that need a leader.
     pub(crate) lacks_leader: bool,
     /// It refuses the writes that need disk space.
@@ -22,6 +22,15 @@ impl Draining {
     pub(crate) fn is_on(self) -> bool {
         self.lacks_leader || self.lacks_space
     }
+}
+
+/// Publishes the drain.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DrainSignals {
+    /// For calls.
+    pub(crate) causes: watch::Sender<Draining>,
+    /// For connections, which all causes affect alike.
+    pub(crate) is_on: watch::Sender<bool>,
 }
 
 /// Waits until the member drains for lack of a working leader. Never returns if the member stops first.

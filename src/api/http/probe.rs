@@ -24,7 +24,7 @@ impl HealthSource for Engine {
     }
 
     fn is_draining(&self) -> bool {
-        self.draining().is_some_and(|draining| draining.borrow().is_on())
+        self.drain_signals().is_some_and(|drain| *drain.is_on.borrow())
     }
 
     fn is_learner(&self) -> bool {

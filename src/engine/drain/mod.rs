@@ -24,12 +24,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use self::survey::Survey;
 use super::Engine;
-use crate::runtime::drain::Draining;
+use crate::runtime::drain::DrainSignals;
 
 /// The time between two questions to another member.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,18 +46,14 @@ struct Drain {
     engine: Engine,
     /// The flag's time.
     after: Duration,
-    draining: watch::Sender<Draining>,
+    signals: DrainSignals,
 }
 
 impl Engine {
-    /// Sets `draining` by the rule of this module, with the flag's time `after`. Returns when the member stops.
-    pub(crate) async fn drain_while_unable(
-        self,
-        after: Duration,
-        draining: watch::Sender<Draining>,
-    ) {
+    /// Sets `signals` by the rule of this module, with the flag's time `after`. Returns when the member stops.
+    pub(crate) async fn drain_while_unable(self, after: Duration, signals: DrainSignals) {
         let mut stopped = self.shared().published.stopped.subscribe();
-        let drain = Drain { engine: self, after, draining };
+        let drain = Drain { engine: self, after, signals };
         let decide = async {
             // A member that starts serves no clients before it has a leader.
             drain.engine.until_leader_is(|leader| leader != 0).await;
@@ -133,14 +128,18 @@ impl Drain {
 
     /// Sets whether the member drains for lack of `need`. Returns whether that has changed.
     fn set(&self, need: Need, is_draining: bool) -> bool {
-        let has_changed = self.draining.send_if_modified(|draining| {
+        let has_changed = self.signals.causes.send_if_modified(|draining| {
             let field = match need {
                 Need::WorkingLeader => &mut draining.lacks_leader,
                 Need::DiskSpace => &mut draining.lacks_space,
             };
             std::mem::replace(field, is_draining) != is_draining
         });
-        self.engine.metrics().kvorum_server_draining.set(self.draining.borrow().is_on().into());
+        if has_changed {
+            let is_on = self.signals.causes.borrow().is_on();
+            self.signals.is_on.send_replace(is_on);
+            self.engine.metrics().kvorum_server_draining.set(is_on.into());
+        }
         has_changed
     }
 

@@ -42,6 +42,7 @@ use crate::peer::proofs::Proofs;
 use crate::peer::snapshot::Incoming;
 use crate::peer::{Connector, Peers};
 use crate::runtime::assemble::{Durable, Network, assemble};
+use crate::runtime::drain::DrainSignals;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::file_watch::FileWatch;
 use crate::runtime::forwarder::PeerForwarder;
@@ -127,7 +128,7 @@ impl Member {
         let (tracer, export) = tracer(config).unzip();
         let directories = place.directories();
         let drain_after = config.drain_after_leader_loss;
-        let drain = if drain_after.is_zero() { None } else { Some(watch::Sender::default()) };
+        let drain = if drain_after.is_zero() { None } else { Some(DrainSignals::default()) };
         let engine = Engine::new(Parts {
             shared: shared.clone(),
             proposer: Arc::clone(&assembled.proposer),
@@ -152,7 +153,7 @@ impl Member {
             audit: Audit::default(),
             tracer,
             stopping: signal.subscribe(),
-            draining: drain.as_ref().map(watch::Sender::subscribe),
+            drain: drain.clone(),
             is_absent: AtomicBool::new(false),
             has_reached_half_of_quota: AtomicBool::new(false),
             limits,

@@ -16,8 +16,6 @@ use std::time::Duration;
 use axum::response::Response;
 use tokio::sync::{Notify, watch};
 
-use crate::runtime::drain::Draining;
-
 /// Longer than the half second after which Go's client opens its stream of renewals again, and shorter than the
 /// second that a probe of Kubernetes waits by default.
 const HANDSHAKE_DELAY: Duration = Duration::from_millis(750);
@@ -42,11 +40,11 @@ impl Drain {
     /// Delays a new connection while the member drains. The returned future completes when the connection must get
     /// a GOAWAY.
     pub(super) async fn admit(
-        mut draining: Option<watch::Receiver<Draining>>,
+        mut draining: Option<watch::Receiver<bool>>,
     ) -> (Drain, impl Future<Output = ()>) {
         if let Some(draining) = &mut draining {
             // This also marks the current value as seen, so that only a later drain closes the connection.
-            let ended = draining.wait_for(|draining| !draining.is_on());
+            let ended = draining.wait_for(|is_draining| !*is_draining);
             let _ = tokio::time::timeout(HANDSHAKE_DELAY, ended).await;
         }
         let drain = Drain { redirected: Arc::default() };
@@ -72,10 +70,10 @@ impl Drain {
 }
 
 /// Waits for the beginning of a drain that the receiver has not seen yet.
-async fn next_drain(draining: Option<watch::Receiver<Draining>>) {
+async fn next_drain(draining: Option<watch::Receiver<bool>>) {
     if let Some(mut draining) = draining {
         while draining.changed().await.is_ok() {
-            if draining.borrow_and_update().is_on() {
+            if *draining.borrow_and_update() {
                 return;
             }
         }

@@ -17,7 +17,6 @@ use tower::Service as _;
 
 use super::grpc_headers;
 use super::unread::ReadToEnd;
-use crate::runtime::drain::Draining;
 use crate::transport::spin::Spin;
 
 /// Answers gRPC calls.
@@ -32,7 +31,7 @@ pub struct Routes {
     /// call and its bodies in new allocations.
     pub grpc: Option<Grpc>,
     /// True while the member sends its clients to the others. `None` if it never does.
-    pub draining: Option<watch::Receiver<Draining>>,
+    pub draining: Option<watch::Receiver<bool>>,
     /// Lets connections wait for a quick write without sleeping. `None` if no write is that quick.
     pub spin: Option<Arc<Spin>>,
 }
