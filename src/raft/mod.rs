@@ -309,6 +309,15 @@ impl Node {
         members
     }
 
+    /// Whether this node leads, and another voter has an entry on disk that this one has not.
+    pub fn is_voter_ahead(&self) -> bool {
+        let raft = &self.raw.raft;
+        let voters = raft.prs().conf().voters();
+        let mut of_voters = raft.prs().iter().filter(|(id, _)| voters.contains(**id));
+        raft.state == StateRole::Leader
+            && of_voters.any(|(_, progress)| progress.matched > raft.raft_log.persisted)
+    }
+
     /// Appends a command to the log. Only the leader can do this.
     ///
     /// # Errors

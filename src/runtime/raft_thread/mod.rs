@@ -33,6 +33,7 @@
 //! messages, and the others elect a new leader. A leader whose disk is only slow transfers leadership
 //! too: see `slow_disk`.
 
+mod blocked_disk;
 pub(crate) mod reads;
 mod replay;
 mod slow_disk;
@@ -42,6 +43,7 @@ use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
+use self::blocked_disk::{BlockedDisk, Reaction};
 use self::reads::Reads;
 pub(crate) use self::replay::Replay;
 use self::slow_disk::SlowDisk;
@@ -138,9 +140,8 @@ pub(crate) struct RaftThread {
     busy_until: Instant,
     /// Writes that are not durable yet, with the time at which each began.
     unsynced: VecDeque<(u64, Instant)>,
-    /// Whether this leader has tried to transfer leadership because of a blocked disk.
-    is_transferring: bool,
-    /// Whether that transfer has timed out. The leader then sends nothing, so that the others elect a new one.
+    blocked_disk: BlockedDisk,
+    /// Whether this leader sends nothing because of its blocked disk, so that the others elect a new one.
     is_silent: bool,
     /// The received snapshot whose message raft is processing.
     arrived: Option<Arrived>,
@@ -177,7 +178,7 @@ impl RaftThread {
             next_tick,
             busy_until: now,
             unsynced: VecDeque::new(),
-            is_transferring: false,
+            blocked_disk: BlockedDisk::default(),
             is_silent: false,
             arrived: None,
             kept_after: None,
@@ -324,11 +325,6 @@ impl RaftThread {
         if self.next_tick > now {
             return;
         }
-        // The age of the oldest write that is not durable yet.
-        let hangs_for = self
-            .unsynced
-            .front()
-            .map_or(Duration::ZERO, |(_, since)| now.saturating_duration_since(*since));
         // Heartbeats are sent with ticks. As in etcd, a heartbeat that is a whole interval late is
         // counted.
         let leads =
@@ -353,15 +349,14 @@ impl RaftThread {
                  leadership; check the disk of --data-dir or --wal-dir"
             );
         }
+        // With `keep_leader`, a leader whose disk hangs also resumes its heartbeats.
+        self.check_blocked_disk(now, leads && !keeps_leader);
         // After a pause, only a few missed ticks are made up. All of them could start a needless election.
         let mut ticks = 0;
         while self.next_tick <= now && ticks < CATCH_UP_TICKS_MAX {
-            // With `keep_leader`, a leader whose disk hangs also resumes its heartbeats.
-            let may_tick =
-                self.check_blocked_disk(if keeps_leader { Duration::ZERO } else { hangs_for });
             if keeps_leader {
                 self.parts.node.tick_and_keep_leader();
-            } else if may_tick {
+            } else if !self.is_silent {
                 self.parts.node.tick();
             }
             self.next_tick += self.parts.tick;
@@ -392,28 +387,28 @@ impl RaftThread {
         }
     }
 
-    /// Handles a leader whose oldest write has been pending for `hangs_for`: starts a leader transfer after one
-    /// election timeout, and goes silent after two. A silent leader neither ticks nor sends messages, so the others
-    /// elect a new one. Returns whether the node may tick.
-    fn check_blocked_disk(&mut self, hangs_for: Duration) -> bool {
-        let RaftParts { node, election_timeout, shared, .. } = &mut self.parts;
-        let leads = shared.published.role.borrow().is_leader && !node.is_only_voter();
-        if !leads || hangs_for < *election_timeout {
-            self.is_transferring = false;
-            self.is_silent = false;
-            return true;
-        }
-        if !self.is_transferring {
-            self.is_transferring = true;
+    /// Lets a leader that `may_give_way` react to a write that does not end.
+    fn check_blocked_disk(&mut self, now: Instant, may_give_way: bool) {
+        let RaftParts { node, election_timeout, .. } = &mut self.parts;
+        let oldest_write = match self.unsynced.front() {
+            Some((_, began)) if may_give_way => Some(*began),
+            _ => None,
+        };
+        let reaction =
+            self.blocked_disk.check(now, oldest_write, node.is_voter_ahead(), *election_timeout);
+        if reaction == Reaction::Transfer {
             tracing::warn!(
-                ?hangs_for,
                 "the raft log's disk is blocked, transferring leadership; check the disk of \
                  --data-dir or --wal-dir"
             );
             node.transfer_leadership();
+        } else if reaction == Reaction::FallSilent && !self.is_silent {
+            tracing::warn!(
+                "the raft log's disk is blocked, sending no heartbeats; check the disk of \
+                 --data-dir or --wal-dir"
+            );
         }
-        self.is_silent = hangs_for >= 2 * *election_timeout;
-        !self.is_silent
+        self.is_silent = reaction == Reaction::FallSilent;
     }
 
     /// Handles one input, usually by passing it to the node. The resulting effects wait for the end of the turn, except
@@ -453,6 +448,7 @@ impl RaftThread {
             // `number` counts log writes, and is not an index. This write and all earlier ones are durable.
             RaftInput::Persisted(number) => {
                 node.persisted(number);
+                self.blocked_disk.note_synced(now);
                 while self.unsynced.front().is_some_and(|(written, _)| *written <= number) {
                     self.unsynced.pop_front();
                 }
