@@ -94,8 +94,8 @@ async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_drains_while_its_large_packets_do_not_arrive() {
     let mut link = SlowLink::new(u32::MAX);
-    // A blocked connection is replaced before this time ends, and small requests then work again.
-    let mut cluster = three_behind(&mut link, &["--drain-after-leader-loss=3s"]).await;
+    // A blocked connection is replaced before a read times out, and small requests then work again.
+    let mut cluster = three_behind(&mut link, &["--drain-after-leader-loss=1s"]).await;
     let leader = cluster.leader().await;
     let follower = &cluster[(leader + 1) % 3];
     let drains = || Scrape::of(&follower.client_address()).sum("kvorum_server_draining") > 0.0;

@@ -11,7 +11,7 @@ use super::{Engine, Need};
 use crate::pb::kvorumpb::CanServeResponse;
 
 /// A test fails after this number of election timeouts. On a thin link, one large write can delay a read for seconds.
-const TEST_TIMEOUTS: u32 = 3;
+const TEST_TIMEOUTS: u32 = 5;
 /// The time between a failed test and the next one, and between two looks at the free space.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

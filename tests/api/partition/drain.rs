@@ -105,7 +105,7 @@ async fn slow_disks_and_restarts_of_the_others_cause_no_drain() {
     }
     // This is longer than a test and the flag's time together.
     let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(6) {
+    while began.elapsed() < Duration::from_secs(8) {
         write().await;
     }
     cluster.heal().await.unwrap();
