@@ -12,6 +12,15 @@ use crate::common::wait::{PATIENCE, until_blocking};
 
 const OFFERED: &str = "`kvorum snapshot save` works while other clients wait";
 
+/// Runs the program's own etcdctl, and gives it time for an election.
+fn etcdctl(member: &TestServer, line: &str) {
+    until_blocking(line, || {
+        let mut command = Command::new(kvorum());
+        command.args(["etcdctl", "--command-timeout=30s", "--endpoints", &member.client_url()]);
+        command.args(line.split(' ')).output().unwrap().status.success().then_some(())
+    });
+}
+
 fn save(member: &TestServer, file: &Path, flags: &[&str]) -> Output {
     let mut save = Command::new(kvorum());
     save.args(["snapshot", "save", "--command-timeout=1s", "--endpoints", &member.client_url()]);
@@ -32,7 +41,7 @@ async fn only_root_saves_a_snapshot_and_other_clients_wait_for_the_quorum() {
     let mut cluster = Cluster::start(&["--bcrypt-cost=4"]).await;
     cluster[0].put("order", "paid").await.unwrap();
     for line in ["user add root:secret", "user add app:secret", "auth enable"] {
-        cluster.etcdctl_until(0, &Vec::from_iter(line.split(' '))).await;
+        etcdctl(&cluster[0], line);
     }
     cluster[0].terminate();
     (1..3).for_each(|at| cluster[at].kill());
@@ -98,7 +107,7 @@ async fn a_member_that_has_crashed_just_after_auth_enable_gives_no_snapshot_with
     // Two members are a quorum only together, so both logs have each acknowledged entry.
     cluster[2].kill();
     for line in ["user add root:secret", "auth enable"] {
-        cluster.etcdctl_until(0, &Vec::from_iter(line.split(' '))).await;
+        etcdctl(&cluster[0], line);
     }
     (0..2).for_each(|at| cluster[at].kill());
     cluster[0].spawn();
