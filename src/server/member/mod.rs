@@ -77,7 +77,7 @@ pub(super) struct Member {
     published: Arc<Published>,
     /// The commit index that was on disk before the start.
     recovered_commit: u64,
-    /// Whether the log had an `auth enable` after that index.
+    /// Whether the log had an `auth enable` that was not known to be committed.
     may_enable_auth: bool,
     pub(super) fatal: FatalCell,
     pub(super) stop: Stop,
@@ -118,7 +118,9 @@ impl Member {
             peer_runtime.enter(|| links.connect(config, &shared));
         let to_raft = network.to_raft.clone();
         let recovered_commit = start.hard_state.commit;
-        let may_enable_auth = ready::enables_auth_after(recovered_commit, &start.entries);
+        // The checkpoint can be ahead of the commit index in the log.
+        let known_commit = recovered_commit.max(start.applied);
+        let may_enable_auth = ready::enables_auth_after(known_commit, &start.entries);
         let settings = settings(config, &limits, &place)?;
         let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
         let durable = Durable { start, log, storage, generations };
