@@ -1,0 +1,39 @@
+//! Kubernetes control planes for the tests of an operator, with a reset between tests and faults on demand.
+//!
+//! A control plane is a real kube-apiserver whose store is kvorum. This crate starts it with the program in `$KVORUM`,
+//! or else with the `kvorum` in `$PATH`. It works with any client that reads a kubeconfig, and with any async runtime.
+//! `docs/kube-rs.md` in kvorum's repository is the guide.
+//!
+//! ```no_run
+//! use kvorum_kubernetes::Pool;
+//!
+//! static PLANES: Pool = Pool::new(&["--apply=crd.yaml", "--members=3"]);
+//!
+//! // In each test:
+//! let plane = PLANES.take();
+//! let _operator = plane.spawn("./operator", |command| command.arg("--verbose"));
+//! plane.fault("kill leader");
+//! let status = plane.command("kubectl").args(["get", "widgets"]).status().unwrap();
+//! assert!(status.success());
+//! ```
+//!
+//! # Blocking
+//!
+//! All calls block their thread, and can be made inside `#[tokio::test]`. That runtime has one thread by default, so
+//! its tasks do not run during a call. Use `#[tokio::test(flavor = "multi_thread")]` if they must.
+//!
+//! # Errors and warnings
+//!
+//! A failure is a panic, which fails the test. kvorum writes to the standard error of the test process, which
+//! `cargo test` does not capture. A control plane ends with that process, so its last warnings follow the test results.
+
+mod control_plane;
+mod kvorum;
+mod pool;
+mod program;
+mod server;
+mod slots;
+
+pub use crate::control_plane::ControlPlane;
+pub use crate::pool::Pool;
+pub use crate::program::Program;

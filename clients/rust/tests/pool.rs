@@ -1,0 +1,175 @@
+//! Tests with real control planes. `just rust-client` runs them, with kvorum in `$KVORUM`.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::panic::{self, AssertUnwindSafe};
+use std::path::{Path, PathBuf};
+use std::process::{self, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use kvorum_kubernetes::{ControlPlane, Pool};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+/// A script that starts a grandchild, and writes its process ID to the file `$0`.
+const WITH_CHILD: &str = r#"sleep 600 & echo $! >"$0.new" && mv "$0.new" "$0" && wait"#;
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < PATIENCE, "timed out until {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn output(command: &mut Command) -> String {
+    let output = command.stderr(Stdio::inherit()).output().unwrap();
+    assert!(output.status.success(), "{command:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn kubectl(plane: &ControlPlane<'_>, words: &str) -> String {
+    let mut command = plane.command("kubectl");
+    output(command.env("KUBECONFIG", plane.admin_kubeconfig()).args(words.split(' ')))
+}
+
+fn signal(name: &str, target: &str) -> bool {
+    let script = format!("kill -s {name} -- {target} 2>/dev/null");
+    Command::new("sh").args(["-c", &script]).status().unwrap().success()
+}
+
+fn text_of_panic<T>(work: impl FnOnce() -> T) -> String {
+    let panic = panic::catch_unwind(AssertUnwindSafe(work)).err().expect("there is no panic");
+    *panic.downcast().unwrap()
+}
+
+/// Runs `child_test` in another process.
+fn child_test_command() -> Command {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--ignored", "--exact", "--nocapture", "child_test"]);
+    command
+}
+
+#[test]
+fn nothing_is_left_of_a_test_that_has_panicked() {
+    let pool = Pool::new(&[
+        "--apply=tests/settings.yaml",
+        "--members=3",
+        "--tls",
+        "--webhook=shop/hook",
+        "--service-account=default/default",
+    ]);
+    let plane = pool.take();
+    let kubeconfig = plane.kubeconfig().to_owned();
+    let key = Path::new(plane.var("KVORUM_WEBHOOK_CERT_DIR").unwrap()).join("tls.key");
+    let pid_file = kubeconfig.with_file_name("pid");
+    let error = text_of_panic(|| {
+        let plane = plane;
+        let _program = plane.spawn("sh", |command| command.args(["-c", WITH_CHILD]).arg(&pid_file));
+        wait_until("the program runs", || pid_file.exists());
+        kubectl(&plane, "delete configmap settings");
+        kubectl(&plane, "create namespace shop");
+        kubectl(&plane, "config set-context --current --namespace=other");
+        fs::write(&key, "replaced").unwrap();
+        plane.fault("lose-response --prefix /registry/namespaces/ --count 100");
+        plane.fault("kill leader");
+        plane.fault("kil leader");
+    });
+    assert!(error.contains("the action \"kil leader\" has failed"), "{error}");
+    assert!(!signal("0", fs::read_to_string(&pid_file).unwrap().trim()), "the program still runs");
+
+    let plane = pool.take();
+    assert_eq!(plane.kubeconfig(), kubeconfig, "the control plane is a new one");
+    kubectl(&plane, "get configmap settings");
+    kubectl(&plane, "create namespace shop");
+    assert!(fs::read_to_string(&key).unwrap().contains("PRIVATE KEY"));
+    let members = output(plane.command("kvorum").args(["test-cluster", "members"]));
+    assert_eq!(members.matches("\"running\"").count(), 3, "{members}");
+    let user = output(plane.command("kubectl").args(["auth", "whoami"]));
+    assert!(user.contains("system:serviceaccount:default:default"), "{user}");
+
+    let mut program = plane.spawn("sh", |command| command.args(["-c", "exit 3"]));
+    wait_until("the program ends", || program.try_wait().unwrap().is_some());
+    assert_eq!(program.try_wait().unwrap().unwrap().code(), Some(3));
+    drop(program);
+
+    drop(plane);
+    drop(pool);
+    assert!(!kubeconfig.exists(), "the control plane has outlived its pool");
+}
+
+#[test]
+fn a_control_plane_that_has_ended_is_replaced() {
+    let pool = Pool::new(&[]).limit(1);
+    let first = pool.take();
+    // The directory of a control plane is named after its process.
+    let kubeconfig = first.kubeconfig().to_owned();
+    let pid = kubeconfig.parent().unwrap().to_str().unwrap().rsplit('-').next().unwrap();
+    assert!(signal("KILL", pid));
+    drop(first);
+    let second = pool.take();
+    assert_ne!(second.kubeconfig(), kubeconfig);
+    kubectl(&second, "get namespaces");
+}
+
+#[test]
+fn a_failed_start_does_not_block_the_next_test() {
+    let pool = Pool::new(&["--apply=missing.yaml"]).limit(1);
+    for _ in 0..2 {
+        let error = thread::scope(|scope| scope.spawn(|| text_of_panic(|| pool.take())).join());
+        let error = error.unwrap();
+        assert!(error.contains("the control plane has not started"), "{error}");
+    }
+}
+
+#[test]
+fn a_start_ends_at_its_timeout() {
+    let pool = Pool::new(&[]).timeout(Duration::from_millis(1));
+    let error = text_of_panic(|| pool.take());
+    assert!(error.contains("raise Pool::timeout"), "{error}");
+}
+
+#[test]
+fn the_error_for_a_missing_program_says_how_to_install_it() {
+    let child = child_test_command().env_remove("KVORUM").env("PATH", "/nonexistent").output();
+    let errors = String::from_utf8(child.unwrap().stderr).unwrap();
+    assert!(errors.contains("cannot run kvorum") && errors.contains("cargo install"), "{errors}");
+}
+
+#[test]
+fn a_killed_test_leaves_nothing_and_shows_the_last_warnings() {
+    let mut command = child_test_command();
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.process_group(0).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let ready = lines.find_map(|line| Some(PathBuf::from(line.split_once("ready: ")?.1)));
+    let pid_file = ready.expect("the child has failed");
+    let pid = fs::read_to_string(&pid_file).unwrap();
+    assert!(signal("KILL", &format!("-{}", child.id())));
+
+    // This returns when kvorum and the program have closed their standard error.
+    let errors = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+    assert!(errors.contains("kvorum: warning:") && errors.contains("lose-response"), "{errors}");
+    wait_until("the program ends", || !signal("0", pid.trim()));
+    let directory = pid_file.parent().unwrap();
+    wait_until("the files are removed", || !directory.exists());
+    // The flags of the API server name its directory.
+    let mut search = Command::new("pgrep");
+    search.arg("-f").arg(directory).stdout(Stdio::null());
+    wait_until("the API server ends", || search.status().unwrap().code() == Some(1));
+}
+
+#[test]
+#[ignore = "started by other tests"]
+fn child_test() {
+    static PLANES: Pool = Pool::new(&[]);
+    let plane = PLANES.take();
+    let pid_file = plane.kubeconfig().with_file_name("pid");
+    let _program = plane.spawn("sh", |command| command.args(["-c", WITH_CHILD]).arg(&pid_file));
+    wait_until("the program runs", || pid_file.exists());
+    plane.fault("lose-response --prefix /registry/misspelt/");
+    println!("ready: {}", pid_file.display());
+    // If the parent fails before it kills this process, the input ends.
+    let _ = std::io::stdin().read_line(&mut String::new());
+    process::abort();
+}
