@@ -6,6 +6,11 @@ set positional-arguments
 go_settings := 'CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath"'
 # With the directory and the settings of the workspace, the packages outside it share its dependencies.
 cargo_outside := "CARGO_TARGET_DIR=$PWD/target CARGO_PROFILE_DEV_OPT_LEVEL=0 cargo"
+# Outside the checkout, cargo does not read .cargo/config.toml, and builds as in a user's project. tests/manual.py reuses this build.
+cargo_as_user := "cd / && CARGO_TARGET_DIR=" + quote(justfile_directory() / "target/operator") + " cargo"
+rust_client := "--manifest-path " + quote(justfile_directory() / "clients/rust/Cargo.toml")
+operator := "--manifest-path " + quote(justfile_directory() / "examples/operator/Cargo.toml")
+target_dir := '--target-dir "${CARGO_TARGET_DIR:-target}"'
 kvorum := '"${CARGO_TARGET_DIR:-target}/debug/kvorum"'
 
 # Run the lints for Rust and the README's tests. Do this before each submission.
@@ -14,10 +19,18 @@ check: fmt lint features doc deny test
 # Check the formatting (rustfmt.toml).
 fmt:
     cargo fmt --all --check
+    cargo fmt --check {{rust_client}}
+    cargo fmt --check {{operator}}
 
 # Run the lints of Cargo.toml and clippy.toml. Every warning is an error.
 lint:
     cargo clippy --workspace --all-targets -- -D warnings
+
+# Run the lints for clients/rust and examples/operator, which are outside the workspace.
+lint-operator:
+    cargo clippy --locked {{rust_client}} {{target_dir}} --all-targets -- -D warnings
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked {{rust_client}} {{target_dir}} --no-deps
+    cargo clippy --locked {{operator}} {{target_dir}} --all-targets -- -D warnings
 
 # Compile the library without its features and with each one alone, and the benchmarks as `cargo bench` does.
 features:
@@ -27,7 +40,7 @@ features:
 
 # Compile the code and its tests with the `rust-version` of Cargo.toml, which rustup installs.
 oldest-rust:
-    rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --locked --workspace --all-targets --keep-going
+    for directory in . clients/rust examples/operator; do rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --manifest-path $directory/Cargo.toml {{target_dir}} --locked --workspace --all-targets --keep-going || exit 1; done
 
 # Build the documentation and check its links.
 doc:
@@ -99,6 +112,11 @@ build-releases:
 build-envtest:
     {{go_settings}} go test -C examples/envtest -vet=off -c -o "$PWD/target/envtest/" ./...
 
+# Build the tests of clients/rust and examples/operator.
+build-operator:
+    {{cargo_as_user}} test --locked {{rust_client}} --no-run
+    {{cargo_as_user}} test --locked {{operator}} --no-run
+
 # Build all that is in Go: etcd, Kubernetes' storage tests, and the dependencies of the examples.
 build-go: judges build-envtest
     tests/kubernetes/build.sh target/kubernetes storage
@@ -111,19 +129,25 @@ fix:
     KVORUM_REGENERATE=1 cargo test --test project proto
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
+    cargo fmt {{rust_client}}
+    cargo fmt {{operator}}
 
 # Install kvorum in a new clone, and run a guide with it. Needs root, Go and Python.
 readme:
     tests/readme.sh
 
 # Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, Node.js, helm and Kubernetes.
-manual *arguments: build-tests
+manual *arguments: build-tests build-operator
     {{go_settings}} tests/manual.py {{kvorum}} "$@"
 
 # Build the packages for Python, Node.js and Go, and test them in empty projects.
 clients: build-tests
     {{go_settings}} tests/clients.sh {{kvorum}}
     {{go_settings}} tests/set-repository.sh {{kvorum}}
+
+# Test the crate in clients/rust. Needs pgrep, kube-apiserver and kubectl. `just manual docs/kube-rs.md` tests examples/operator.
+rust-client: build-tests
+    export KVORUM="$(realpath {{kvorum}})" && {{cargo_as_user}} test --locked {{rust_client}}
 
 # Run the example in Java. Needs a JDK 17 and Maven.
 java: build-tests

@@ -44,6 +44,12 @@ COLUMNS = 80
 PAGES_AT_A_TIME = 2
 COMMAND_SECS_MAX = 600
 PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "etcd3gw==2.8.0", "kopf==1.45.2", "kubernetes==37.0.3"]
+# A page has no network, so it uses the dependencies that `just build-operator` has compiled.
+CARGO = {
+    "CARGO_NET_OFFLINE": "true",
+    "CARGO_PROFILE_DEV_DEBUG": "false",
+    "CARGO_TARGET_DIR": str(ROOT / "target/operator"),
+}
 KUBERNETES = ["kube-apiserver", "kubectl", "kube-controller-manager", "kube-scheduler"]
 STEP = re.compile(
     r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|mirror|hidden|update)\b ?(.*?) ?-->)$",
@@ -51,6 +57,8 @@ STEP = re.compile(
 )
 # A line of progress that was erased.
 ERASED = re.compile(r"[^\n]*\r\x1b\[K")
+# Rust's tests colour their results in any terminal, which would hide them from a filter.
+RUST_TEST_COLOUR = re.compile(r"\x1b\[3\dm(\w+)\x1b\(B\x1b\[m")
 COLOUR = re.compile(r"\x1b\[1;(\d+)m(.*?)\x1b\[0m")
 COLOURS = {"31": "#ff7b72", "32": "#56d364", "33": "#e3b341"}
 
@@ -69,7 +77,7 @@ def in_terminal(command: str) -> tuple[int, str]:
         while part := os.read(screen, 1 << 16):
             output += part
     os.close(screen)
-    return process.wait(), ERASED.sub("", output.decode())
+    return process.wait(), ERASED.sub("", RUST_TEST_COLOUR.sub(r"\1", output.decode()))
 
 
 def plain(text: str) -> str:
@@ -201,7 +209,8 @@ def prepare(directory: Path, kvorum: Path) -> dict[str, str]:
     subprocess.run(["go", "mod", "download", "-C", ROOT / "examples/go"], check=True)
     (venv / "bin/kvorum").symlink_to(kvorum)
     path = f"{venv}/bin:{os.environ['PATH']}"
-    return {**os.environ, "PATH": path, "ROOT": str(ROOT), "TERM": "xterm", "NO_COLOR": "", "PY_COLORS": "0"}
+    terminal = {"TERM": "xterm", "NO_COLOR": "", "PY_COLORS": "0"}
+    return {**os.environ, **terminal, **CARGO, "PATH": path, "ROOT": str(ROOT)}
 
 
 def main() -> None:
