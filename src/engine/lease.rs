@@ -174,6 +174,12 @@ impl Engine {
         if request.keys { Access::ReadLease(request.id) } else { Access::User }
     }
 
+    /// Waits until each lease has its deadline, if this member leads.
+    pub(crate) async fn wait_for_lease_deadlines(&self) {
+        // A member that does not lead has no deadlines to wait for.
+        let _ = self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await;
+    }
+
     /// Returns the remaining TTL if this member is the leader. A TTL of -1 means that the lease does not exist.
     pub(crate) async fn time_to_live_here(
         &self,

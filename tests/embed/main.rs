@@ -802,6 +802,34 @@ fn a_paused_clock_does_not_pass_requests_and_lets_leases_expire() {
 }
 
 #[test]
+fn an_advanced_clock_ends_the_first_lease_of_a_new_server() {
+    // The first grant races with the task that sets the deadlines of a new leader.
+    const ROUNDS: usize = 100;
+    async fn key_stays() -> bool {
+        let server = start(Config::in_memory().without_sockets()).await;
+        let client = server.client();
+        let lease = client.lease_grant(10).await.unwrap();
+        client.put("key", "value").lease(lease.id()).await.unwrap();
+        tokio::time::advance(Duration::from_secs(60)).await;
+        // This is shorter than the TTL, so a lease that has missed the first step still exists afterwards.
+        tokio::time::sleep(Duration::from_secs(9)).await;
+        let stays = client.get("key").await.unwrap().is_some();
+        stop(server).await;
+        stays
+    }
+    alone(|| async {
+        let paused = std::thread::spawn(|| {
+            for round in 0..ROUNDS {
+                let mut builder = tokio::runtime::Builder::new_current_thread();
+                let runtime = builder.enable_all().start_paused(true).build().unwrap();
+                assert!(!runtime.block_on(key_stays()), "round {round}");
+            }
+        });
+        paused.join().unwrap();
+    });
+}
+
+#[test]
 fn the_panic_hook_stays_the_programs() {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     let panic_once = || {

@@ -45,6 +45,7 @@ pub(super) async fn server(
     start: Start,
     peer_runtime: Option<&Runtime>,
 ) -> Result<Server, StartError> {
+    let awaits_lease_deadlines = matches!(start, Start::WhenReady);
     let (config, timing, hooks) = match start {
         Start::InOwnProcess => (config, Timing::WhenReady, None),
         Start::WhenReady => (config.with_absolute_paths(), Timing::WhenReady, None),
@@ -84,6 +85,10 @@ pub(super) async fn server(
             return Err(error);
         }
     };
+    if awaits_lease_deadlines {
+        // A test may advance its clock at once. A lease that got its deadline afterwards would miss that time.
+        member.engine.wait_for_lease_deadlines().await;
+    }
     let Member { engine, fatal, stop, .. } = member;
     Ok(Server {
         engine,
