@@ -19,6 +19,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use http::HeaderValue;
+use http::uri::{Authority, Scheme};
 use hyper_util::rt::TokioIo;
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
@@ -30,6 +32,7 @@ use super::counted::ReceivedBytes;
 use super::keepalive::{self, LATE_PING_FACTOR};
 use super::listener::{Io, unix_path};
 use super::shared_task::SharedTask;
+use crate::invariant::Must as _;
 use crate::os::{dns, localhost, task};
 use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
@@ -51,7 +54,7 @@ pub(super) const CLIENT_ERROR_RESETS_MAX: Option<usize> = None;
 /// Limit of the answer to [`get`].
 const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// The host name that the certificate of a Unix socket's server must contain.
+/// The host name of a Unix socket, in requests and in the certificate of its server.
 const LOCALHOST: &str = "localhost";
 
 /// A connection that is being set up.
@@ -78,6 +81,8 @@ struct Target {
     place: Place,
     /// The host name that the certificate must contain.
     host: String,
+    /// What requests name in `:authority` or `Host`. A proxy can choose its backend by it.
+    authority: Authority,
     tls: Option<ClientTls>,
 }
 
@@ -162,10 +167,8 @@ pub async fn send_http1(
     task::spawn(connection);
     *request.version_mut() = http::Version::HTTP_11;
     // A request in HTTP/2 has no such header.
-    request
-        .headers_mut()
-        .entry(http::header::HOST)
-        .or_insert(http::HeaderValue::from_static(LOCALHOST));
+    let host = HeaderValue::from_str(target.authority.as_str()).map_err(io::Error::other)?;
+    request.headers_mut().entry(http::header::HOST).or_insert(host);
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     Ok(response.map(axum::body::Body::new))
 }
@@ -211,19 +214,24 @@ fn target(url: &str, tls: impl FnOnce() -> Option<ClientTls>) -> Result<Target, 
     let tls = if secure { Some(tls().ok_or("there are no valid settings for TLS")?) } else { None };
     if url.scheme().starts_with("unix") {
         let path = unix_path(&url).ok_or("the socket path is missing")?;
-        return Ok(Target { place: Place::Unix(path), host: LOCALHOST.to_owned(), tls });
+        let authority = Authority::from_static(LOCALHOST);
+        return Ok(Target { place: Place::Unix(path), host: LOCALHOST.to_owned(), authority, tls });
     }
+    let host = url.host().ok_or("the host is missing")?;
+    let port = url.port_or_known_default().ok_or("the port is missing")?;
+    // As in etcd's client, it has the port even if that is the default one.
+    let authority = format!("{host}:{port}").parse().map_err(|_| "the host is invalid")?;
     // An IPv6 address without brackets, as name resolution and certificates need it.
-    let host = match url.host().ok_or("the host is missing")? {
+    let host = match host {
         Host::Ipv6(address) => address.to_string(),
         host => host.to_string(),
     };
-    let port = url.port_or_known_default().ok_or("the port is missing")?;
-    Ok(Target { place: Place::Tcp { host: host.clone(), port }, host, tls })
+    Ok(Target { place: Place::Tcp { host: host.clone(), port }, host, authority, tls })
 }
 
 /// `wire` comes with the URL of the target.
 fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel {
+    let origin = target.origin();
     let connect = tower::service_fn(move |_: Uri| {
         let target = target.clone();
         let wire = wire.clone();
@@ -243,8 +251,9 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
         }
     });
     let factor = if dial.watches_progress { LATE_PING_FACTOR } else { 1 };
-    // This name is never resolved, because the connector ignores it.
-    Endpoint::from_static("http://peer.kvorum.invalid")
+    // Only the connector gets this URL, and ignores it. With `https` here, tonic would add a TLS layer of its own.
+    Endpoint::from_static("http://unused.invalid")
+        .origin(origin)
         .executor(SharedTask::spawn())
         .connect_timeout(dial.timeout)
         .http2_keep_alive_interval(dial.ping_interval)
@@ -255,6 +264,13 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
 }
 
 impl Target {
+    /// The scheme and the authority of its requests.
+    fn origin(&self) -> Uri {
+        let scheme = if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
+        let origin = Uri::builder().scheme(scheme).authority(self.authority.clone());
+        origin.path_and_query("/").build().ok().must("the parts of the origin are valid")
+    }
+
     async fn connect(&self, dial: Dial) -> io::Result<Box<dyn Io>> {
         let stream: Box<dyn Io> = match &self.place {
             Place::Tcp { host, port } => Box::new(connect_tcp(dial, host, *port).await?),
@@ -332,6 +348,19 @@ mod tests {
             let timeout = SockRef::from(&stream).tcp_user_timeout().unwrap();
             assert_eq!(timeout, Some(Duration::from_secs(secs)));
         }
+    }
+
+    #[test]
+    fn requests_name_the_host_and_port_of_the_url() {
+        for (url, origin) in [
+            ("http://Etcd_1.example:2379/path", "http://etcd_1.example:2379/"),
+            ("http://user:secret@10.0.0.1:80", "http://10.0.0.1:80/"),
+            ("http://[::1]:2379", "http://[::1]:2379/"),
+            ("unix:///run/client.sock", "http://localhost/"),
+        ] {
+            assert_eq!(target(url, || None).unwrap().origin().to_string(), origin);
+        }
+        assert_eq!(target("http://{host}:2379", || None).err(), Some("the host is invalid"));
     }
 
     #[test]

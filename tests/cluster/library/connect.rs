@@ -1,7 +1,7 @@
 //! `Client::connect`, and the calls for operation.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kvorum::pb::etcdserverpb::MemberListRequest;
@@ -228,4 +228,35 @@ async fn debug_output_has_no_password() {
     let config = Config { join_user: "root:hunter2".to_owned(), ..Config::in_memory() };
     shown += &format!("{client:?} {session:?} {watcher:?} {config:?}");
     assert!(shown.contains(&cluster.endpoints()[0]) && !shown.contains("hunter2"), "{shown}");
+}
+
+#[tokio::test]
+async fn each_request_names_the_host_and_port_of_its_endpoint() {
+    /// A server that keeps the host of its first request. Returns its URL with this host.
+    async fn recorder(host: &str) -> (String, Arc<OnceLock<String>>) {
+        let first = Arc::new(OnceLock::new());
+        let recorded = Arc::clone(&first);
+        let router = axum::Router::new().fallback(async move |request: axum::extract::Request| {
+            recorded.get_or_init(|| match request.uri().authority() {
+                Some(authority) => authority.to_string(),
+                None => request.headers()["host"].to_str().unwrap().to_owned(),
+            });
+        });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{host}:{}", listener.local_addr().unwrap().port());
+        tokio::spawn(axum::serve(listener, router).into_future());
+        (url, first)
+    }
+    for host in ["localhost", "127.0.0.1"] {
+        let (url, first) = recorder(host).await;
+        // The server does not know gRPC, so the result does not matter.
+        let connecting = tokio::spawn(Client::connect(&url).into_future());
+        let named = until("a request", || async { first.get() }).await;
+        assert_eq!(format!("http://{named}"), url);
+        connecting.abort();
+    }
+
+    let (url, first) = recorder("127.0.0.1").await;
+    kvorum::transport::connector::get(&url, None, "/version").await.unwrap();
+    assert_eq!(format!("http://{}", first.get().unwrap()), url);
 }
