@@ -46,6 +46,10 @@ enum Mode {
     Unreliable,
     /// The first request for each program is cut short, and `Range` is ignored.
     CutOnce,
+    /// The first request for the version gets 429, and is told to wait for two seconds.
+    Busy,
+    /// Each request gets this status.
+    Refusing(&'static str),
 }
 
 struct State {
@@ -133,6 +137,12 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>, programs: &Programs) -> 
     let name = target.rsplit('/').next().unwrap();
     if mode == Mode::Missing {
         return send("404 Not Found", 0, b"");
+    }
+    if let Mode::Refusing(status) = mode {
+        return send(status, 0, b"");
+    }
+    if mode == Mode::Busy && is_first && name.starts_with("stable-") {
+        return send("429 Too Many Requests\r\nRetry-After: 2", 0, b"");
     }
     if let Mode::MovedTo(address) = mode {
         return send(&format!("302 Found\r\nLocation: http://{address}{target}"), 0, b"");
@@ -287,6 +297,36 @@ fn the_proxy_is_used_unless_no_proxy_has_the_host() {
     };
     assert_eq!(requests_of_proxy_and_mirror("example.com"), [1, 0]);
     assert_eq!(requests_of_proxy_and_mirror("127.0.0.1"), [0, 1]);
+}
+
+#[test]
+fn a_busy_mirror_chooses_the_time_of_the_retry() {
+    let (mirror, cache) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    mirror.set(Mode::Busy);
+    let (_, output) = ended(mirror.command(cache.path(), "1.34").spawn().unwrap());
+    assert!(output.contains("Requests; retrying in 2s") && output.contains(STAND_IN), "{output}");
+}
+
+#[test]
+fn a_tunnel_is_retried_only_if_its_proxy_has_a_transient_error() {
+    let (mirror, proxy) = (Mirror::with_stand_ins(), Mirror::with_stand_ins());
+    let cache = tempfile::tempdir().unwrap();
+    let start = |status| {
+        proxy.set(Mode::Refusing(status));
+        let mut command = mirror.command(cache.path(), "1.34");
+        command.env("KVORUM_KUBERNETES_MIRROR", format!("https://{}", mirror.address));
+        command.env("https_proxy", format!("http://{}", proxy.address)).spawn().unwrap()
+    };
+    let tunnels = || proxy.count(&mirror.address.to_string());
+    for status in ["403 Forbidden", "407 Proxy Authentication Required"] {
+        let (code, output) = ended(start(status));
+        assert_eq!((code, tunnels()), (Some(125), 1), "{output}");
+        assert!(output.contains(status) && output.contains("$https_proxy"), "{output}");
+    }
+    let retrying = start("503 Service Unavailable");
+    until_blocking("a retry", || (tunnels() > 1).then_some(()));
+    proxy.set(Mode::Refusing("403 Forbidden"));
+    assert_eq!(ended(retrying).0, Some(125));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io::Read as _;
+use std::time::Duration;
 
 use ureq::http::header::{CONTENT_RANGE, LOCATION, RANGE};
 use ureq::http::{Response, StatusCode};
@@ -10,7 +11,7 @@ use url::{Position, Url};
 
 use super::agent::{self, RefusedCertificate};
 use super::proxy::{self, variable};
-use super::retry::{DownloadError, Retries};
+use super::retry::{DownloadError, Retries, retry_after};
 
 /// The variable that names a mirror.
 const VARIABLE: &str = "KVORUM_KUBERNETES_MIRROR";
@@ -109,7 +110,11 @@ impl Mirror {
                     self.failure(path, &answer)
                 )))
             }
-            _ if is_transient(status) => Err(self.transient(path, &answer, &url)),
+            _ if is_transient(status) => Err(DownloadError::Transient {
+                cause: self.failure_at(path, &answer, &url),
+                advice: self.advice(&url),
+                retry_after: retry_after(response.headers()).unwrap_or_default(),
+            }),
             _ => Err(self.permanent(path, &answer, &url)),
         }
     }
@@ -165,15 +170,31 @@ impl Mirror {
             Err(ureq::Error::BadUri(_) | ureq::Error::Http(_)) => {
                 Err(self.permanent(path, &"its URL is invalid", url))
             }
+            Err(ureq::Error::ConnectProxyFailed(reason)) => {
+                Err(self.failed_tunnel(path, &reason, url))
+            }
             // ureq would write "io:" before the cause.
             Err(ureq::Error::Io(error)) => Err(self.transient(path, &error, url)),
             Err(error) => Err(self.transient(path, &error, url)),
         }
     }
 
+    /// The error for a proxy that has not connected to the site of `url`.
+    fn failed_tunnel(&self, path: &str, reason: &str, url: &Url) -> DownloadError {
+        // ureq has the status only at the end of its text, as in "proxy server responded 403/403".
+        let status = reason.rsplit('/').next().and_then(|code| code.parse::<StatusCode>().ok());
+        let Some(status) = status else { return self.transient(path, &reason, url) };
+        let cause = format!("the answer of the proxy is {status}");
+        if is_transient(status) {
+            self.transient(path, &cause, url)
+        } else {
+            self.permanent(path, &cause, url)
+        }
+    }
+
     fn transient(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
         let cause = self.failure_at(path, cause, url);
-        DownloadError::Transient { cause, advice: self.advice(url) }
+        DownloadError::Transient { cause, advice: self.advice(url), retry_after: Duration::ZERO }
     }
 
     fn permanent(&self, path: &str, cause: &dyn Display, url: &Url) -> DownloadError {
