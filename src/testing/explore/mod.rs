@@ -29,6 +29,7 @@
 //! |---|---|
 //! | `search`, `clean` | the order of the runs, and of the clean ones |
 //! | `trial` | one run on a new cluster, and the reader of its trace |
+//! | `panic` | whether a test in Rust has failed an assertion |
 //! | `plan` | which faults to try at which requests |
 //! | `known` | the file with accepted symptoms and earlier failures |
 //! | `results`, `outcome` | group the verdicts; the result |
@@ -49,6 +50,7 @@ mod document;
 mod json;
 mod known;
 mod outcome;
+mod panic;
 mod plan;
 mod results;
 mod search;
@@ -200,6 +202,10 @@ impl Explorer {
     /// Explores a test, which fails with an error or a panic. Its requests must use [`Cluster::connect`],
     /// [`Cluster::channel`] or [`Cluster::endpoints`], or with processes [`Cluster::add_client`].
     ///
+    /// A failed assertion is a bug. The test may fail with the error of its client, by returning it or with `unwrap`
+    /// or `expect`, and that run is undecided. The message of an `assert!` that has a colon before a formatted word
+    /// looks like that of `expect`, so prefer `assert_eq!` for such messages.
+    ///
     /// All runs share the caller's task, so the test must not block its thread. It should end the tasks that it spawns.
     ///
     /// # Errors
@@ -247,10 +253,11 @@ impl<E: Display, F: AsyncFn(&Cluster) -> Result<(), E>> Test for Closure<'_, F> 
             Ok(Ok(Ok(()))) => return Ok(Some(0)),
             Ok(Err(_)) => return Ok(None),
             Ok(Ok(Err(error))) => format!("{error:#}"),
-            Err(panic) => {
-                let text = panic.downcast_ref::<String>().map(String::as_str);
-                let text = text.or(panic.downcast_ref::<&str>().copied());
-                format!("the test panicked at one of its steps:\n{}", text.unwrap_or_default())
+            Err(payload) => {
+                if let Some(assertion) = panic::failed_assertion(&*payload) {
+                    self.cluster.journal.test_ended(Some(assertion));
+                }
+                format!("the test panicked at one of its steps:\n{}", panic::message(&*payload))
             }
         };
         self.cluster.journal.printed(output.as_bytes(), false);

@@ -285,6 +285,8 @@ pub enum Raised {
     Assertion,
     /// A mistake that the runtime detects, or an exception that has ended a thread.
     Crash,
+    /// A panic of a test in Rust that passes no error on. It is a failed assertion, unless it is a crash.
+    Panic,
     /// Any other one, which may only pass an error on.
     Error,
 }

@@ -87,6 +87,34 @@ async fn a_panic_counts_after_the_test_has_recovered() {
 }
 
 #[tokio::test]
+async fn a_failed_assertion_is_a_bug() {
+    let found = explore("lose-response", async |etcd| {
+        let is_accepted = etcd.put("order", "book").await.is_ok();
+        assert_eq!(is_accepted, etcd.get("order").await?.is_some());
+        Ok(())
+    });
+    let found = found.await;
+    assert_reports(&found, "at the 1st put below order: lose-response", "left: false right: true");
+    assert!(!found.has_passed() && found.reports[0].symptoms[0].kind == "failed-assertion");
+}
+
+#[tokio::test]
+async fn a_test_that_unwraps_the_error_of_its_client_is_undecided() {
+    let found = explore("lose-response", async |etcd| {
+        etcd.put("a", "1").await.unwrap();
+        etcd.put("b", "1").await.expect("the second put");
+        etcd.put("c", "1").await.unwrap_or_else(|error| panic!("{error}"));
+        etcd.put("d", "1").await.unwrap_or_else(|error| panic!("it failed with {error:?}"));
+        let task = tokio::spawn(async move { etcd.put("e", "1").await.unwrap() });
+        task.await.unwrap();
+        Ok(())
+    });
+    let found = found.await;
+    let are_undecided = found.plans.iter().all(|(_, verdict)| *verdict == Verdict::PassedOn);
+    assert!(found.has_passed() && found.tried() == 5 && are_undecided, "{found}");
+}
+
+#[tokio::test]
 async fn a_test_that_is_killed_runs_again_on_its_data() {
     let found = explore("restart-command", async |etcd| {
         if etcd.get("first").await?.is_none() {

@@ -11,10 +11,14 @@ use crate::testing::trace::Raised;
 pub(super) fn symptoms(case: Case<'_>) -> Vec<TestSymptom> {
     let mut symptoms = Vec::new();
     symptoms.extend(crashes_after_fault(case));
-    symptoms.extend(fails_assertion(case));
+    symptoms.extend(fails_assertion(case, Raised::Assertion));
     // A crash or an assertion already explains the exit code.
     if symptoms.is_empty() {
         symptoms.extend(fails_after_recovery(case));
+    }
+    // A panic can be a crash too. After a recovery it stays a late failure, which users may have accepted by that name.
+    if symptoms.is_empty() {
+        symptoms.extend(fails_assertion(case, Raised::Panic));
     }
     symptoms.extend(hangs(case));
     symptoms.extend(fails_check(case));
@@ -46,12 +50,12 @@ fn printed_crash(case: Case<'_>) -> Option<Crash> {
 }
 
 /// The test itself has found a wrong result.
-fn fails_assertion(case: Case<'_>) -> Option<TestSymptom> {
+fn fails_assertion(case: Case<'_>, raised: Raised) -> Option<TestSymptom> {
     // A test rarely expects that the keys of a lease are gone.
     if case.fault == PlannedFault::ExpireLease {
         return None;
     }
-    let text = case.run.raised(Raised::Assertion)?;
+    let text = case.run.raised(raised)?;
     Some(case.symptom(Kind::Assertion, format!("An assertion failed at {text}")))
 }
 
