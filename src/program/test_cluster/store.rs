@@ -27,6 +27,11 @@ pub(super) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
 /// A file in the directory of `run`. It sets the variables that lead `--ready`, `--probe` and `--check` to the control plane.
 pub(super) const FOR_SCRIPTS: &str = "kubernetes.env";
 
+/// Like [`FOR_SCRIPTS`], for the control plane of one instance. That file leads to the one that was ready last.
+pub(super) fn for_scripts_of(instance: &str) -> String {
+    format!("kubernetes-{instance}.env")
+}
+
 /// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
     member.cors = vec![SAME_ORIGIN.to_owned()];

@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 use super::scenario::{ScenarioFault, Victim};
-use super::survey;
 use super::texts::quote_last_lines;
-use super::{Exit, Failover, Service};
+use super::{Exit, Failover, Service, election, survey};
 use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
@@ -97,6 +96,9 @@ impl<'a, S: Service> Attempt<'a, S> {
         self.with_service(async {
             self.until_without_fault(|observed, now| survey::is_warm(observed, now, is_careful).then_some(())).await?;
             let Some(member) = choose(&self.observed.reader().model) else { return Ok(None) };
+            if fault == ScenarioFault::CutOff && self.profile.is_operator {
+                return self.cut_off_leading_operator().await.map(Some);
+            }
             if fault.loses_leader() {
                 self.let_lead(member).await?;
             }
@@ -108,6 +110,39 @@ impl<'a, S: Service> Attempt<'a, S> {
                 )));
             }
             self.verdict(fault.cause(self.cluster, victim, self.profile.is_operator)).await.map(Some)
+        })
+        .await
+    }
+
+    async fn cut_off_leading_operator(&self) -> Result<ScenarioVerdict, Error> {
+        let limit = self.settings.start_max;
+        let Ok(leader) = timeout(limit, self.until_without_fault(election::settled_leader)).await
+        else {
+            return Err(Error::Untested(format!(
+                "the instances did not elect a leader within {limit:?}; check their output, or raise --timeout"
+            )));
+        };
+        let leader = leader?;
+        election::check_duration(&leader, self.settings.within)?;
+        // A correct leader may exit when it loses its Lease, as those of client-go and controller-runtime do.
+        self.service.exclude(&leader.instance);
+        self.until_scripts_have_restarted().await?;
+        self.verdict(election::cut_off(self.cluster, &self.observed, &leader)).await
+    }
+
+    /// Waits for the end of the probe and of the check of the invariant that are running now.
+    async fn until_scripts_have_restarted(&self) -> Result<(), Error> {
+        let began = self.observed.elapsed();
+        let probes = self.observed.reader().probes.count;
+        self.until_without_fault(|observed, _| {
+            if self.settings.probe.is_some() && observed.probes.count == probes {
+                return None;
+            }
+            match observed.invariant {
+                Invariant::Unchecked if self.settings.invariant.is_some() => None,
+                Invariant::Held(last_check) if last_check < began => None,
+                _ => Some(()),
+            }
         })
         .await
     }

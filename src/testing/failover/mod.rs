@@ -5,7 +5,7 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `scenario` | the scenarios, and their faults |
+//! | `scenario`, `election` | the scenarios, and their faults; the one that tests the election of an operator |
 //! | `runner`, `attempt` | the runs and repetitions of each scenario; one run of the service |
 //! | `survey` | judges the time before the faults: whether the service works, and what it usually does |
 //! | `texts`, `diagnosis`, `advice` | the causes, their times and the hints in words |
@@ -17,6 +17,7 @@ mod advice;
 mod attempt;
 mod diagnosis;
 mod document;
+mod election;
 mod runner;
 mod scenario;
 mod summary;
@@ -77,6 +78,10 @@ pub trait Service {
 
     /// One that has ended.
     fn exited(&self) -> Option<InstanceExit>;
+
+    /// Goes on without this instance of an operator. Its exit is not reported, it is not started again, and shell
+    /// commands use the API server of another instance.
+    fn exclude(&self, instance: &str);
 
     /// Runs a shell command with these endpoints.
     fn shell(&self, script: &str, endpoints: Vec<String>)

@@ -20,7 +20,7 @@ const RESTART_TIME: Duration = Duration::from_secs(1);
 /// How long there is no majority. After three election timeouts, a member ends the streams that require a leader.
 const OUTAGE: Duration = Duration::from_secs(5);
 /// An instance is cut off for at least this long, and for this much longer than the TTL of its leases.
-const CUT_OFF_MIN: Duration = Duration::from_secs(30);
+pub(super) const CUT_OFF_MIN: Duration = Duration::from_secs(30);
 const BEYOND_TTL: Duration = Duration::from_secs(3);
 /// Under an operator, a member that hangs or is cut off is killed after this time, which is longer than the usual Lease.
 /// The API server would never stop sending a part of its requests to a member that is cut off.
@@ -140,18 +140,33 @@ impl ScenarioFault {
 
     /// Why it would test nothing of this service.
     pub(super) fn pointless(self, profile: &Profile) -> Option<&'static str> {
+        if profile.is_operator {
+            return self.pointless_for_operator(profile);
+        }
+        if self == ScenarioFault::Tokens && !profile.has_login {
+            return Some("the service does not log in");
+        }
+        None
+    }
+
+    fn pointless_for_operator(self, profile: &Profile) -> Option<&'static str> {
         match self {
-            ScenarioFault::Start
-            | ScenarioFault::Stale
-            | ScenarioFault::CutOff
-            | ScenarioFault::Tokens
-            | ScenarioFault::Restore
-                if profile.is_operator =>
-            {
-                Some("it would test only the API server")
+            ScenarioFault::Start => Some("the operator starts only after its API server is ready"),
+            ScenarioFault::Stale => Some("an operator gets the same errors as in isolate-leader"),
+            ScenarioFault::Tokens => Some("the API server does not log in to the store"),
+            ScenarioFault::Restore => Some("an API server must be restarted after a restore"),
+            ScenarioFault::CutOff if profile.control_planes < 2 => {
+                Some("no second instance could take over; add --clients a,b to test the election")
             }
-            ScenarioFault::Tokens if !profile.has_login => Some("the service does not log in"),
-            _ => None,
+            ScenarioFault::CutOff if !profile.has_lease_object => {
+                Some("no instance holds a Lease; turn on the operator's leader election")
+            }
+            ScenarioFault::CutOff
+            | ScenarioFault::Kill
+            | ScenarioFault::Pause
+            | ScenarioFault::Isolate
+            | ScenarioFault::Restart
+            | ScenarioFault::Majority => None,
         }
     }
 

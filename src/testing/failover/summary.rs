@@ -118,6 +118,10 @@ impl Outcome {
         !self.warnings().is_empty()
     }
 
+    fn has_passed_takeover(&self) -> bool {
+        matches!(&self.verdict, ScenarioVerdict::Passed(pass) if pass.checked.has_takeover)
+    }
+
     fn warnings(&self) -> &[Problem] {
         match &self.verdict {
             ScenarioVerdict::Passed(pass) => &pass.warnings,
@@ -193,6 +197,10 @@ impl Summary {
         }
         if let Some(sentence) = self.outcomes.iter().find_map(Outcome::probe_hides_gap) {
             text += &format!(" {sentence}");
+        }
+        if !self.given.invariant && self.outcomes.iter().any(Outcome::has_passed_takeover) {
+            text +=
+                " Without --invariant, kvorum has not checked that a former leader stops its work.";
         }
         if passed > 0 && !self.given.probe {
             text +=

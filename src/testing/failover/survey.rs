@@ -52,6 +52,8 @@ pub(super) fn profile(service: &ServiceModel, now: Duration) -> Option<Profile> 
         per_second: rates.max().unwrap_or_default(),
         has_login: clients.iter().any(|client| client.requests.has_logged_in()),
         is_operator: model.process.is_operator(),
+        control_planes: model.process.planes_started,
+        has_lease_object: model.lease_objects.leader().is_some(),
     })
 }
 
@@ -71,7 +73,10 @@ fn end_of_survey(service: &ServiceModel, ready: Duration, now: Duration) -> Dura
         .any(|client| client.leases.has_unrenewed(end_of_start + START_TIME));
     let has_samples = !model.periodic.ongoing(now, SAMPLES).is_empty() || probes.count >= SAMPLES;
     let length = if model.process.is_operator() {
-        if has_samples { LENGTH_MIN_OF_OPERATOR } else { LENGTH_MIN }
+        // A probe can pass before the instances have elected their leader.
+        let awaits_election =
+            model.process.planes_started > 1 && model.lease_objects.leader().is_none();
+        if has_samples && !awaits_election { LENGTH_MIN_OF_OPERATOR } else { LENGTH_MIN }
     } else if awaits_renewal || model.periodic.awaits_sample(ready, now, SAMPLES) {
         LENGTH_MAX
     } else {

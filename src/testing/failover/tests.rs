@@ -32,6 +32,20 @@ fn a_fault_waits_for_the_lock_that_the_service_usually_takes() {
 }
 
 #[test]
+fn an_operator_is_cut_off_only_if_another_instance_can_take_its_lease() {
+    for (control_planes, has_lease_object, reason) in
+        [(2, true, None), (1, true, Some("--clients")), (2, false, Some("leader election"))]
+    {
+        let profile =
+            Profile { is_operator: true, control_planes, has_lease_object, ..Profile::default() };
+        let found = ScenarioFault::CutOff.pointless(&profile);
+        assert_eq!(found.is_some(), reason.is_some(), "{found:?}");
+        assert!(found.unwrap_or_default().contains(reason.unwrap_or_default()), "{found:?}");
+    }
+    assert_eq!(ScenarioFault::CutOff.pointless(&Profile::default()), None);
+}
+
+#[test]
 fn a_group_runs_once_unless_its_members_are_named() {
     for (list, expected) in [
         ("kill", "kill-leader"),

@@ -39,6 +39,9 @@ impl fmt::Display for Checked {
         if self.has_former_holder {
             parts.push("its former holder".to_owned());
         }
+        if self.has_takeover {
+            parts.push("a takeover of its Lease".to_owned());
+        }
         if self.has_probe {
             parts.push("the probe".to_owned());
         }

@@ -8,6 +8,7 @@
 //! | `leases` | each lease, with its keys |
 //! | `requests`, `writes` | the requests that fail, and whether they are retried |
 //! | `locks` | each lock, with its holder, and what a former holder does |
+//! | `lease_objects` | the Leases of an operator, with their holders |
 //! | `periodic` | the requests that a service sends again and again |
 //! | `process` | the start and the exit of the program under test |
 //! | `service` | all of these for one scenario of `failover`, with its probes |
@@ -23,6 +24,7 @@ mod context;
 mod evidence;
 mod faults;
 pub(crate) mod hints;
+mod lease_objects;
 mod leases;
 mod locks;
 mod periodic;
@@ -46,6 +48,8 @@ use self::context::{Context, Effects};
 pub(crate) use self::evidence::MissingEvidence;
 pub(crate) use self::faults::{FAULT_EFFECT_DELAY, Faults};
 use self::hints::Circumstances;
+pub(crate) use self::lease_objects::Holder;
+use self::lease_objects::LeaseObjects;
 use self::locks::Locks;
 use self::periodic::PeriodicRequests;
 pub(crate) use self::periodic::START_TIME;
@@ -64,6 +68,7 @@ pub(crate) struct Model {
     pub(crate) periodic: PeriodicRequests,
     pub(crate) clients: BTreeMap<Arc<str>, ClientModel>,
     pub(crate) locks: Locks,
+    pub(crate) lease_objects: LeaseObjects,
     profile: Profile,
     /// What the last event has changed, and for which client.
     pub(crate) changes: Vec<(Arc<str>, Change)>,
@@ -78,6 +83,9 @@ impl Reader for Model {
         self.faults.read(now, event);
         self.process.read(now, event, &self.faults);
         self.periodic.read(now, event, &self.faults, &self.process);
+        if self.process.has_ready_plane() {
+            self.lease_objects.read(now, event);
+        }
         if let Event::Expected(expected) = event {
             self.profile = expected.profile.clone();
         }

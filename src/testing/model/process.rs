@@ -11,13 +11,10 @@
 use std::time::Duration;
 
 use super::faults::Faults;
+use super::lease_objects::is_lease_object_of_operator;
 use crate::testing::trace::download::{DOWNLOAD_WAIT_MAX, DownloadEvent};
 use crate::testing::trace::seen::Seen;
 use crate::testing::trace::{Event, InstanceExit, UNNAMED};
-
-const LEASE_OBJECTS: &[u8] = b"/registry/leases/";
-/// The Leases of API servers and of nodes.
-const LEASE_OBJECTS_OF_OTHERS: [&[u8]; 2] = [b"kube-system/apiserver-", b"kube-node-lease/"];
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {
@@ -27,6 +24,9 @@ pub(crate) struct Process {
     pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
     pub(crate) first_answer: Option<Duration>,
+    /// The numbers of its control planes that have begun to start, and that have become ready.
+    pub(crate) planes_started: usize,
+    pub(crate) planes_ready: usize,
     role: Role,
     has_probe: bool,
 }
@@ -96,7 +96,13 @@ impl Process {
                 self.last_exit = Some(ProcessExit { at: now, instance });
             }
             Event::ControlPlane { is_ready } => {
-                self.role = if *is_ready { Role::Operator } else { Role::WaitingOperator };
+                if *is_ready {
+                    self.role = Role::Operator;
+                    self.planes_ready += 1;
+                } else {
+                    self.role = Role::WaitingOperator;
+                    self.planes_started += 1;
+                }
                 self.first_answer = None;
             }
             _ if self.is_answered_in(event, faults) => _ = self.first_answer.get_or_insert(now),
@@ -112,6 +118,11 @@ impl Process {
 
     pub(crate) fn is_operator(&self) -> bool {
         self.role != Role::Client
+    }
+
+    /// Whether a Lease object can be the program's, and not one of `--apply`.
+    pub(super) fn has_ready_plane(&self) -> bool {
+        self.role == Role::Operator
     }
 
     fn is_answered_in(&self, event: &Event, faults: &Faults) -> bool {
@@ -138,9 +149,4 @@ impl Process {
         };
         if is_own { Some((*member, seen)) } else { None }
     }
-}
-
-fn is_lease_object_of_operator(key: &[u8]) -> bool {
-    let Some(name) = key.strip_prefix(LEASE_OBJECTS) else { return false };
-    !LEASE_OBJECTS_OF_OTHERS.iter().any(|other| name.starts_with(other))
 }

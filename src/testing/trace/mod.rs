@@ -213,6 +213,9 @@ pub(crate) struct Profile {
     pub(crate) has_login: bool,
     /// Whether it runs on a control plane of Kubernetes.
     pub(crate) is_operator: bool,
+    /// The number of such control planes, and whether an instance holds a Lease object.
+    pub(crate) control_planes: usize,
+    pub(crate) has_lease_object: bool,
 }
 
 impl Profile {

@@ -47,9 +47,11 @@ pub(crate) use self::programs::WantedVersion;
 use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
 use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
-use super::store::{FOR_SCRIPTS, SUPERVISED, Store, refuse_web_pages, report_exit};
+use super::store::{
+    FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, refuse_web_pages, report_exit,
+};
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{api, block_on, write_line};
+use super::{api, block_on, warn_of_unmet_faults, write_line};
 use crate::program::failure::Failure;
 use crate::program::terminal::{say, warn};
 
@@ -194,10 +196,18 @@ async fn set_up(
     let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
     variables.extend(options.has_controllers.then(|| set("KVORUM_STATE_SETTLE", SETTLE.into())));
-    // It appears as a whole, because a script may read it at any time.
-    fs::write(directory.join(FOR_SCRIPTS), variables::script(&variables))
-        .and_then(|()| fs::rename(directory.join(FOR_SCRIPTS), store.directory.join(FOR_SCRIPTS)))
-        .map_err(|error| unwritable(directory, &error))?;
+    let mut files = vec![FOR_SCRIPTS.to_owned()];
+    if store.own.is_none()
+        && let Ok(instance) = env::var(INSTANCE)
+    {
+        files.push(for_scripts_of(&instance));
+    }
+    for file in files {
+        // It appears as a whole, because a script may read it at any time.
+        fs::write(directory.join(&file), variables::script(&variables))
+            .and_then(|()| fs::rename(directory.join(&file), store.directory.join(&file)))
+            .map_err(|error| unwritable(directory, &error))?;
+    }
     variables.push(set("ETCDCTL_ENDPOINTS", store.own_endpoints.join(",").into()));
     if !options.webhooks.is_empty() {
         variables.push(set("KVORUM_WEBHOOK_CERT_DIR", webhooks.directory.clone().into()));

@@ -48,6 +48,12 @@ pub(super) struct Environment<'a> {
     _slot: Slot<'a>,
 }
 
+/// A script that first sets the variables of the control plane which has written this file, if there is one.
+pub(super) fn script_on(file: &str, script: &str) -> String {
+    let file = format!("\"${DIRECTORY}/{file}\"");
+    format!("if [ -e {file} ]; then . {file}; fi; {script}")
+}
+
 /// A control plane that was killed could not do this.
 impl Drop for Environment<'_> {
     fn drop(&mut self) {
@@ -121,8 +127,7 @@ impl Environment<'_> {
         if self.starts_kubernetes {
             self.planes_ready().await;
         }
-        let file = format!("\"${DIRECTORY}/{FOR_SCRIPTS}\"");
-        format!("if [ -e {file} ]; then . {file}; fi; {script}")
+        script_on(FOR_SCRIPTS, script)
     }
 
     /// The variables of scripts, with these endpoints. They also have `ETCDCTL_ENDPOINTS` if the command has not.

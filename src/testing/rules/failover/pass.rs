@@ -164,6 +164,9 @@ fn checked(service: &ServiceModel) -> Checked {
         has_invariant: service.expected.has_invariant,
         ..Checked::default()
     };
+    if let Some((_, at)) = &model.lease_objects.last_takeover {
+        checked.has_takeover = model.faults.first_action.is_some_and(|first| first <= *at);
+    }
     // For an operator, the rest is that of its API server.
     if !model.process.is_operator() {
         checked.has_answers = true;

@@ -30,7 +30,7 @@ impl Recovery<'_> {
         let Model { faults, process, .. } = &service.model;
         let end_of_faults = faults.recovery_start?;
         let started = process.started(now)?;
-        // During the allowance, the scenario has yet to kill the member that hangs.
+        // During the allowance, the scenario has yet to kill the member that hangs, or an instance has yet to return.
         if faults.works_since.is_none() || now < end_of_faults + service.allowance {
             return None;
         }

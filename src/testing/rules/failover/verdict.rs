@@ -38,6 +38,8 @@ pub(crate) struct Checked {
     pub(crate) keys: usize,
     pub(crate) locks: usize,
     pub(crate) has_former_holder: bool,
+    /// Whether an instance of an operator has taken a Lease from another one since the faults began.
+    pub(crate) has_takeover: bool,
     pub(crate) has_probe: bool,
     pub(crate) has_invariant: bool,
 }
