@@ -49,9 +49,6 @@ use super::{logging, open_files, parent};
 /// Time for ending the members.
 const END_MAX: Duration = Duration::from_millis(500);
 
-/// The most warnings about faults that had no effect.
-const UNMET_MAX: usize = 20;
-
 /// What to start.
 pub(crate) struct Options {
     pub(crate) builder: Builder,
@@ -161,14 +158,17 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         }
         Some(schedule) => cluster.run(schedule).until(signalled).await.map(Some),
     };
-    for fault in cluster.report().unmet_faults().take(UNMET_MAX) {
-        warn(&format!(
-            "the fault `{fault}` had no effect; check its options, and that it comes before the request"
-        ));
-    }
+    warn_of_unmet_faults(&cluster);
     drop((control, output));
     let _ = tokio::time::timeout(END_MAX, cluster.kill_all()).await;
     served.map_err(|error| error.to_string())
+}
+
+/// The cluster would log these warnings at its end, but the usual level of its log hides them.
+fn warn_of_unmet_faults(cluster: &Cluster) {
+    for warning in cluster.take_warnings() {
+        warn(&warning);
+    }
 }
 
 /// Writes a result for a person to standard output.

@@ -82,6 +82,23 @@ impl Action {
         }
     }
 
+    /// The requests or watchers that it selects.
+    pub(super) fn selector(&self) -> Option<&Selector> {
+        match self {
+            Action::LoseResponse(selector)
+            | Action::FailRequest(_, selector)
+            | Action::DelayRequest(_, selector)
+            | Action::HoldResponse(selector)
+            | Action::FailRead(selector)
+            | Action::LateWrite(selector)
+            | Action::HoldWatch(selector)
+            | Action::DelayWatch(_, selector)
+            | Action::CancelWatch(selector)
+            | Action::CompactWatch(selector) => Some(selector),
+            _ => None,
+        }
+    }
+
     /// The client, if it is a fault of only one.
     pub(super) fn client(&self) -> Option<&str> {
         match self {

@@ -10,6 +10,7 @@ use parking_lot::RwLock;
 
 use super::Cluster;
 use super::settings::{Certificates, Change, Prepared, Settings};
+use super::unmet::UnmetFaults;
 use crate::config::{Config, Url};
 use crate::os::task;
 use crate::testing::error::Error;
@@ -307,6 +308,7 @@ impl Builder {
                 && settings.server.is_none(),
             disks: Arc::default(),
             history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
+            unmet: journal.record(UnmetFaults::default()),
             _trace: trace.map(|file| journal.record(file)),
             settings,
             changes: Arc::default(),

@@ -8,9 +8,11 @@ mod member_faults;
 mod membership;
 mod observer;
 mod operator;
+mod prefixes;
 mod request_faults;
 pub(super) mod settings;
 pub(super) mod status;
+mod unmet;
 
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -24,6 +26,7 @@ use self::builder::Builder;
 use self::observer::Observer;
 use self::settings::{Certificates, Settings};
 use self::status::Disks;
+use self::unmet::UnmetFaults;
 use crate::client::Client;
 use crate::testing::error::Error;
 use crate::testing::faults::layer::{Held, Layer};
@@ -41,7 +44,8 @@ use crate::testing::trace::journal::{Journal, Recording};
 /// Members with faults on demand, in this process or in processes of their own. See the
 /// [module](super).
 ///
-/// Dropping it ends all members, and waits for their threads and processes.
+/// Dropping it ends all members, and waits for their threads and processes. It also logs a warning for each fault of
+/// requests or watchers that has affected nothing.
 pub struct Cluster {
     /// By index. Removed members stay, so that the other indexes do not change.
     members: Arc<RwLock<Vec<Arc<dyn Member>>>>,
@@ -66,6 +70,7 @@ pub struct Cluster {
     pub(super) journal: Journal,
     /// What has happened since the start.
     history: Arc<Recording<Timeline>>,
+    unmet: Arc<Recording<UnmetFaults>>,
     /// See [`Builder::save_traces`].
     _trace: Option<Arc<Recording<TraceFile>>>,
     runtime: OwnRuntime,
@@ -161,6 +166,12 @@ impl Cluster {
     pub fn report(&self) -> Timeline {
         self.observer().look();
         self.history.timeline()
+    }
+
+    /// The warnings about faults that have affected nothing. The end of the cluster then does not log them.
+    #[doc(hidden)]
+    pub fn take_warnings(&self) -> Vec<String> {
+        self.unmet.reader().take_warnings()
     }
 
     /// The member that the named clients need most.
@@ -266,6 +277,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        for warning in self.take_warnings() {
+            tracing::warn!("{warning}");
+        }
         self.members.read().iter().for_each(|member| member.kill_blocking());
         // A member that is stopping or starting would notice the loss of its files, and save them elsewhere.
         self.runtime.end();

@@ -112,6 +112,7 @@ impl Cluster {
         self.check_client(&watchers)?;
         let (action, count) = (Action::CancelWatch(watchers.clone()), watchers.count);
         let watchers = of_watchers(Selector { count: None, ..watchers })?;
+        self.unmet.reader().add_of_method(&action);
         for left in (0..count.unwrap_or(1)).rev() {
             let (before, _) = self.layer.watchers();
             self.layer.cancel(watchers.clone(), &action);
@@ -281,7 +282,13 @@ impl Cluster {
 
     fn add_fault(&self, fault: Fault, action: &Action, selector: Selector) -> Result<(), Error> {
         self.check_client(&selector)?;
-        self.layer.change(|rules| rules.add(fault, selector, action)).map_err(Error::Invalid)
+        // This comes first, because a request can meet the fault at once.
+        self.unmet.reader().add_of_method(action);
+        let added = self.layer.change(|rules| rules.add(fault, selector, action));
+        if added.is_err() {
+            self.unmet.reader().remove(action);
+        }
+        added.map_err(Error::Invalid)
     }
 
     /// Refuses a fault that no request can meet.

@@ -54,19 +54,6 @@ impl Timeline {
         self.actions.iter().any(|action| action.met.as_ref().is_some_and(|met| met.count > 0))
     }
 
-    /// The faults of requests, watchers, leases and tokens that were asked for by themselves, and have met nothing.
-    #[doc(hidden)]
-    pub fn unmet_faults(&self) -> impl Iterator<Item = &str> {
-        let unmet = self.actions.iter().filter(|one| {
-            let is_selected = one.typed.meets() == Meets::Selected && one.typed != Action::Compact;
-            is_selected
-                && !one.is_scheduled
-                && one.error.is_none()
-                && one.met.as_ref().is_some_and(|met| met.count == 0)
-        });
-        unmet.map(|one| &*one.action)
-    }
-
     /// Why the first action of a schedule that failed did so.
     #[doc(hidden)]
     pub fn failed_step(&self) -> Option<String> {

@@ -223,3 +223,61 @@ fn an_operator_that_shows_no_sign_of_work_does_not_pass() {
     // The control plane must start within the timeout, also on a busy machine.
     assert_operator_is_not_judged("--ready=true --timeout=30s", "sleep 600", "give a --probe");
 }
+
+#[test]
+fn each_end_of_a_cluster_warns_of_a_fault_that_has_affected_nothing() {
+    let output = script(
+        r#"echo 'act() { "$KVORUM" test-cluster "$@" >/dev/null; }
+            act lose-response --prefix /registry/widgets/ && act delay-request 1ms --prefix /registry/shop.example/
+            "$KVORUM" etcdctl put /registry/shop.example/widgets/default/lamp on' >test.sh
+        "$KVORUM" kubernetes -- sh test.sh
+        "$KVORUM" test-cluster run --schedule='at 0s: advance-revision' -- "$KVORUM" kubernetes -- sh test.sh
+        for flag in --listen-control-url=http://127.0.0.1:0 --test-members=1; do
+            rm -f urls.json
+            "$KVORUM" $flag --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 \
+                --listen-urls-file=urls.json --exit-with-parent &
+            until [ -e urls.json ] || ! kill -0 $!; do sleep 0.05; done
+            ETCDCTL_ENDPOINTS=$(sed 's/.*"client_urls":\["\([^"]*\)".*/\1/' urls.json) KVORUM_TEST_CLUSTER=urls.json sh test.sh
+            kill $!; wait
+        done"#,
+    );
+    let warning = "the fault `lose-response prefix=/registry/widgets/` had no effect; \
+                   did you mean the prefix /registry/shop.example/widgets/?";
+    for part in [warning, "had no effect"] {
+        assert_eq!(output.matches(part).count(), 4, "{part}: {output}");
+    }
+}
+
+/// The instance `a` leads until it is cut off, and then runs `on_loss`. The instance `b` runs `on_takeover` after that,
+/// and leads. The invariant also checks that it does not get the API server of the instance that is cut off.
+fn cut_off_operator(on_loss: &str, on_takeover: &str) -> String {
+    script(&format!(
+        r#"echo 'cd "$KVORUM_TEST_DIRECTORY"; me=$KVORUM_TEST_CLIENT; echo "$KUBECONFIG" >$me.config
+            renew() {{ timeout 3 kvorum etcdctl put /registry/leases/shop/operator $me && touch $me.leader; }}
+            if [ $me = a ]; then
+                while renew || ! kvorum test-cluster report | grep -q isolate-client; do sleep 0.5; done
+                {on_loss}
+            fi
+            until [ -e lost ]; do sleep 0.1; done
+            {on_takeover}
+            while :; do renew; sleep 0.5; done' >operator.sh
+        "$KVORUM" test-cluster failover --clients=a,b --faults=instance --invariant='cd "$KVORUM_TEST_DIRECTORY"
+            set -- *.leader; [ $# -le 1 ] && {{ [ ! -e lost ] || [ "$KUBECONFIG" = "$(cat b.config)" ]; }}' \
+            -- "$KVORUM" kubernetes -- sh operator.sh"#
+    ))
+}
+
+#[test]
+#[ignore = "takes long: just test-long"]
+fn an_operator_that_is_cut_off_may_exit_but_must_not_keep_leading() {
+    let exits = "rm a.leader; touch lost; exit 1";
+    let cases = [
+        ("touch lost; exec sleep 600", "", "The check of --invariant failed", "exit code 1"),
+        (exits, "", "a takeover of its Lease", "exit code 0"),
+        (exits, "exit 2", "The instance b exited with 2", "exit code 1"),
+    ];
+    super::side_by_side(cases, |(on_loss, on_takeover, part, code)| {
+        let output = cut_off_operator(on_loss, on_takeover);
+        assert!(output.contains(part) && output.trim_end().ends_with(code), "{part}: {output}");
+    });
+}

@@ -158,13 +158,17 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             }
             ended
         };
-        tokio::select! {
+        let ended = tokio::select! {
             ended = Box::pin(work) => ended,
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
             never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
+        };
+        if let Some((_, cluster)) = &store.own {
+            warn_of_unmet_faults(cluster);
         }
+        ended
     })
 }
 

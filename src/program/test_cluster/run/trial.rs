@@ -6,6 +6,7 @@ use kvorum::testing::{Cluster, GIVE_ENDPOINTS, Timeline};
 use rustix::process::Signal;
 
 use super::super::report::check_limit;
+use super::super::warn_of_unmet_faults;
 use crate::program::terminal::command_line;
 
 use super::environment::Environment;
@@ -46,6 +47,9 @@ impl Trial<'_> {
         let (mut timeline, end) = running::run(&self, &cluster, &environment).await?;
         let output = self.output.end().await;
         cluster.journal().ended(Some(end.0), output.clone());
+        if self.title.is_some() {
+            warn_of_unmet_faults(&cluster);
+        }
         let verdict = self.judge(&cluster, &environment, &mut timeline, end);
         let check =
             runs.check.as_ref().map(|check| format!("\n$ {check}  # --check")).unwrap_or_default();

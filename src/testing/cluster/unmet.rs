@@ -1,0 +1,134 @@
+//! The faults that a test has asked for, and that have affected nothing. Such a test passes without having tested them.
+//!
+//! Only faults of requests, watchers, leases and tokens count. Those of a schedule do not, because its report names them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::prefixes::Prefixes;
+use crate::testing::actions::selector::escaped;
+use crate::testing::actions::{Action, Meets};
+use crate::testing::trace::seen::Seen;
+use crate::testing::trace::{Event, Reader};
+
+/// The most faults that are remembered, and the most warnings about them.
+const FAULTS_MAX: usize = 1000;
+const WARNINGS_MAX: usize = 20;
+/// The most ranges of one request whose prefixes are recorded.
+const RANGES_MAX: usize = 16;
+
+/// See the module documentation.
+#[derive(Default)]
+pub(super) struct UnmetFaults {
+    faults: Vec<Action>,
+    /// The actions of this kind that are being applied, by their numbers, and whether a schedule has caused them.
+    in_progress: BTreeMap<u64, (Action, bool)>,
+    prefixes: Prefixes,
+}
+
+impl Reader for UnmetFaults {
+    fn read(&mut self, _now: Duration, event: &Event) {
+        match event {
+            // A test can compact just to prepare its store.
+            Event::Action { action: Action::Compact, .. } => {}
+            Event::Action { number, action, is_scheduled, .. }
+                if action.meets() == Meets::Selected =>
+            {
+                if !is_scheduled {
+                    self.add(action);
+                }
+                if self.in_progress.len() < FAULTS_MAX {
+                    self.in_progress.insert(*number, (action.clone(), *is_scheduled));
+                }
+            }
+            Event::Effect { number, error } => {
+                // The test has got the error of a fault that was refused.
+                if let Some((action, false)) = self.in_progress.remove(number)
+                    && error.is_some()
+                {
+                    self.remove(&action);
+                }
+            }
+            Event::Met { action, .. } => self.remove(action),
+            Event::Client { seen: Seen::Sent(request), .. } => {
+                for (key, _) in request.ranges.iter().take(RANGES_MAX) {
+                    self.prefixes.add(key);
+                }
+            }
+            Event::Client { seen: Seen::Watching { range: (key, _), .. }, .. } => {
+                self.prefixes.add(key);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl UnmetFaults {
+    /// Records a fault that a method of the cluster causes. The trace has it only if an action has called that method.
+    pub(super) fn add_of_method(&mut self, fault: &Action) {
+        if !self.in_progress.values().any(|(action, _)| action == fault) {
+            self.add(fault);
+        }
+    }
+
+    fn add(&mut self, fault: &Action) {
+        if self.faults.len() < FAULTS_MAX {
+            self.faults.push(fault.clone());
+        }
+    }
+
+    pub(super) fn remove(&mut self, fault: &Action) {
+        if let Some(index) = self.faults.iter().rposition(|one| one == fault) {
+            self.faults.remove(index);
+        }
+    }
+
+    /// Returns a warning for each fault, and forgets them.
+    pub(super) fn take_warnings(&mut self) -> Vec<String> {
+        let faults = std::mem::take(&mut self.faults);
+        faults.iter().take(WARNINGS_MAX).map(|fault| self.warning(fault)).collect()
+    }
+
+    fn warning(&self, fault: &Action) -> String {
+        let next = match self.similar_prefix(fault) {
+            Some(prefix) => format!("did you mean the prefix {}?", escaped(prefix.as_bytes())),
+            None => "check its options, and that it comes before the request".to_owned(),
+        };
+        format!("the fault `{fault}` had no effect; {next}")
+    }
+
+    fn similar_prefix(&self, fault: &Action) -> Option<&str> {
+        let mut written = fault.selector()?.prefixes.iter();
+        written.find_map(|prefix| self.prefixes.similar(str::from_utf8(prefix).ok()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Cluster, Selector};
+
+    #[tokio::test]
+    async fn only_an_accepted_fault_that_has_affected_nothing_gets_a_warning() {
+        let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+        let below = |prefix| Selector::default().prefix(prefix);
+        cluster.lose_response(below("order/")).await.unwrap();
+        cluster.lose_response(below("orders/")).await.unwrap();
+        cluster.lose_response(below("a/").method("none")).await.unwrap_err();
+        cluster.apply(&"lose-response client=nobody".parse().unwrap()).await.unwrap_err();
+        cluster.apply_scheduled(&"hold-watch prefix=b/".parse().unwrap()).await.unwrap();
+        for action in ["lose-response prefix=orders/", "compact", "cancel-watch"] {
+            cluster.apply(&action.parse().unwrap()).await.unwrap();
+        }
+        for _ in 0..2 {
+            cluster.connect(0).put("orders/1", "book").await.unwrap_err();
+        }
+        assert_eq!(
+            cluster.take_warnings(),
+            [
+                "the fault `lose-response prefix=order/` had no effect; did you mean the prefix orders/?",
+                "the fault `cancel-watch` had no effect; check its options, and that it comes before the request",
+            ]
+        );
+        assert_eq!(cluster.take_warnings(), [""; 0]);
+    }
+}
