@@ -248,6 +248,10 @@ pub mod usage;
 #[cfg(unix)]
 pub mod values;
 
+/// The type of keys and values, from the crate `bytes`.
+#[cfg(unix)]
+#[doc(no_inline)]
+pub use bytes::Bytes;
 #[cfg(unix)]
 pub use client::Client;
 #[cfg(unix)]
