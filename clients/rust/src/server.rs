@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -77,13 +76,12 @@ impl Server {
         // Unlike a pipe, a socket has a timeout.
         let (ours, theirs) = UnixStream::pair()
             .map_err(|error| format!("cannot open a socket: {error}; check `ulimit -n`"))?;
+        // kvorum inherits standard error, because it writes its last warnings after this process has ended. It stays in
+        // the process group, so that Ctrl-C also ends a download.
         let child = kvorum::command()
             .args(["kubernetes", "--write-out=json"])
             .args(flags)
             .stdout(OwnedFd::from(theirs))
-            // A SIGKILL for the process group of the tests must not reach kvorum, which has to clean up.
-            .process_group(0)
-            // Standard error is inherited, because kvorum writes its last warnings after this process has ended.
             .spawn();
         let process = Process(child.map_err(kvorum::cannot_run)?);
         let ready = read_ready(&ours, start_timeout)?;

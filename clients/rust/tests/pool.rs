@@ -1,10 +1,9 @@
 //! Tests with real control planes. `just rust-client` runs them, with kvorum in `$KVORUM`.
 
 use std::io::{BufRead as _, BufReader};
-use std::os::unix::process::CommandExt as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::process::{self, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
@@ -33,8 +32,8 @@ fn kubectl(plane: &ControlPlane<'_>, words: &str) -> String {
     output(command.env("KUBECONFIG", plane.admin_kubeconfig()).args(words.split(' ')))
 }
 
-fn signal(name: &str, target: &str) -> bool {
-    let script = format!("kill -s {name} -- {target} 2>/dev/null");
+fn signal(name: &str, pid: &str) -> bool {
+    let script = format!("kill -s {name} {pid} 2>/dev/null");
     Command::new("sh").args(["-c", &script]).status().unwrap().success()
 }
 
@@ -140,12 +139,12 @@ fn the_error_for_a_missing_program_says_how_to_install_it() {
 fn a_killed_test_leaves_nothing_and_shows_the_last_warnings() {
     let mut command = child_test_command();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.process_group(0).spawn().unwrap();
+    let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
     let ready = lines.find_map(|line| Some(PathBuf::from(line.split_once("ready: ")?.1)));
     let pid_file = ready.expect("the child has failed");
     let pid = fs::read_to_string(&pid_file).unwrap();
-    assert!(signal("KILL", &format!("-{}", child.id())));
+    child.kill().unwrap();
 
     // This returns when kvorum and the program have closed their standard error.
     let errors = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
@@ -170,6 +169,5 @@ fn child_test() {
     plane.fault("lose-response --prefix /registry/misspelt/");
     println!("ready: {}", pid_file.display());
     // If the parent fails before it kills this process, the input ends.
-    let _ = std::io::stdin().read_line(&mut String::new());
-    process::abort();
+    std::io::stdin().read_line(&mut String::new()).unwrap();
 }
