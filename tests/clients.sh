@@ -7,6 +7,7 @@
 #     tests/clients.sh --git        installs HEAD with the README's commands, and also tests Rust and Java
 #
 # Needs Python 3.10 with venv, Node.js 18 with npm, and Go. It downloads pytest and an etcd client for each.
+# --git also needs kube-apiserver and kubectl.
 set -euo pipefail
 
 pytest_version=9.2.0
@@ -177,10 +178,24 @@ pass Java
 
 project rust
 cargo init --quiet --lib --name service
-as_in_readme 'cargo add'
+as_in_readme 'cargo add --dev kvorum '
 cargo add --dev tokio --features macros
 block docs/embedding.md toml patch | sed -E "s#REPOSITORY_URL|https://[^\"]*#file://$root#" >>Cargo.toml
 mkdir tests
 block docs/clients.md rust RETRIES >tests/leader.rs
 first_test tests/leader.rs cargo test --test leader
 pass Rust
+
+# The newest versions that the guide allows. tests/manual.py runs it with those of the example.
+project operator
+mkdir src tests
+block docs/kube-rs.md toml '[package]' | grep -v '^kvorum-kubernetes' >Cargo.toml
+block docs/kube-rs.md yaml CustomResourceDefinition >crd.yaml
+block docs/kube-rs.md rust 'fn reconcile' >src/lib.rs
+block docs/kube-rs.md rust 'static PLANES' >tests/operator.rs
+as_in_readme 'cargo add --dev kvorum-kubernetes'
+! cargo test lost_response >"$work/output" 2>&1 || fail "the operator passes with its bug"
+grep -q 'failed: a widget must have one ConfigMap' "$work/output" || fail "the test does not find the bug: $(cat "$work/output")"
+cp "$root/examples/operator/src/lib.rs" src
+cargo test
+pass "an operator in Rust"

@@ -96,6 +96,13 @@ fn the_benchmarks_add_no_feature_to_the_dependencies_of_the_server() {
     assert!(changed.is_empty(), "bench/Cargo.toml adds features to {changed:?}");
 }
 
+/// The README's commands would take a minute longer.
+#[test]
+fn the_workspace_does_not_depend_on_kube() {
+    let locked = fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    assert!(!locked.contains("name = \"k8s-openapi\""), "keep examples/operator outside of it");
+}
+
 /// The text of the first block of Rust in a document.
 fn example(document: &str) -> &str {
     let (_, code) = document.split_once("```rust\n").unwrap();

@@ -227,7 +227,10 @@ pub(crate) fn below(directory: &str) -> Vec<Source> {
         for entry in fs::read_dir(&directory).unwrap() {
             let path: PathBuf = entry.unwrap().path();
             if path.is_dir() {
-                directories.push(path);
+                // A package outside the workspace can have a build directory, with generated code.
+                if !path.ends_with("target") {
+                    directories.push(path);
+                }
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let name = path.strip_prefix(root()).unwrap().to_str().unwrap();
                 sources.push(Source::new(name, &fs::read_to_string(&path).unwrap()));

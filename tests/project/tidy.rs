@@ -294,8 +294,9 @@ fn document(name: &str) -> String {
 }
 
 fn everything() -> Vec<&'static Source> {
-    static OTHERS: LazyLock<Vec<Source>> =
-        LazyLock::new(|| ["tests", "bench", "examples"].into_iter().flat_map(below).collect());
+    static OTHERS: LazyLock<Vec<Source>> = LazyLock::new(|| {
+        ["tests", "bench", "examples", "clients/rust"].into_iter().flat_map(below).collect()
+    });
     library().iter().chain(OTHERS.iter()).collect()
 }
 
