@@ -92,13 +92,13 @@ def manual(text: str, url: str, module: str) -> str:
 
 
 def manifest(name: str, text: str, url: str) -> str:
-    """Adds the address to a manifest whose package is kvorum. Returns other texts as they are."""
+    """Adds the address to a manifest whose package can be published. Returns other texts as they are."""
     if name == "package.json" and '"repository":' not in text:
         field = f'  "repository": {{\n    "type": "git",\n    "url": "git+{url}.git"\n  }},\n'
         return re.sub(r'(?m)^  "name": "kvorum",\n', rf"\g<0>{field}", text)
     if name not in ("Cargo.toml", "pyproject.toml"):
         return text
-    package = re.search(r'(?m)^\[(package|project)\]\n(?:(?!\[).*\n)*?name = "kvorum"\n', text)
+    package = re.search(r'(?m)^\[(package|project)\]\n(?:(?!\[).*\n)*?name = "kvorum(-kubernetes)?"\n', text)
     if not package or re.search(r"(?mi)^repository = ", text):
         return text
     if name == "Cargo.toml":
