@@ -76,6 +76,7 @@ async fn run() -> Result<(), Failure> {
         match command.as_str() {
             "put" => return running::run(Kind::Put, flags).await,
             "range" => return running::run(Kind::Range, flags).await,
+            "update" => return running::run(Kind::TxnUpdate, flags).await,
             "keep-alive" => return running::run(Kind::KeepAlive, flags).await,
             "load" => return running::run(Kind::Load, flags).await,
             // Scenarios start these two as child processes.

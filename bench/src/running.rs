@@ -7,7 +7,7 @@ use kvorum_bench_cli::args::Args;
 use crate::error::Failure;
 use crate::load::usage;
 use crate::load::waits::Counters;
-use crate::load::workload::{self, Kind, Load, USUAL_KEYS, VALUE_BYTES};
+use crate::load::workload::{self, Kind, Load, PrefixWatch, USUAL_KEYS, VALUE_BYTES};
 use crate::report::outcome;
 
 pub const USAGE: &str = "\
@@ -18,6 +18,7 @@ Sends load to a server that is already running. Each client first sends one requ
   put              put random keys
   range            get random keys, which exist only after load or put
   load             put every key once
+  update           compare and put random keys, as Kubernetes does
   keep-alive       renew a lease for each client
 
   --endpoint HOST:PORT (127.0.0.1:2379)
@@ -26,9 +27,10 @@ Sends load to a server that is already running. Each client first sends one requ
   --seconds S      how long (10); not for load
   --total N        stop after this number of operations instead; not for load
   --keys N         the number of keys (10000; load: 100000)
-  --val-size B     bytes of a value (256)";
+  --val-size B     bytes of a value (256)
+  --watch WHERE    watch all keys on the first connection (writer), or on another one (separate)";
 
-/// `kvorum-bench put`, `range`, `load` and `keep-alive`.
+/// `kvorum-bench put`, `update`, `range`, `load` and `keep-alive`.
 pub async fn run(kind: Kind, flags: &[String]) -> Result<(), Failure> {
     let mut args = Args::parse(flags, &["help"])?;
     if args.switch("help") {
@@ -48,7 +50,14 @@ pub async fn run(kind: Kind, flags: &[String]) -> Result<(), Failure> {
     let duration = duration.unwrap_or(Duration::from_secs(10));
     let usual = Load::new(&endpoint, kind, clients, duration);
     let usual_keys = if kind == Kind::Load { 100_000 } else { USUAL_KEYS };
+    let prefix_watch = match args.text("watch").as_deref() {
+        None => None,
+        Some("writer") => Some(PrefixWatch::OfWriter),
+        Some("separate") => Some(PrefixWatch::Separate),
+        Some(other) => return Err(format!("--watch is {other:?}; give writer or separate").into()),
+    };
     let load = Load {
+        prefix_watch,
         conns: args.number("connections")?.unwrap_or(usual.conns).clamp(1, clients),
         total: total.map(|total| total as u64),
         keys: args.count("keys")?.unwrap_or(usual_keys),

@@ -49,6 +49,8 @@ pub enum Kind {
     /// Reads the first page of all keys, which also counts them.
     FirstPage,
     TxnUpdate,
+    /// Like [`Kind::TxnUpdate`], and also waits for the event of [`Load::prefix_watch`]. For one client only.
+    TxnToEvent,
     /// Puts, and waits until all watchers have the event. For one client only.
     Watch,
     KeepAlive,
@@ -57,6 +59,14 @@ pub enum Kind {
     Window,
     /// A health check, which has no content.
     Empty,
+}
+
+/// The connection of a watch of all keys with `prev_kv`, as a Kubernetes API server has one for each resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PrefixWatch {
+    /// That of the first client.
+    OfWriter,
+    Separate,
 }
 
 /// The parameters of a run.
@@ -79,6 +89,7 @@ pub struct Load {
     pub serializable: bool,
     /// See [`Connection::known`].
     pub is_known: bool,
+    pub prefix_watch: Option<PrefixWatch>,
 }
 
 impl Load {
@@ -96,6 +107,7 @@ impl Load {
             val_size: VALUE_BYTES,
             serializable: false,
             is_known: true,
+            prefix_watch: None,
         }
     }
 
@@ -158,18 +170,13 @@ pub async fn run(load: &Load, pids: &[u32]) -> Result<Outcome, Failure> {
         start: Cell::new(None),
         ready: Barrier::new(clients + 1),
     });
-    let watchers = if shared.load.kind == Kind::Watch {
-        Some(Watchers::start(&connections, &shared).await?)
-    } else {
-        None
-    };
-    // The clients end if this future is dropped.
+    // The watchers and the clients end if this future is dropped.
+    let mut receivers = JoinSet::new();
+    let watchers = Watchers::start(&connections, &shared, &mut receivers).await?;
     let mut tasks = JoinSet::new();
     for index in 0..clients {
         let connection = connections[index % connections.len()].clone();
-        let mut client = Client::new(index, connection, &shared)?;
-        client.watchers = watchers.clone();
-        tasks.spawn_local(client.run());
+        tasks.spawn_local(Client::new(index, connection, &shared, &watchers)?.run());
     }
     // The measurement starts when each client has done one operation.
     shared.ready.wait().await;
@@ -206,7 +213,7 @@ struct Client {
     /// Mod revisions of the keys that are this client's own; 0 if not known.
     own: Vec<i64>,
     lease: Option<(i64, Stream)>,
-    watchers: Option<Rc<Watchers>>,
+    watchers: Rc<Watchers>,
     paths: Paths,
 }
 
@@ -221,7 +228,12 @@ struct Paths {
 }
 
 impl Client {
-    fn new(index: usize, connection: Connection, shared: &Rc<Shared>) -> Result<Client, Failure> {
+    fn new(
+        index: usize,
+        connection: Connection,
+        shared: &Rc<Shared>,
+        watchers: &Rc<Watchers>,
+    ) -> Result<Client, Failure> {
         let load = &shared.load;
         let random = Rng::new(0x9e37_79b9_7f4a_7c15 ^ index as u64);
         // Key i belongs to client i modulo the number of clients.
@@ -235,7 +247,7 @@ impl Client {
             delete: Template::delete(),
             own: vec![0; own.max(1)],
             lease: None,
-            watchers: None,
+            watchers: Rc::clone(watchers),
             paths: Paths {
                 put: connection.path("etcdserverpb.KV/Put")?,
                 range: connection.path("etcdserverpb.KV/Range")?,
@@ -304,6 +316,7 @@ impl Client {
                 .await
             }
             Kind::TxnUpdate => self.update().await,
+            Kind::TxnToEvent => self.update_and_wait().await,
             Kind::KeepAlive => self.keep_alive().await,
             Kind::Watch => self.put_and_wait().await,
             Kind::Kubernetes => match self.random.next() % 100 {
@@ -399,16 +412,19 @@ impl Client {
     }
 
     async fn put_and_wait(&mut self) -> Result<(), Failure> {
-        let watchers = self.watchers.clone().ok_or("no watchers were started")?;
-        watchers.expect();
+        self.watchers.expect(WATCHERS as u64);
         self.put(0).await?;
-        tokio::time::timeout(EVENT_TIMEOUT, watchers.delivered())
-            .await
-            .map_err(|_| "an event did not reach all watchers".into())
+        self.watchers.delivered().await
+    }
+
+    async fn update_and_wait(&mut self) -> Result<(), Failure> {
+        self.watchers.expect(1);
+        self.update().await?;
+        self.watchers.delivered().await
     }
 }
 
-/// Watchers of one key.
+/// The watchers of a run, if it has any.
 struct Watchers {
     shared: Rc<Shared>,
     /// Events still to come.
@@ -417,20 +433,38 @@ struct Watchers {
 }
 
 impl Watchers {
+    /// Creates the watchers, and adds a task for each of their streams to `receivers`.
     async fn start(
         connections: &[Connection],
         shared: &Rc<Shared>,
+        receivers: &mut JoinSet<()>,
     ) -> Result<Rc<Watchers>, Failure> {
         let watchers = Rc::new(Watchers {
             shared: Rc::clone(shared),
             missing: Cell::new(0),
             all: Notify::new(),
         });
-        let create = WatchCreateRequest { key: requests::key(0), ..Default::default() };
-        for index in 0..WATCHERS / WATCHERS_PER_STREAM {
-            let connection = &connections[index % connections.len()];
-            let stream = watch_stream::open(connection, &create, WATCHERS_PER_STREAM).await?;
-            tokio::task::spawn_local(Rc::clone(&watchers).receive(stream));
+        if shared.load.kind == Kind::Watch {
+            let create = WatchCreateRequest { key: requests::key(0), ..Default::default() };
+            for index in 0..WATCHERS / WATCHERS_PER_STREAM {
+                let connection = &connections[index % connections.len()];
+                let stream = watch_stream::open(connection, &create, WATCHERS_PER_STREAM).await?;
+                receivers.spawn_local(Rc::clone(&watchers).receive(stream));
+            }
+        }
+        if let Some(watch) = shared.load.prefix_watch {
+            let connection = match watch {
+                PrefixWatch::OfWriter => connections[0].clone(),
+                PrefixWatch::Separate => Connection::open(&shared.load.endpoints[0]).await?,
+            };
+            let create = WatchCreateRequest {
+                key: Bytes::from_static(requests::PREFIX),
+                range_end: Bytes::from_static(requests::PREFIX_END),
+                prev_kv: true,
+                ..Default::default()
+            };
+            let stream = watch_stream::open(&connection, &create, 1).await?;
+            receivers.spawn_local(Rc::clone(&watchers).receive(stream));
         }
         Ok(watchers)
     }
@@ -453,13 +487,17 @@ impl Watchers {
         }
     }
 
-    fn expect(&self) {
-        self.missing.set(WATCHERS as u64);
+    fn expect(&self, events: u64) {
+        self.missing.set(events);
     }
 
-    async fn delivered(&self) {
-        while self.missing.get() > 0 {
-            self.all.notified().await;
-        }
+    async fn delivered(&self) -> Result<(), Failure> {
+        let all = async {
+            while self.missing.get() > 0 {
+                self.all.notified().await;
+            }
+        };
+        let all = tokio::time::timeout(EVENT_TIMEOUT, all).await;
+        all.map_err(|_| "an event did not reach all watchers".into())
     }
 }

@@ -114,6 +114,7 @@ fn of_runs(group: Group) -> Vec<(&'static str, RunLimits)> {
                 (update, (1.2, 0.65)),
                 (put_no_fsync, PUT_1_NO_FSYNC),
                 (update_no_fsync, (1.5, 0.55)),
+                (one_client::WATCHED[0].0, (1.2, 0.75)),
             ]
         }
         Group::ManyClients => single::PUT_100.map(|(name, _)| (name, PUT_100)).into(),
