@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::pb::etcdserverpb::LeaseKeepAliveRequest;
+use kvorum::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tokio_stream::StreamExt as _;
 
 use crate::common::cluster::{
@@ -41,6 +41,30 @@ async fn renewals_of_one_stream_share_a_round_trip_that_is_longer_than_a_confirm
     let ttls: Vec<i64> =
         soon("the answers", answers.map(|answer| answer.unwrap().ttl).collect()).await;
     assert_eq!(ttls, [3600; RENEWALS]);
+}
+
+/// With a round trip for each renewal, the answers would take ten minutes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_forwards_the_renewals_of_a_stream_together_and_answers_them_in_order() {
+    // More than a follower forwards at once. The lease with the last ID does not exist.
+    const LEASES: i64 = 300;
+    let (cluster, members) = steady_three().await;
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    let grants = (1..LEASES).map(|id| {
+        let mut leases = members[leader].leases();
+        async move { leases.lease_grant(LeaseGrantRequest { id, ttl: 3600 + id }).await }
+    });
+    futures_util::future::try_join_all(grants).await.unwrap();
+    cluster.delay_network(follower, Duration::from_millis(300)).await.unwrap();
+
+    let ids: Vec<i64> = (0..1000).map(|number| number * 7 % LEASES + 1).collect();
+    let requests = tokio_stream::iter(ids.clone()).map(|id| LeaseKeepAliveRequest { id });
+    let answers = members[follower].leases().lease_keep_alive(requests).await.unwrap().into_inner();
+    let answers = answers.map(Result::unwrap).map(|answer| (answer.id, answer.ttl));
+    let answers: Vec<(i64, i64)> = soon("the answers", answers.collect()).await;
+    let expected = ids.iter().map(|&id| (id, if id == LEASES { 0 } else { 3600 + id }));
+    assert_eq!(answers, Vec::from_iter(expected));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,13 @@
 //! The Lease service.
 //!
-//! As in etcd, a keepalive stream answers its requests one by one and in order, and ends with the
+//! As in etcd, a keepalive stream answers its requests in order, and ends with the
 //! first request that fails. For a lease that does not exist, the engine returns a response with a
 //! TTL of 0 or -1 instead of an error.
+//!
+//! Unlike in etcd, renewals that must wait for the leader wait together ([`round`]). One after the other, they would
+//! queue up on a slow network until their leases expire.
+
+mod round;
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -12,6 +17,7 @@ use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
+use self::round::{Answer, Renewal, Round};
 use super::call::{Call, Method, answer, forward};
 use super::pieces::{self, InPieces};
 use super::until_stopped::UntilStopped;
@@ -54,6 +60,8 @@ struct Renewals {
     ids: VecDeque<i64>,
     /// All `ids` had arrived by then.
     read_at: Instant,
+    /// Renewals that began after `read_at`.
+    round: Round,
     rest: Rest,
 }
 
@@ -71,6 +79,7 @@ impl Renewals {
             requests,
             ids: VecDeque::new(),
             read_at: Instant::now(),
+            round: Round::default(),
             rest: Rest::More,
         }
     }
@@ -85,11 +94,44 @@ impl Renewals {
                 Rest::More | Rest::End => None,
             };
         };
-        Some(self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await.map_err(status))
+        Some(self.answer(id).await.map_err(status))
+    }
+
+    /// Answers the request that precedes `ids`.
+    async fn answer(&mut self, id: i64) -> Answer {
+        if let Some(answer) = self.round.recent_answer(id).await {
+            return answer;
+        }
+        if self.ids.is_empty() {
+            return self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await;
+        }
+        // A leader usually answers at once, and needs no tasks.
+        let mut first = self.renewal(id);
+        if let Some(answer) = first.as_mut().now_or_never() {
+            return answer;
+        }
+        self.round.forget_old_answers()?;
+        self.round.start(id, first);
+        for &id in &self.ids {
+            if self.round.is_full() {
+                break;
+            }
+            if !self.round.has(id) {
+                self.round.start(id, self.renewal(id));
+            }
+        }
+        self.round.answer(id).await
+    }
+
+    fn renewal(&self, id: i64) -> Renewal {
+        let engine = self.engine.clone();
+        let waited = self.read_at.elapsed();
+        Box::pin(async move { engine.lease_keep_alive_after(id, waited).await })
     }
 
     /// Waits for a request, and also takes those that have arrived after it.
     async fn read(&mut self) {
+        self.round.clear();
         let mut next = Some(self.requests.next().await);
         while let Some(request) = next.take() {
             match request {
