@@ -21,10 +21,10 @@
 //! they would delay heartbeats and probes. Almost everything else is a tokio task.
 //!
 //! Each mutable part has one owner: the raft thread owns the node, the log thread the log, the apply thread the state
-//! (others read it under a shared lock), the checkpoint thread the store, and the hub the watchers. There are two
+//! (others read it under a shared lock), the checkpoint thread the store, and the hub the watchers. There are three
 //! exceptions. In a single-member cluster, the raft thread appends to the log itself, under the lock of the
-//! [`log_writer`]. And while the raft thread or the apply thread sleeps, a sender may handle small inputs in its
-//! place: see [`mailbox`].
+//! [`log_writer`]. While the raft thread or the apply thread sleeps, a sender may handle small inputs in its
+//! place: see [`mailbox`]. And between the turns of the [`watch_hub`], the apply thread may deliver a small write.
 //!
 //! Threads are stopped in this order: raft, then log and apply, then checkpoint. A thread reports a
 //! fatal error to [`fatal`], which stops the server. [`file_watch`] stops it when another program

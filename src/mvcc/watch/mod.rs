@@ -193,6 +193,18 @@ impl<O: Outbox> Watchers<O> {
         self.slab.len()
     }
 
+    /// The number of Live watchers whose range contains `key`.
+    pub(crate) fn live_count_of(&self, key: &[u8]) -> usize {
+        let mut count = 0;
+        self.live.visit(key, &mut |_| count += 1);
+        count
+    }
+
+    /// Whether a stream waits for the response to a progress request.
+    pub(crate) fn has_progress_requests(&self) -> bool {
+        !self.asking.is_empty()
+    }
+
     /// Whether any watcher has asked for `prev_kv`.
     pub(crate) fn want_prev(&self) -> bool {
         self.prev_kv > 0

@@ -35,6 +35,10 @@ impl EarlyProgress {
         self.0.insert(stream, LastRequest { received_at: Instant::now(), revision, sent: 0 });
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn forget(&mut self, stream: StreamId) {
         self.0.remove(&stream);
     }

@@ -25,6 +25,9 @@
 //! turn. Turns that read the history or the disk, or deliver a large write, run on a thread that may
 //! block.
 //!
+//! Waking the hub takes longer than delivering one event. So while the hub has nothing else to deliver, the apply
+//! thread does that itself for a small write with few watchers ([`quick`]).
+//!
 //! The *history* is the store's past changes. The *position* of the watchers is the revision up to which the hub has
 //! delivered changes. A watcher is *live* if it gets changes as they are delivered, and *behind* if it must read them
 //! from the history. A stream's *gate* counts its queued responses for flow control.
@@ -38,25 +41,28 @@
 // etcd #20067 (the watcher count is decremented twice when a cancel and a close coincide) cannot
 // occur here: the count is the size of the registry.
 // etcd #13541 (a lock is released too early: segmentation fault) cannot occur here: `src/lib.rs`
-// forbids unsafe code, and one task owns the watchers.
+// forbids unsafe code, and the watchers are only reached through the hub's lock.
 
 mod early_progress;
+mod quick;
 #[cfg(test)]
 mod tests;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
 
 use self::early_progress::EarlyProgress;
+use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
 use crate::mvcc::watch::{Compacted, History, Outbox, Page, StreamId, Watchers, change_bytes};
 use crate::os::task;
@@ -177,6 +183,8 @@ struct HubState {
     latest: AtomicI64,
     /// Whether the hub has a stream. Otherwise the feed only sets `latest`.
     has_streams: AtomicBool,
+    /// The hub, once its task runs. The reference is weak, because the end of that task must end the streams.
+    hub: OnceLock<Weak<Mutex<dyn QuickDelivery>>>,
     next_stream: AtomicU64,
     stats: WatchStats,
 }
@@ -214,12 +222,25 @@ impl Feed {
                 return;
             }
         }
-        if self.queue.try_send(FeedMessage { previous, revision, changes }).is_err() {
+        let message = FeedMessage { previous, revision, changes };
+        let delivery = self.deliver_if_quick(&message);
+        if delivery == Delivery::Declined && self.queue.try_send(message).is_err() {
             self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
         }
         // Set after queueing the message: otherwise the hub would see a gap, and read the history.
         self.shared.latest.fetch_max(revision, Ordering::SeqCst);
-        self.shared.wake.notify_one();
+        if delivery != Delivery::Complete {
+            self.shared.wake.notify_one();
+        }
+    }
+
+    fn deliver_if_quick(&self, message: &FeedMessage) -> Delivery {
+        let Some(hub) = self.shared.hub.get().and_then(Weak::upgrade) else {
+            return Delivery::Declined;
+        };
+        // The hub holds its lock during each turn.
+        let Some(mut hub) = hub.try_lock() else { return Delivery::Declined };
+        hub.deliver_if_quick(message)
     }
 }
 
@@ -606,8 +627,10 @@ impl<H: History + Send + 'static> WatchHub<H> {
         self.run_with(|hub| async {
             // A violated invariant must not call the panic hook, with which an embedding program may exit. So the
             // blocking thread uses `without_hook`, and its panic is resumed below, in this task.
-            match task::spawn_blocking(|| crate::invariant::without_hook(|| hub.blocking_turns()))
-                .await
+            match task::spawn_blocking(move || {
+                crate::invariant::without_hook(|| hub.lock().blocking_turns())
+            })
+            .await
             {
                 Ok(done) => Some(done),
                 // Propagate a panic. Any other error means that the runtime is shutting down.
@@ -620,30 +643,34 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// Like [`WatchHub::run`], but deterministic: blocking turns run in the task too.
     #[cfg(test)]
     pub(crate) async fn run_without_threads(self) {
-        self.run_with(|hub| async { Some(hub.blocking_turns()) }).await;
+        self.run_with(|hub| async move { Some(hub.lock().blocking_turns()) }).await;
     }
 
-    /// The hub's main loop. `blocking_turns` takes the hub to a thread that may block, and returns it with a flag
-    /// for more work, or `None` if the runtime is shutting down.
-    async fn run_with<F>(mut self, blocking_turns: impl Fn(Self) -> F)
+    /// The hub's main loop. `blocking_turns` runs on a thread that may block, and returns whether there
+    /// may be more work, or `None` if the runtime is shutting down.
+    async fn run_with<F>(self, blocking_turns: impl Fn(Arc<Mutex<Self>>) -> F)
     where
-        F: Future<Output = Option<(Self, bool)>>,
+        F: Future<Output = Option<bool>>,
     {
-        while !self.shared.closed.load(Ordering::SeqCst) {
+        let shared = Arc::clone(&self.shared);
+        let hub = Arc::new(Mutex::new(self));
+        shared.hub.get_or_init(|| Arc::<Mutex<Self>>::downgrade(&hub));
+        while !shared.closed.load(Ordering::SeqCst) {
             // This turn runs on the async runtime, so it must not block (`false`). It sets `needs_blocking_turn` if
             // it leaves work that may block.
-            let mut more = self.turn(false);
-            if self.needs_blocking_turn {
-                let Some(done) = blocking_turns(self).await else { return };
-                (self, more) = done;
+            let mut more = hub.lock().turn(false);
+            if hub.lock().needs_blocking_turn {
+                let Some(has_more) = blocking_turns(Arc::clone(&hub)).await else { return };
+                more = has_more;
             }
             if more {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let woken = self.shared.wake.notified();
-            match self.progress_timers.first() {
-                Some(&(at, _)) => {
+            let woken = shared.wake.notified();
+            let next_timer = hub.lock().progress_timers.first().copied();
+            match next_timer {
+                Some((at, _)) => {
                     // After a timeout or a wake-up, the next turn finds the work.
                     let _ = timeout_at(at, woken).await;
                 }
@@ -652,14 +679,13 @@ impl<H: History + Send + 'static> WatchHub<H> {
         }
     }
 
-    /// Runs one turn that may block, and more while watchers catch up. Returns the hub, and whether there may be
-    /// more work.
-    fn blocking_turns(mut self) -> (Self, bool) {
+    /// Runs one turn that may block, and more while watchers catch up. Returns whether there may be more work.
+    fn blocking_turns(&mut self) -> bool {
         loop {
             let more = self.turn(true);
             // `has_turns` is true while streams with watchers that are behind wait for a read of the history.
             if !more || !self.watchers.has_turns() || self.shared.closed.load(Ordering::SeqCst) {
-                return (self, more);
+                return more;
             }
         }
     }
@@ -680,12 +706,16 @@ impl<H: History + Send + 'static> WatchHub<H> {
         }
         self.send_periodic_progress();
         self.early_progress.send(&self.watchers);
+        self.update_stats();
+        more
+    }
+
+    fn update_stats(&self) {
         let stats = &self.shared.stats;
         stats.watchers.store(self.watchers.watcher_count(), Ordering::Relaxed);
         stats.streams.store(self.watchers.stream_count(), Ordering::Relaxed);
         stats.slow_watchers.store(self.watchers.behind, Ordering::Relaxed);
         stats.events_total.store(self.watchers.events, Ordering::Relaxed);
-        more
     }
 
     /// Opens and closes streams, and serves streams that have requests or free space. Returns whether more messages
@@ -834,9 +864,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         if changes.len() > TASK_CHANGES_MAX && !may_block {
             return None;
         }
-        let is_on_disk =
-            |change: &Change| change.prev.as_ref().is_some_and(|prev| prev.in_memory().is_none());
-        if !self.watchers.want_prev() || !changes.iter().any(is_on_disk) {
+        if !self.needs_prev_from_disk(changes) {
             return Some(Arc::clone(changes));
         }
         let mut changes = changes.to_vec();
@@ -850,6 +878,12 @@ impl<H: History + Send + 'static> WatchHub<H> {
             self.watchers.load_for_live(&mut changes, &self.history);
         }
         Some(changes.into())
+    }
+
+    fn needs_prev_from_disk(&self, changes: &[Change]) -> bool {
+        let is_on_disk =
+            |change: &Change| change.prev.as_ref().is_some_and(|prev| prev.in_memory().is_none());
+        self.watchers.want_prev() && changes.iter().any(is_on_disk)
     }
 
     /// Sends the due periodic progress notifications.

@@ -67,6 +67,13 @@ impl Member {
         self.feed.publish(previous, past.revision, changes.into());
     }
 
+    /// Puts as if the hub were in a turn, so that the change goes to the feed queue.
+    fn put_while_busy(&self, key: &str) {
+        let hub = self.hub.shared.hub.get().unwrap().upgrade().unwrap();
+        let _turn = hub.lock();
+        self.put(key, b"");
+    }
+
     fn revision(&self) -> i64 {
         self.past.lock().revision
     }
@@ -151,13 +158,44 @@ async fn writes_reach_the_hub_only_while_a_stream_is_open() {
 
         let mut new = member.watch(watch("a", 0)).await;
         let mut old = member.watch(watch("a", missed)).await;
-        member.put("a", b"");
+        member.put_while_busy("a");
         assert_eq!(queued(), 1);
         assert_eq!(read_through(&mut new, missed + 1).await, [missed + 1]);
         assert_eq!(read_through(&mut old, missed + 1).await, [missed, missed + 1]);
         drop((new, old));
         idle().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_write_queues_its_events_without_the_hub_and_does_not_overtake_another() {
+    let member = Member::start(1);
+    let mut stream = member.watch(watch("a", 0)).await;
+    member.put("a", b"");
+    assert_eq!(revisions(&stream.responses.try_recv().unwrap()), [2]);
+    assert_eq!(member.hub.stats().events_total.load(Ordering::Relaxed), 1);
+
+    member.put_while_busy("a");
+    member.put("a", b"");
+    assert_eq!(stream.responses.try_recv(), None);
+    assert_eq!(read_through(&mut stream, 4).await, [3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hub_delivers_a_write_that_is_large_or_has_many_watchers() {
+    let member = Member::start(1);
+    let mut stream = member.watch(watch("a", 0)).await;
+    member.put("a", &[0; crate::runtime::mailbox::QUICK_BYTES_MAX]);
+    assert_eq!(stream.responses.try_recv(), None);
+    assert_eq!(read_through(&mut stream, 2).await, [2]);
+
+    let mut others = Vec::new();
+    for _ in 0..quick::EVENTS_MAX {
+        others.push(member.watch(watch("a", 0)).await);
+    }
+    member.put("a", b"");
+    assert_eq!(stream.responses.try_recv(), None);
+    assert_eq!(read_through(&mut stream, 3).await, [3]);
 }
 
 // etcd #21443: events kept for the next round of a slow watch were outdated (reverted).
@@ -168,7 +206,7 @@ async fn what_the_feed_drops_is_read_from_history() {
     // The hub does not run before the next await.
     let last = 3 * FEED_MESSAGES as i64;
     while member.revision() < last {
-        member.put("a", b"");
+        member.put_while_busy("a");
     }
     let dropped = member.hub.stats().feed_dropped_total.load(Ordering::Relaxed);
     assert_eq!(dropped, last as u64 - 1 - FEED_MESSAGES as u64);

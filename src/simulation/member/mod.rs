@@ -285,6 +285,10 @@ impl Life {
         let sleeps = [0, 500, 1000, 1000][sleep.index(4)];
         // Then a member that is alone writes its log in quick turns.
         parts.writer.lock().is_quick = sleep.chance(700);
+        // With one thread, the hub is never busy during a write. So some runs send all writes through its queue.
+        if sleep.chance(500) {
+            assembled.hub.decline_quick_deliveries();
+        }
         let (to_apply, apply) = (apply.tasks.mailbox(), apply.begin());
         let received_snapshots =
             ReceivedSnapshots::open(None).map_err(|error| violation(&error))?;
