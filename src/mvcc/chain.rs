@@ -4,7 +4,7 @@
 //! 2: put   4: put   6: tombstone   8: put      two generations of one key
 //! ```
 //!
-//! Most keys have one version, so a single version is stored inline, without a separate allocation.
+//! Most keys have one version, and most reads want the newest. So that one is stored inline.
 //!
 //! This module defines **what compaction keeps**, for the store, for checkpoints and for hashes.
 //! Compaction to revision C keeps every version at or above C. It also keeps the version before the
@@ -22,23 +22,18 @@
 //! before the compaction and have not read C yet: they need it for `prev_kv`. Readers cannot see
 //! that version.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
+use super::older::Older;
 use super::tree::Counted;
 use super::{Revision, Version};
-use crate::invariant::{Must as _, invariant};
+use crate::invariant::invariant;
 use crate::values::Kv;
 
-/// A full chain grows by this fraction (a quarter). Doubling would leave up to half of it unused.
-const GROWTH_PART: usize = 4;
-
-/// The versions of one key. It is empty only for a moment, while its owner removes it.
-pub(super) enum Chain {
-    One(Version),
-    /// A queue, because compaction removes versions from the front.
-    Many(VecDeque<Version>),
+/// The versions of one key.
+pub(super) struct Chain {
+    older: Older,
+    newest: Version,
 }
 
 impl Version {
@@ -59,29 +54,27 @@ impl Counted for Chain {
 }
 
 impl Chain {
+    fn new(version: Version) -> Chain {
+        Chain { older: Older::default(), newest: version }
+    }
+
     /// All versions, tombstones included, oldest first.
     pub(super) fn versions(&self) -> impl Iterator<Item = &Version> {
-        let (front, back) = match self {
-            Chain::One(version) => (std::slice::from_ref(version), [].as_slice()),
-            Chain::Many(versions) => versions.as_slices(),
-        };
-        front.iter().chain(back)
+        self.older.iter().chain([&self.newest])
     }
 
     /// The current version; `None` if the key is deleted.
     pub(super) fn live(&self) -> Option<&Version> {
-        self.newest().filter(|version| !version.is_tombstone())
+        Some(&self.newest).filter(|version| !version.is_tombstone())
     }
 
     /// The version at revision `at`; `None` if the key did not exist then.
     pub(super) fn at(&self, at: i64) -> Option<&Version> {
-        let newest = self.newest()?;
-        let version = if newest.revision.main <= at {
-            newest
-        } else {
-            self.get(self.count_below(at + 1).checked_sub(1)?)?
-        };
-        Some(version).filter(|version| !version.is_tombstone())
+        if self.newest.revision.main <= at {
+            return self.live();
+        }
+        let version = self.get(self.count_below(at + 1).checked_sub(1)?);
+        version.filter(|version| !version.is_tombstone())
     }
 
     /// Whether the key was put or deleted at this main revision.
@@ -91,45 +84,30 @@ impl Chain {
 
     /// The version that was created at `revision`, and the version before it.
     pub(super) fn change_at(&self, revision: Revision) -> Option<(&Version, Option<&Version>)> {
-        let position = match self {
-            Chain::One(_) => 0,
-            Chain::Many(versions) => versions.partition_point(|other| other.revision < revision),
-        };
+        let position = self.older.count_below(revision);
         let version = self.get(position).filter(|version| version.revision == revision)?;
         Some((version, position.checked_sub(1).and_then(|before| self.get(before))))
     }
 
     /// The version that was created at `revision`.
     pub(super) fn version_mut(&mut self, revision: Revision) -> Option<&mut Version> {
-        let version = match self {
-            Chain::One(version) => Some(version),
-            Chain::Many(versions) => {
-                let at = versions.partition_point(|other| other.revision < revision);
-                versions.get_mut(at)
-            }
-        };
-        version.filter(|version| version.revision == revision)
+        if self.newest.revision == revision {
+            return Some(&mut self.newest);
+        }
+        let position = self.older.count_below(revision);
+        self.older.get_mut(position).filter(|version| version.revision == revision)
     }
 
     /// Appends `version`, which must be newer than all others.
     pub(super) fn push(&mut self, version: Version) {
-        let (last, next) = (self.newest().must("a key has a version").revision, version.revision);
+        let (last, next) = (self.newest.revision, version.revision);
         invariant!(last < next, "the versions of a key ascend, but {next:?} follows {last:?}");
-        *self = match std::mem::replace(self, Chain::Many(VecDeque::new())) {
-            Chain::One(only) => Chain::Many(VecDeque::from([only, version])),
-            Chain::Many(mut versions) => {
-                if versions.len() == versions.capacity() {
-                    versions.reserve_exact(versions.len() / GROWTH_PART + 1);
-                }
-                versions.push_back(version);
-                Chain::Many(versions)
-            }
-        };
+        self.older.push(std::mem::replace(&mut self.newest, version));
     }
 
     /// Appends `version` to the chain of a key. Returns a new chain if the key has none.
     pub(super) fn extend(chain: Option<&mut Chain>, version: Version) -> Option<Chain> {
-        let Some(chain) = chain else { return Some(Chain::One(version)) };
+        let Some(chain) = chain else { return Some(Chain::new(version)) };
         chain.push(version);
         None
     }
@@ -140,7 +118,7 @@ impl Chain {
     }
 
     /// Removes the versions that compaction to `compact_revision` drops, and calls `dropped` for
-    /// each. Returns whether any version is left.
+    /// each. Returns whether any version is left. If not, the caller must remove the chain.
     pub(super) fn compact(
         &mut self,
         compact_revision: i64,
@@ -151,16 +129,10 @@ impl Chain {
             return true;
         }
         self.versions().take(count).for_each(&mut dropped);
-        let Chain::Many(versions) = self else { return false };
-        versions.drain(..count);
-        if versions.len() > 1 {
-            if versions.len() * 4 < versions.capacity() {
-                versions.shrink_to(versions.len() * 2);
-            }
-            return true;
+        if count > self.older.len() {
+            return false;
         }
-        let Some(only) = versions.pop_front() else { return false };
-        *self = Chain::One(only);
+        self.older.remove_oldest(count);
         true
     }
 
@@ -175,26 +147,14 @@ impl Chain {
 
     /// The number of versions below main revision `bound`.
     fn count_below(&self, bound: i64) -> usize {
-        match self {
-            Chain::One(version) => usize::from(version.revision.main < bound),
-            Chain::Many(versions) => {
-                versions.partition_point(|version| version.revision.main < bound)
-            }
+        if self.newest.revision.main < bound {
+            return self.older.len() + 1;
         }
-    }
-
-    fn newest(&self) -> Option<&Version> {
-        match self {
-            Chain::One(version) => Some(version),
-            Chain::Many(versions) => versions.back(),
-        }
+        self.older.count_below(Revision::new(bound, 0))
     }
 
     fn get(&self, position: usize) -> Option<&Version> {
-        match self {
-            Chain::One(version) => Some(version).filter(|_| position == 0),
-            Chain::Many(versions) => versions.get(position),
-        }
+        if position == self.older.len() { Some(&self.newest) } else { self.older.get(position) }
     }
 }
 
@@ -210,7 +170,7 @@ mod tests {
 
     /// Three generations: 2, 4, deleted at 6; 8, 10, deleted at 12; 14, 15.1, deleted at 16.
     fn three_generations() -> Chain {
-        let mut chain = Chain::One(put(2, 0, 2, 1));
+        let mut chain = Chain::new(put(2, 0, 2, 1));
         chain.push(put(4, 0, 2, 2));
         chain.push(Version::tombstone(Revision::new(6, 0)));
         chain.push(put(8, 0, 8, 1));
@@ -227,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn one_version_needs_no_allocation() {
-        assert!(size_of::<Chain>() <= size_of::<Version>() + 8);
+    fn a_chain_adds_two_words_to_its_newest_version() {
+        assert!(size_of::<Chain>() <= size_of::<Version>() + 16);
     }
 
     #[test]
@@ -294,20 +254,22 @@ mod tests {
             let left =
                 once.compact(compact_revision, |version| dropped.push(version.revision.main));
             assert_eq!(left, !expected.is_empty());
-            assert_eq!(mains(once.versions()), expected, "once, to {compact_revision}");
             dropped.extend(&expected);
             assert_eq!(dropped, mains(three_generations().versions()));
 
-            continuous.compact(compact_revision, |_| {});
-            assert_eq!(mains(continuous.versions()), expected, "step by step");
+            assert_eq!(continuous.compact(compact_revision, |_| {}), left);
+            if left {
+                assert_eq!(mains(once.versions()), expected, "once, to {compact_revision}");
+                assert_eq!(mains(continuous.versions()), expected, "step by step");
+            }
         }
     }
 
     #[test]
     fn compaction_leaves_an_only_version_in_place() {
-        let mut chain = Chain::One(put(2, 0, 2, 1));
+        let mut chain = Chain::new(put(2, 0, 2, 1));
         chain.push(put(3, 0, 2, 2));
         assert!(chain.compact(9, |_| {}));
-        assert!(matches!(chain, Chain::One(_)));
+        assert_eq!(mains(chain.versions()), [3]);
     }
 }

@@ -31,38 +31,21 @@ pub(super) struct History {
     counted_above: i64,
 }
 
-/// A change.
+/// The largest [`Revision::sub`]. A write with so many changes would not fit into memory.
+pub(super) const SUB_MAX: i64 = u32::MAX as i64;
+
+/// A change. The store has one for each version, so it is small.
 pub(super) struct Entry {
-    pub(super) revision: Revision,
-    pub(super) key: Key,
+    pub(super) main: i64,
+    sub: u32,
     /// The size of the record that the change replaced; 0 if there was none.
     pub(super) replaced_bytes: u32,
-    effect: Effect,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    Created,
-    Updated,
-    Deleted,
+    pub(super) key: Key,
 }
 
 impl Entry {
-    /// The change that created `version`, a version of `key`, and replaced `prev`.
-    pub(super) fn new(key: &Key, version: &Version, prev: Option<&Version>) -> Entry {
-        let replaced_bytes = prev.map_or(0, |prev| record_bytes(prev.kv.len()));
-        // Not by `version.version`: rescued data can lack the changes between two versions.
-        let effect = match (prev, version.is_tombstone()) {
-            (Some(_), true) => Effect::Deleted,
-            (None, false) => Effect::Created,
-            _ => Effect::Updated,
-        };
-        Entry {
-            revision: version.revision,
-            key: Key::clone(key),
-            replaced_bytes: u32::try_from(replaced_bytes).unwrap_or(u32::MAX),
-            effect,
-        }
+    pub(super) fn revision(&self) -> Revision {
+        Revision::new(self.main, self.sub.into())
     }
 }
 
@@ -73,20 +56,30 @@ impl History {
 
     /// The entries from `from` on.
     pub(super) fn from(&self, from: Revision) -> impl ExactSizeIterator<Item = &Entry> {
-        let start = self.entries.partition_point(|entry| entry.revision < from);
+        let start = self.entries.partition_point(|entry| entry.revision() < from);
         self.entries.range(start..)
     }
 
     /// The revision of the oldest change.
     pub(super) fn oldest(&self) -> Option<i64> {
-        self.entries.front().map(|entry| entry.revision.main)
+        self.entries.front().map(|entry| entry.main)
     }
 
-    /// Appends a change.
-    pub(super) fn push(&mut self, entry: Entry) {
-        let (last, next) = (self.entries.back().map(|last| last.revision), entry.revision);
+    /// Appends the change that created `version`, a version of `key`, and replaced `prev`.
+    pub(super) fn push(&mut self, key: &Key, version: &Version, prev: Option<&Version>) {
+        let (last, next) = (self.entries.back().map(Entry::revision), version.revision);
         invariant!(last < Some(next), "revisions ascend, but {next:?} follows {last:?}");
-        if entry.effect != Effect::Updated {
+        let replaced_bytes = prev.map_or(0, |prev| record_bytes(prev.kv.len()));
+        let entry = Entry {
+            main: next.main,
+            sub: u32::try_from(next.sub).ok().must("a write has at most SUB_MAX changes"),
+            replaced_bytes: u32::try_from(replaced_bytes).unwrap_or(u32::MAX),
+            key: Key::clone(key),
+        };
+        // Not by `version.version`: rescued data can lack the changes between two versions.
+        let is_create = prev.is_none() && !version.is_tombstone();
+        let is_delete = prev.is_some() && version.is_tombstone();
+        if is_create || is_delete {
             self.counted.push_back(self.start + self.entries.len() as u64);
         }
         if self.entries.len() == self.entries.capacity() {
@@ -97,7 +90,7 @@ impl History {
         if self.counted.len() > COUNTED_MAX
             && let Some(number) = self.counted.pop_front()
         {
-            self.counted_above = self.counted_above.max(self.numbered(number).revision.main);
+            self.counted_above = self.counted_above.max(self.numbered(number).main);
         }
     }
 
@@ -133,15 +126,20 @@ impl History {
         if at < self.counted_above {
             return None;
         }
-        let since =
-            self.counted.partition_point(|number| self.numbered(*number).revision.main <= at);
+        let since = self.counted.partition_point(|number| self.numbered(*number).main <= at);
         if self.counted.len() - since > budget {
             return None;
         }
         let (mut created, mut deleted) = (0, 0);
         for entry in self.counted.range(since..).map(|number| self.numbered(*number)) {
-            if range.contains(&entry.key) {
-                *(if entry.effect == Effect::Deleted { &mut deleted } else { &mut created }) += 1;
+            if !range.contains(&entry.key) {
+                continue;
+            }
+            // A counted change is a create or a delete, and only a delete replaces a record.
+            if entry.replaced_bytes == 0 {
+                created += 1;
+            } else {
+                deleted += 1;
             }
         }
         Some((created, deleted))

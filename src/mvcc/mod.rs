@@ -27,6 +27,7 @@ mod chain;
 mod hash;
 mod history;
 mod keys;
+mod older;
 mod record;
 mod restore;
 mod store;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::chain::Chain;
-use super::history::{Entry, History};
+use super::history::{History, SUB_MAX};
 use super::keys::Key;
 use super::record::{Record, size_bytes};
 use super::store::Store;
@@ -151,7 +151,7 @@ impl Restore {
             // Add changes that belong to the history, or that `compact_step` must process.
             if is_recent || version.is_tombstone() || chain.is_some() {
                 let replaced = chain.as_deref().and_then(Chain::live);
-                self.history.push(Entry::new(key, &version, replaced));
+                self.history.push(key, &version, replaced);
             }
             (Chain::extend(chain, version), ())
         });
@@ -219,7 +219,7 @@ pub fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Key, Restor
 /// Decodes the key and the version from a record.
 fn decode(found: Revision, tombstone: bool, kv: Bytes) -> Result<(Bytes, Version), RestoreError> {
     let damaged = |problem| RestoreError::Damaged { found, problem };
-    if !(0..=NUMBER_MAX).contains(&found.sub) {
+    if !(0..=SUB_MAX).contains(&found.sub) {
         return Err(damaged("the revision is out of range"));
     }
     // `etcdutl snapshot restore --bump-revision` leaves such a record. etcd treats it as a put of

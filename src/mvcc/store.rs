@@ -141,7 +141,7 @@ impl Store {
         let at = self.compact_revision;
         let changes = self.history.from(Revision::new(at, 0));
         changes
-            .take_while(|entry| entry.revision.main == at)
+            .take_while(|entry| entry.main == at)
             .map(|entry| u64::from(entry.replaced_bytes))
             .sum()
     }
@@ -281,7 +281,7 @@ impl Store {
 
     /// The version that a change created, and the one before it; `None` if compaction has freed it.
     fn change_of(&self, entry: &Entry) -> Option<(&Version, Option<&Version>)> {
-        let revision = entry.revision;
+        let revision = entry.revision();
         let found = self.tree.get(&entry.key).and_then(|chain| chain.change_at(revision));
         let is_compacted = revision.main < self.compact_revision;
         invariant!(found.is_some() || is_compacted, "the change at {revision:?} has its version");
@@ -317,10 +317,10 @@ impl Store {
     /// Examines `budget` changes and also returns the revision at which to continue.
     pub fn replaced_bytes(&self, from: Revision, budget: usize) -> (u64, Revision) {
         let (mut bytes, mut next) = (0, from);
-        let compacted = |entry: &&Entry| entry.revision.main < self.compact_revision;
+        let compacted = |entry: &&Entry| entry.main < self.compact_revision;
         for entry in self.history.from(from).take_while(compacted).take(budget) {
             bytes += u64::from(entry.replaced_bytes);
-            next = Revision { sub: entry.revision.sub + 1, ..entry.revision };
+            next = Revision::new(entry.main, entry.revision().sub + 1);
         }
         (bytes, next)
     }
@@ -357,7 +357,7 @@ impl Store {
         let mut step = CompactStep::default();
         for _ in 0..budget {
             let Some(entry) = self.history.pop_below(bound) else { break };
-            self.readable_from = entry.revision.main;
+            self.readable_from = entry.main;
             step.removed += self.drop_replaced_by(&entry);
         }
         step.done = self.oldest() >= self.compact_revision;
@@ -384,7 +384,7 @@ impl Store {
         let key = entry.key.as_ref();
         let (mut freed_bytes, mut removed) = (0, 0);
         let left = self.tree.update(key, |chain| {
-            chain.compact(entry.revision.main + 1, |version| {
+            chain.compact(entry.main + 1, |version| {
                 freed_bytes += size_bytes(key, version);
                 removed += 1;
             })
@@ -409,7 +409,7 @@ impl Store {
         };
         // A second handle to the key, because the closure takes `kv`.
         let key = kv.key.clone();
-        let (change, entry, size_bytes) = self.tree.upsert(&key, |key, chain| {
+        self.tree.upsert(&key, |key, chain| {
             let replaced = chain.as_deref().and_then(Chain::live);
             if let Some(replaced) = replaced {
                 kv.create_revision = replaced.create_revision;
@@ -423,28 +423,22 @@ impl Store {
                 kv: Kv::Memory(encode(&kv)),
             };
             let change = Change::new(key, &version, replaced);
-            let entry = Entry::new(key, &version, replaced);
-            let size_bytes = size_bytes(key, &version);
-            (Chain::extend(chain, version), (change, entry, size_bytes))
-        });
-        self.size_bytes += size_bytes;
-        self.history.push(entry);
-        change
+            self.history.push(key, &version, replaced);
+            self.size_bytes += size_bytes(key, &version);
+            (Chain::extend(chain, version), change)
+        })
     }
 
     /// Deletes `key`, which must exist, at `revision`.
     fn delete(&mut self, revision: Revision, key: &[u8]) -> Change {
         let tombstone = Version::tombstone(revision);
-        let size_bytes = size_bytes(key, &tombstone);
-        let (change, entry) = self.tree.upsert(key, |key, chain| {
+        self.size_bytes += size_bytes(key, &tombstone);
+        self.tree.upsert(key, |key, chain| {
             let live = chain.as_deref().and_then(Chain::live).must("a key to delete exists");
             let change = Change::new(key, &tombstone, Some(live));
-            let entry = Entry::new(key, &tombstone, Some(live));
-            (Chain::extend(chain, tombstone), (change, entry))
-        });
-        self.size_bytes += size_bytes;
-        self.history.push(entry);
-        change
+            self.history.push(key, &tombstone, Some(live));
+            (Chain::extend(chain, tombstone), change)
+        })
     }
 }
 
@@ -459,7 +453,7 @@ impl Store {
     /// Adds a change to the history that is later than the next write.
     pub(crate) fn run_ahead(&mut self) {
         let version = Version::tombstone(Revision::new(self.revision + 2, 0));
-        self.history.push(Entry::new(&b"ahead"[..].into(), &version, None));
+        self.history.push(&b"ahead"[..].into(), &version, None);
     }
 }
 
