@@ -241,13 +241,15 @@ impl Log {
         *self.open_segments.lock() = sealed.chain([self.current.to_open_segment()]).collect();
     }
 
-    /// Asks the background thread to prepare the file for the next segment. A small log gets a smaller file.
+    /// Asks the background thread to prepare the file for the next segment. A small log gets a smaller file, so that a
+    /// small store takes little disk space, and its first writes do not share the disk with many zeros.
     fn request_spare(&self) {
         let sealed_bytes: u64 = self.sealed.iter().map(|sealed| sealed.open.bytes).sum();
         let log_bytes = sealed_bytes + self.current.capacity;
-        // The spare gets a multiple of the log's size, and must consist of whole pages. A segment that has grown for a
-        // large write can have any size, so the sum is rounded up.
-        self.spares.request(log_bytes.next_multiple_of(PAGE_BYTES));
+        // Only segments of the full size are reused, so they must grow even if truncations keep the log short.
+        let bytes = log_bytes.max(2 * self.current.capacity);
+        // A spare must consist of whole pages, but a segment that has grown for a large write can have any size.
+        self.spares.request(bytes.next_multiple_of(PAGE_BYTES));
     }
 
     /// Recycles segments that were removed from `sealed`.
@@ -313,6 +315,7 @@ impl Log {
         }
         let fsync_duration = began.elapsed();
 
+        self.spares.set_pace(end, capacity);
         // Prepare the next segment once this one is half full, so that it is ready in time.
         if end > capacity / 2 && !self.current.spare_requested {
             self.current.spare_requested = true;

@@ -5,6 +5,9 @@
 //! with zeros in advance by the thread in this module. Filling 64 MiB takes tens to hundreds of
 //! milliseconds, which no write should wait for.
 //!
+//! The zeros are written at the pace of the log. At full speed, they would use up the bandwidth of a disk that has a
+//! limit, as in a cloud, and the syncs of the log would wait until the limit allows more.
+//!
 //! Such a prepared file is a *spare*. A segment is *retired* once all its entries are removed from the log. Each
 //! segment has a random *salt* in the checksums of its records, so the records of a file's earlier use are invalid.
 //!
@@ -21,7 +24,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -36,9 +41,10 @@ pub(super) const SPARES_MAX: usize = 2;
 /// Zeros are written in chunks of this size, and each chunk is synced. So stopping the thread waits
 /// for at most one chunk, or for freeing the space of one segment.
 const FILL_CHUNK_BYTES: u64 = SYNC_EVERY_BYTES;
-/// A new spare is at most this many times as large as the log. So a small store takes little disk space, and its first
-/// writes do not share the disk with many zeros. Only spares of the full size are reused.
-const GROWTH_FACTOR: u64 = 3;
+/// A chunk that is not due yet is checked again after this time.
+const DUE_POLL: Duration = Duration::from_millis(4);
+/// After this many checks, the chunk is written anyway. So an idle log gets its spare at 16 MiB per second.
+const DUE_POLLS_MAX: u32 = 8;
 
 /// No spare is created if the disk has less free space than this number of segments.
 const FREE_SEGMENTS_MIN: u64 = 4;
@@ -56,6 +62,8 @@ struct SparesState {
     segment_bytes: u64,
     state: Mutex<State>,
     changed: Condvar,
+    /// The percentage of the next spare that should be written by now. A new segment does not lower it.
+    due_percent: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -95,6 +103,7 @@ impl Spares {
             segment_bytes,
             state: Mutex::new(state),
             changed: Condvar::new(),
+            due_percent: AtomicU64::new(0),
         });
         let worker = shared.clone();
         let thread = std::thread::Builder::new()
@@ -110,11 +119,17 @@ impl Spares {
         self.shared.state.lock().ready.pop()
     }
 
-    /// Requests a spare, which will be needed soon. `log_bytes` is the size of all segments so far.
-    pub(super) fn request(&self, log_bytes: u64) {
-        let bytes = log_bytes.saturating_mul(GROWTH_FACTOR).min(self.shared.segment_bytes);
+    /// Requests a spare, which will be needed soon. It gets `bytes`, or the full size if that is less.
+    pub(super) fn request(&self, bytes: u64) {
+        let bytes = bytes.min(self.shared.segment_bytes);
         self.shared.state.lock().requested_bytes = Some(bytes);
         self.shared.changed.notify_all();
+    }
+
+    /// Sets the pace of the zeros: `used_bytes` of the current segment are written.
+    pub(super) fn set_pace(&self, used_bytes: u64, capacity_bytes: u64) {
+        let percent = due_percent(used_bytes, capacity_bytes);
+        self.shared.due_percent.fetch_max(percent, Ordering::Relaxed);
     }
 
     /// Recycles segments whose entries were all removed from the log.
@@ -143,6 +158,12 @@ impl Drop for Spares {
             let _ = thread.join();
         }
     }
+}
+
+/// A spare is begun when the current segment is half full, and should be complete at seven eighths.
+fn due_percent(used_bytes: u64, capacity_bytes: u64) -> u64 {
+    let since_half = used_bytes.saturating_sub(capacity_bytes / 2);
+    since_half.saturating_mul(100) / (capacity_bytes / 8 * 3).max(1)
 }
 
 /// Removes a file that the log does not need. The log also works if the file stays.
@@ -202,6 +223,7 @@ impl SparesState {
             {
                 state.busy = true;
                 state.next_number += 1;
+                self.due_percent.store(0, Ordering::Relaxed);
                 return Some(Job::Fill { number: state.next_number - 1, bytes });
             }
             // Tests wait in `settle` for this sign that the thread is idle.
@@ -284,6 +306,7 @@ impl SparesState {
         let zeros = vec![0; usize::try_from(FILL_CHUNK_BYTES.min(bytes)).unwrap_or(0)];
         let mut left = bytes;
         while left > 0 {
+            self.wait_until_due((bytes - left).saturating_mul(100) / bytes);
             if self.state.lock().stop {
                 return Ok(false);
             }
@@ -295,5 +318,42 @@ impl SparesState {
             self.dir.sync_file(&file, path)?;
         }
         Ok(true)
+    }
+
+    /// Pauses while the zeros are ahead of the log. Without syncs, they cannot delay it.
+    fn wait_until_due(&self, written_percent: u64) {
+        for _ in 0..DUE_POLLS_MAX {
+            let is_due = written_percent <= self.due_percent.load(Ordering::Relaxed);
+            let has_other_job = !self.state.lock().retired.is_empty();
+            if is_due || has_other_job || !self.dir.fsync() {
+                return;
+            }
+            std::thread::sleep(DUE_POLL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn a_spare_is_due_between_half_and_seven_eighths_of_the_segment() {
+        assert_eq!([0, 32, 44, 56].map(|used| due_percent(used, 64)), [0, 0, 50, 100]);
+    }
+
+    #[test]
+    fn an_idle_log_gets_its_spare_slowly() {
+        const CHUNKS: u32 = 4;
+        let bytes = u64::from(CHUNKS) * FILL_CHUNK_BYTES;
+        let path = tempfile::tempdir().unwrap();
+        let dir = Arc::new(Directory::open(path.path(), true).unwrap());
+        let spares = Spares::start(dir, bytes, Vec::new(), Vec::new()).unwrap();
+        let began = Instant::now();
+        spares.request(bytes);
+        assert_eq!(spares.settle(), 1);
+        assert!(began.elapsed() >= (CHUNKS - 1) * DUE_POLLS_MAX * DUE_POLL);
     }
 }

@@ -200,13 +200,27 @@ fn segments_grow_with_the_log_up_to_their_full_size() {
     let dir = scratch();
     let options = Options { segment_bytes: 8 << 20, fsync: false, ..options(dir.path()) };
     let (mut log, _) = Log::open(options).unwrap();
-    for index in 1..=50 {
+    for index in 1..=160 {
         log.append(&entries(index, 1, 1, 100_000), None).unwrap();
         log.sync().unwrap();
         log.spares.settle();
     }
     let mib = |path: &PathBuf| fs::metadata(path).unwrap().len() >> 20;
-    assert_eq!(names(dir.path(), "segment").iter().map(mib).collect::<Vec<_>>(), [1, 3, 8]);
+    assert_eq!(names(dir.path(), "segment").iter().map(mib).collect::<Vec<_>>(), [1, 2, 4, 8, 8]);
+}
+
+#[test]
+fn segments_reach_their_full_size_although_the_log_stays_short() {
+    let dir = scratch();
+    let options = Options { segment_bytes: 8 << 20, fsync: false, ..options(dir.path()) };
+    let (mut log, _) = Log::open(options).unwrap();
+    for index in 1..=80 {
+        log.append(&entries(index, 1, 1, 100_000), None).unwrap();
+        log.sync().unwrap();
+        log.truncate_prefix(LogId { index, term: 1 }).unwrap();
+        log.spares.settle();
+    }
+    assert_eq!(fs::metadata(last_segment(dir.path())).unwrap().len(), 8 << 20);
 }
 
 #[test]
