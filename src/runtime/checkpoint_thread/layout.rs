@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::CheckpointThread;
+use super::throttle::DutyCycle;
 use crate::snapshot::records;
 use crate::state::Delta;
 use crate::storage::{Layout, SledLimit, StorageError, counted_bytes};
@@ -87,6 +88,14 @@ impl CheckpointThread {
         // The overflow makes the rewrite choose the version file. Without space for a rewrite, the delta goes to
         // the version file of the current checkpoint.
         storage.overflow();
+        if self.begin_rewrite()?.is_err() {
+            return Ok(false);
+        }
+        if let Some(rewrite) = &mut self.rewrite
+            && !self.shared.shortage.is_tight()
+        {
+            rewrite.duty_cycle = DutyCycle::Quarter;
+        }
         Ok(self.try_rewrite_now()?.is_ok())
     }
 

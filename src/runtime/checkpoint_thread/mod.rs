@@ -37,6 +37,7 @@ mod layout;
 mod replace;
 mod retired;
 mod rewrite;
+mod throttle;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -27,6 +27,7 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use super::CheckpointThread;
+use super::throttle::{DutyCycle, Throttle};
 use crate::os::large_file;
 use crate::os::time_slice::TimeSlice;
 use crate::runtime::messages::ApplyTask;
@@ -96,7 +97,7 @@ impl CheckpointThread {
 
     /// Tells the apply thread where the versions are in the new checkpoint, so that the state stops referring to the
     /// retired file.
-    pub(super) fn send_new_locations(&self) -> Result<(), StorageError> {
+    pub(super) fn send_new_locations(&self, duty_cycle: DutyCycle) -> Result<(), StorageError> {
         let Some(storage) = self.storage.as_deref() else { return Ok(()) };
         // `kv_file` is the new checkpoint's version file, and that of the old checkpoint would be in `retired`.
         if self.retired.is_empty() && storage.kv_file().is_none() {
@@ -123,9 +124,14 @@ impl CheckpointThread {
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         let mut slice = TimeSlice::begin();
+        let mut throttle = Throttle::begin(duty_cycle, slice.yielded());
         let read = records::places(storage, &mut |key, revision, kv| {
             if self.shared.shortage.has_time_to_spare() {
                 slice.yield_if_over();
+            }
+            // Other rewrites can have any size, and a client may wait for their end.
+            if duty_cycle == DutyCycle::Quarter {
+                throttle.add_and_pause(kv.len(), slice.yielded(), || self.has_waiting_work());
             }
             versions.push((Box::from(key), revision, kv));
             if versions.len() < VERSIONS_PER_STEP {

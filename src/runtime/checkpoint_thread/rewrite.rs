@@ -11,12 +11,13 @@
 //! *callers* of a rewrite are the clients that wait for it as a defragmentation. `generations` manages the
 //! checkpoints on disk: `switch` makes the new one current, and `discard` deletes all but the current one.
 
+use std::io;
 use std::time::{Duration, Instant};
-use std::{io, thread};
 
 use tokio::sync::oneshot;
 
 use super::CheckpointThread;
+use super::throttle::{DutyCycle, Throttle};
 use crate::error::Error;
 use crate::mvcc::record_bytes;
 use crate::runtime::space;
@@ -28,10 +29,6 @@ use crate::values::RUN_BYTES;
 /// Limits the scan that measures the live data for each delta, to a million compacted changes or about 100 ms. If
 /// there are more, the checkpoint is rewritten later.
 const KEPT_STEPS_MAX: usize = 256;
-/// A rewrite pauses after this many bytes of records.
-const PACE_BYTES: usize = 512 << 10;
-/// Maximum length of such a pause.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A step writes this fraction of [`space::REWRITE_FLOOR_BYTES`] (an eighth), and twice the deltas since
 /// the last step.
@@ -55,6 +52,7 @@ pub(crate) struct Rewrite {
     pub(super) grown_bytes: u64,
     /// The free space that was required at the beginning.
     needed_bytes: u64,
+    pub(super) duty_cycle: DutyCycle,
     callers: Vec<Caller>,
     began: Instant,
 }
@@ -187,6 +185,7 @@ impl CheckpointThread {
             written_bytes: 0,
             grown_bytes: 0,
             needed_bytes,
+            duty_cycle: DutyCycle::Half,
             callers: Vec::new(),
             began,
         });
@@ -209,7 +208,7 @@ impl CheckpointThread {
                 // Closes the old store, so that its space can be freed.
                 self.replace_storage(rewrite.next);
                 self.generations.discard();
-                self.send_new_locations()?;
+                self.send_new_locations(rewrite.duty_cycle)?;
                 self.has_compacted = false;
                 // The next rewrite uses the default order again, even if a full disk has changed it for this one.
                 self.sorts_by_key = true;
@@ -309,6 +308,7 @@ impl CheckpointThread {
 
     /// Copies one step's share of the records to the new checkpoint. Returns whether all records are copied.
     fn copy_records(&self, rewrite: &mut Rewrite) -> Result<bool, StorageError> {
+        let duty_cycle = rewrite.duty_cycle;
         let Rewrite { next, records, metadata, written_bytes, grown_bytes, callers, .. } = rewrite;
         // Clients may have used the space that was free at the beginning. The log must keep some.
         if *written_bytes > 0
@@ -331,10 +331,8 @@ impl CheckpointThread {
         let has_time = self.shared.shortage.has_time_to_spare();
         records.yields = has_time;
         next.sync_often(has_time && callers.is_empty());
-        let mut throttle = Throttle::begin(records.yielded());
-        // Do not pause while other work waits for this thread.
-        let skips_pause =
-            || self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow();
+        let mut throttle = Throttle::begin(duty_cycle, records.yielded());
+        let skips_pause = || self.has_waiting_work();
 
         // Phase 1 copies the versions below the compact revision, in runs that are sorted by key. A step writes as many
         // whole runs as fit into its budget, and at least one. Without `sorts_by_key`, phase 2 copies these too.
@@ -384,6 +382,11 @@ impl CheckpointThread {
         Ok(is_complete)
     }
 
+    /// Whether a delta is late or the member stops. The thread then makes no pauses.
+    pub(super) fn has_waiting_work(&self) -> bool {
+        self.shared.shortage.is_next_delta_late() || *self.shared.published.stopped.borrow()
+    }
+
     /// Writes the metadata to the new checkpoint, and durably makes that checkpoint the current one.
     fn commit_rewrite(&mut self, rewrite: &mut Rewrite) -> Result<(), StorageError> {
         let Rewrite { next, metadata, written_bytes, .. } = rewrite;
@@ -411,33 +414,4 @@ fn no_space(needed_bytes: u64) -> Error {
         "a new checkpoint beside the present one needs {needed_bytes} bytes of free disk space. \
          Compact, delete keys or free space on the disk, and try again"
     ))
-}
-
-/// Limits a rewrite to a duty cycle of 50%, so that client requests have the disk and a processor to themselves
-/// half of the time. Pauses are skipped while a delta is late, because the backlog would grow.
-struct Throttle {
-    bytes: usize,
-    since: Instant,
-    /// [`Records::yielded`] at `since`.
-    yielded: Duration,
-}
-
-impl Throttle {
-    fn begin(yielded: Duration) -> Throttle {
-        Throttle { bytes: 0, since: Instant::now(), yielded }
-    }
-
-    /// Counts written bytes. After every [`PACE_BYTES`], sleeps for as long as writing them took.
-    /// `yielded` is the total time for which the rewrite has yielded the processor so far.
-    fn add_and_pause(&mut self, bytes: usize, yielded: Duration, skips_pause: impl Fn() -> bool) {
-        self.bytes += bytes;
-        if self.bytes >= PACE_BYTES {
-            if !skips_pause() {
-                // Yielded time is subtracted twice: it was not work, and it already counts as a pause.
-                let paused = yielded.saturating_sub(self.yielded);
-                thread::sleep(self.since.elapsed().saturating_sub(2 * paused).min(PAUSE_MAX));
-            }
-            *self = Throttle::begin(yielded);
-        }
-    }
 }
