@@ -286,7 +286,7 @@ impl Life {
         // Then a member that is alone writes its log in quick turns.
         parts.writer.lock().is_quick = sleep.chance(700);
         // With one thread, the hub is never busy during a write. So some runs send all writes through its queue.
-        if sleep.chance(500) {
+        if boot.is_multiple_of(2) {
             assembled.hub.decline_quick_deliveries();
         }
         let (to_apply, apply) = (apply.tasks.mailbox(), apply.begin());
