@@ -6,6 +6,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use kvorum::testing::Cluster;
+use kvorum::transport::connector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -302,5 +304,17 @@ fn the_log_says_when_it_is_ready_and_nothing_twice() {
         line.as_object_mut().unwrap().remove("ts");
         assert!(!seen.contains(&line), "twice: {line}");
         seen.push(line);
+    }
+}
+
+#[tokio::test]
+async fn the_commands_reach_a_server_whose_whitelist_has_their_host_or_localhost() {
+    for (host, expected) in [("127.0.0.1", 200), ("localhost", 200), ("shop.example", 421)] {
+        let cluster = Cluster::builder().members(1);
+        let cluster =
+            cluster.config(move |config| config.host_whitelist = [host.to_owned()].into());
+        let cluster = cluster.start().await.unwrap();
+        let (status, _) = connector::get(&cluster.endpoints()[0], None, "/version").await.unwrap();
+        assert_eq!(status, expected, "{host}");
     }
 }

@@ -19,7 +19,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::StatusCode;
-use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use http_body_util::{BodyStream, StreamBody};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
@@ -32,7 +32,7 @@ use crate::server::client_tls_settings;
 use crate::testing::faults::layer::{Layer, failure};
 use crate::tls::client::ClientTls;
 use crate::tls::{Tls, TlsError, TlsSettings};
-use crate::transport::connector::{Dial, connector_with, send_http1};
+use crate::transport::connector::{self, Dial, connector_with, send_http1};
 use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions, SocketOptions};
 
 /// etcd closes connections that ping without a call, and a pause must not break them.
@@ -65,9 +65,8 @@ impl Remote {
 
     /// The JSON that the member answers at this path.
     pub(super) async fn get(&self, path: &str) -> Option<serde_json::Value> {
-        let request = Request::get(path).body(Body::empty()).ok()?;
-        let body = self.forward(request).await.into_body().collect().await.ok()?;
-        serde_json::from_slice(&body.to_bytes()).ok()
+        let (_, body) = connector::get(&self.url, self.tls.clone(), path).await.ok()?;
+        serde_json::from_slice(&body).ok()
     }
 
     async fn forward(&self, request: Request) -> Response {
