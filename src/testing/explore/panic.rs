@@ -16,6 +16,9 @@ const MESSAGE_CHARS_MAX: usize = 300;
 const ASSERTIONS: [&str; 3] =
     ["assertion failed: ", "assertion `left ", "called `Result::unwrap_err()`"];
 const UNWRAPPED_ERROR: &str = "called `Result::unwrap()`";
+/// How values begin that are no errors.
+const CONTAINERS: [&str; 4] = ["[", "{", "Some(", "Ok("];
+const CONSTANTS: [&str; 3] = ["None", "true", "false"];
 /// The error of a task that has panicked. It quotes the message of that panic.
 const PANIC_OF_TASK: &str = "JoinError::Panic(";
 
@@ -42,6 +45,9 @@ pub(super) fn message(payload: &(dyn Any + Send)) -> &str {
 /// `None` if the panic may only pass an error on.
 pub(super) fn failed_assertion(payload: &(dyn Any + Send)) -> Option<Exception> {
     let message = message(payload);
+    if only_asserts_success(message) {
+        return None;
+    }
     // A literal cannot contain an error.
     if !payload.is::<&str>() && (message.is_empty() || may_report_error(message)) {
         return None;
@@ -49,6 +55,16 @@ pub(super) fn failed_assertion(payload: &(dyn Any + Send)) -> Option<Exception> 
     let line = Vec::from_iter(message.split_whitespace()).join(" ");
     let line: String = line.chars().take(MESSAGE_CHARS_MAX).collect();
     Some(Exception { raised: Raised::Panic, text: format!("the panic \"{line}\"") })
+}
+
+/// `assert!(result.is_ok())`, and a comparison of a result with `Ok`, are other ways to unwrap it.
+fn only_asserts_success(message: &str) -> bool {
+    if let Some(condition) = message.strip_prefix("assertion failed: ") {
+        let has_operator = ["&&", "||", "==", "!"].iter().any(|it| condition.contains(it));
+        return condition.ends_with(".is_ok()") && !has_operator;
+    }
+    let has_client_error = CLIENT_ERRORS.iter().any(|it| message.contains(&format!("Err({it:?})")));
+    message.starts_with("assertion `left == right`") && has_client_error && message.contains("Ok(")
 }
 
 fn may_report_error(message: &str) -> bool {
@@ -65,10 +81,19 @@ fn message_of_task(message: &str) -> Option<&str> {
     Some(error.split_once('"')?.1)
 }
 
-/// `expect` writes a colon and the error after its text. A number or a collection is no error.
+/// `expect` writes a colon and the error after its text.
 fn has_form_of_expect(message: &str) -> bool {
-    let begins_value = |char: char| char.is_ascii_digit() || "-[{".contains(char);
-    message.split(": ").skip(1).any(|rest| !rest.starts_with(begins_value))
+    for rest in message.split(": ").skip(1) {
+        // The colons of its fields belong to such a value.
+        if CONTAINERS.iter().any(|start| rest.starts_with(start)) {
+            return false;
+        }
+        let is_number = rest.starts_with(|first: char| first.is_ascii_digit() || first == '-');
+        if !is_number && !CONSTANTS.iter().any(|constant| rest.starts_with(constant)) {
+            return true;
+        }
+    }
+    false
 }
 
 fn names_error(message: &str) -> bool {
@@ -99,12 +124,15 @@ mod tests {
 
     #[test]
     fn each_form_of_an_assertion_is_recognized() {
-        let tests: [fn(); 9] = [
+        let tests: [fn(); 12] = [
             || assert!(black_box(false)),
             || assert!(black_box(false), "order: lost"),
             || assert!(black_box(false), "there are {} orders", black_box(2)),
             || assert!(black_box(false), "orders: {:?}", black_box([1, 2])),
-            || assert_eq!(failure(Error::Timeout), Ok(()), "the order: {}", black_box("book")),
+            || assert!(black_box(false), "the order: {:?}", black_box(Some("id: lost"))),
+            || assert!(black_box(false), "stored: {:?}, paid: {}", None::<u8>, black_box(true)),
+            || assert_eq!(black_box(1), 2, "the order: {}", black_box("book")),
+            || assert!(black_box(true) && failure(1).is_ok()),
             || assert_ne!(black_box(1), 1),
             || black_box(None::<()>).expect("the order exists"),
             || black_box(Ok::<(), ()>(())).unwrap_err(),
@@ -117,8 +145,10 @@ mod tests {
 
     #[test]
     fn no_way_to_pass_an_error_on_is_an_assertion() {
-        let tests: [fn(); 9] = [
+        let tests: [fn(); 11] = [
             || failure(Error::Timeout).unwrap(),
+            || assert!(failure(Error::Timeout).is_ok()),
+            || assert_eq!(failure(Error::Timeout), Ok(())),
             || failure(14).unwrap(),
             || failure(Error::Timeout).expect("the put"),
             || failure(std::io::Error::other("no store")).expect("the put"),
