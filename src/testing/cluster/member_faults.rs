@@ -155,6 +155,7 @@ impl Cluster {
     /// # Errors
     /// [`Error::Late`].
     pub async fn heal(&self) -> Result<(), Error> {
+        self.unmet.reader().heal();
         self.network.change(|rules| {
             rules.cuts.clear();
             rules.delays.clear();

@@ -219,7 +219,9 @@ impl Cluster {
     pub async fn expire_lease(&self, lease: impl Into<Bytes>) -> Result<(), Error> {
         let (lease, admin) = (lease.into(), self.admin().await?);
         let action = Action::ExpireLease(lease.clone());
-        for id in self.leases_named(&admin, &lease).await? {
+        let ids = self.leases_named(&admin, &lease).await?;
+        self.unmet.reader().add_of_method(&action);
+        for id in ids {
             self.layer.met(&action, format!("lease {id:x}"), None);
             admin.revoke(id).await.map_err(|status| Error::request("expire the lease", &status))?;
             self.layer.expired(&[id]);
@@ -237,6 +239,7 @@ impl Cluster {
         let lease = lease.into();
         let ids = self.leases_named(&self.admin().await?, &lease).await?;
         let action = Arc::new(Action::HoldRenewals(lease));
+        self.unmet.reader().add_of_method(&action);
         quietly(&self.layer.leases, |leases| {
             ids.into_iter().for_each(|id| leases.hold(id, &action))
         });
@@ -249,6 +252,7 @@ impl Cluster {
     /// Those of [`Cluster::lose_response`].
     pub async fn expire_tokens(&self) -> Result<(), Error> {
         self.check_client(&Selector::default())?;
+        self.unmet.reader().add_of_method(&Action::ExpireTokens);
         let mut tokens = self.layer.tokens.lock();
         tokens.expired = tokens.last;
         Ok(())

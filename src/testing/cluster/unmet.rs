@@ -21,6 +21,8 @@ const RANGES_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct UnmetFaults {
     faults: Vec<Action>,
+    /// Those that `heal` has ended. What an equal fault affects later does not count for them.
+    ended: Vec<Action>,
     /// The actions of this kind that are being applied, by their numbers, and whether a schedule has caused them.
     in_progress: BTreeMap<u64, (Action, bool)>,
     prefixes: Prefixes,
@@ -72,7 +74,7 @@ impl UnmetFaults {
     }
 
     fn add(&mut self, fault: &Action) {
-        if self.faults.len() < FAULTS_MAX {
+        if self.faults.len() + self.ended.len() < FAULTS_MAX {
             self.faults.push(fault.clone());
         }
     }
@@ -83,9 +85,15 @@ impl UnmetFaults {
         }
     }
 
+    /// Records a `heal`. It ends all these faults, except that expired tokens stay so.
+    pub(super) fn heal(&mut self) {
+        self.ended.extend(self.faults.extract_if(.., |fault| *fault != Action::ExpireTokens));
+    }
+
     /// Returns a warning for each fault, and forgets them.
     pub(super) fn take_warnings(&mut self) -> Vec<String> {
-        let faults = std::mem::take(&mut self.faults);
+        let mut faults = std::mem::take(&mut self.ended);
+        faults.append(&mut self.faults);
         faults.iter().take(WARNINGS_MAX).map(|fault| self.warning(fault)).collect()
     }
 
@@ -106,6 +114,22 @@ impl UnmetFaults {
 #[cfg(test)]
 mod tests {
     use crate::testing::{Cluster, Selector};
+
+    #[tokio::test]
+    async fn an_equal_fault_of_a_later_test_does_not_hide_one_without_effect() {
+        let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+        let fault = "lose-response prefix=orders/ count=2".parse().unwrap();
+        cluster.apply(&fault).await.unwrap();
+        cluster.heal().await.unwrap();
+        cluster.apply(&fault).await.unwrap();
+        for _ in 0..2 {
+            cluster.connect(0).put("orders/1", "book").await.unwrap_err();
+        }
+        cluster.expire_tokens().await.unwrap();
+        let warnings = cluster.take_warnings();
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].contains("lose-response") && warnings[1].contains("expire-tokens"));
+    }
 
     #[tokio::test]
     async fn only_an_accepted_fault_that_has_affected_nothing_gets_a_warning() {
