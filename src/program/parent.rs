@@ -5,6 +5,7 @@
 //! it as soon as the *thread* that started this process ends.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -25,11 +26,15 @@ pub(crate) fn find() -> Parent {
 }
 
 /// Starts a thread that sends this process a SIGTERM when its parent ends, and later a SIGKILL. Handle
-/// SIGTERM first, or the process can end before its log has the reason.
+/// SIGTERM first, or the process can end before its log has the reason. A second call does nothing.
 ///
 /// # Errors
 /// The thread cannot be started.
 pub(crate) fn exit_with(Parent(parent): Parent) -> io::Result<()> {
+    static IS_WATCHED: AtomicBool = AtomicBool::new(false);
+    if IS_WATCHED.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
     thread::Builder::new().name("parent".to_owned()).spawn(move || {
         if !parent.is_some_and(is_stranger) {
             while getppid() == parent {

@@ -32,6 +32,18 @@ pub(super) fn for_scripts_of(instance: &str) -> String {
     format!("kubernetes-{instance}.env")
 }
 
+/// A file in the directory of `failover`, which says that it has cut this instance off.
+pub(super) fn cut_off_marker_of(instance: &str) -> String {
+    format!("kubernetes-{instance}.cut-off")
+}
+
+/// Whether `failover` has cut off the instance to which this process belongs.
+pub(super) fn is_cut_off() -> bool {
+    let Some(directory) = std::env::var_os(DIRECTORY) else { return false };
+    let Ok(instance) = std::env::var(INSTANCE) else { return false };
+    PathBuf::from(directory).join(cut_off_marker_of(&instance)).exists()
+}
+
 /// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
     member.cors = vec![SAME_ORIGIN.to_owned()];

@@ -125,7 +125,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         let leader = leader?;
         election::check_duration(&leader, self.settings.within)?;
         // A correct leader may exit when it loses its Lease, as those of client-go and controller-runtime do.
-        self.service.exclude(&leader.instance);
+        self.service.prepare_cut_off(&leader.instance)?;
         self.until_scripts_have_restarted().await?;
         self.verdict(election::cut_off(self.cluster, &self.observed, &leader)).await
     }

@@ -44,7 +44,7 @@ pub(super) fn check_duration(leader: &Holder, within: Duration) -> Result<(), Er
         return Ok(());
     }
     Err(Error::Untested(format!(
-        "the Lease of the operator lasts {duration:?}, which is too long to wait for; shorten it for this test, or set --within={duration:?}"
+        "the Lease of the operator lasts {duration:?}, which is too long to wait for; shorten it for this test, set --within={duration:?}, or add --faults=-instance"
     )))
 }
 
@@ -59,10 +59,10 @@ pub(super) async fn cut_off(
     let limit = TAKEOVER_WAIT_MIN.max(2 * leader.duration);
     let is_taken_over = timeout(limit, takeover(observed, instance, began)).await.is_ok();
     // Instances that share their work can have a Lease each, which nobody takes over.
-    if !is_taken_over && !observed.reader().model.lease_objects.has_holder_other_than(instance) {
+    if !is_taken_over && !observed.reader().model.lease_objects.has_equal_of(instance) {
         return Err(Error::Untested(format!(
             "no other instance took the Lease of {instance} within {limit:?}, so the election was not tested; check that \
-             each instance campaigns with an identity of its own, such as $KVORUM_TEST_CLIENT"
+             each instance campaigns with an identity of its own, such as $KVORUM_TEST_CLIENT, or add --faults=-instance"
         )));
     }
     sleep(AFTER_TAKEOVER.max((began + CUT_OFF_MIN).saturating_sub(observed.elapsed()))).await;

@@ -79,9 +79,12 @@ pub trait Service {
     /// One that has ended.
     fn exited(&self) -> Option<InstanceExit>;
 
-    /// Goes on without this instance of an operator. Its exit is not reported, it is not started again, and shell
-    /// commands use the API server of another instance.
-    fn exclude(&self, instance: &str);
+    /// Prepares the partition of this instance of an operator. From now on, it is restarted after an exit, which is not
+    /// reported, and shell commands use the API server of another instance.
+    ///
+    /// # Errors
+    /// The instance cannot be told.
+    fn prepare_cut_off(&self, instance: &str) -> Result<(), Error>;
 
     /// Runs a shell command with these endpoints.
     fn shell(&self, script: &str, endpoints: Vec<String>)

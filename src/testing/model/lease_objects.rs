@@ -82,8 +82,10 @@ impl LeaseObjects {
         self.holders.values().filter(|holder| *holder.instance == *instance).count()
     }
 
-    pub(crate) fn has_holder_other_than(&self, instance: &str) -> bool {
-        self.count_of(instance) < self.holders.len()
+    /// Whether another instance has as many Leases as this one, so that none of them need be that of an election.
+    pub(crate) fn has_equal_of(&self, instance: &str) -> bool {
+        let mut others = self.holders.values().filter(|holder| *holder.instance != *instance);
+        others.any(|other| self.count_of(&other.instance) >= self.count_of(instance))
     }
 }
 
@@ -136,6 +138,17 @@ mod tests {
         let request = Arc::new(Request { put: vec![put], ..Request::default() });
         let seen = Seen::Wrote { request, revision: 1, succeeded, is_lost: false };
         Event::Client { name: instance.into(), member: 0, library: None, seen }
+    }
+
+    #[test]
+    fn a_lease_of_each_instance_does_not_hide_that_of_an_election() {
+        let mut leases = LeaseObjects::default();
+        leases.read(Duration::ZERO, &write("a", "shop/member-a", "first", true));
+        assert!(!leases.has_equal_of("a"));
+        leases.read(Duration::ZERO, &write("b", "shop/member-b", "second", true));
+        assert!(leases.has_equal_of("a"));
+        leases.read(Duration::ZERO, &write("a", "shop/leader", "first", true));
+        assert!(!leases.has_equal_of("a"));
     }
 
     #[test]

@@ -249,13 +249,18 @@ fn each_end_of_a_cluster_warns_of_a_fault_that_has_affected_nothing() {
 }
 
 /// The instance `a` leads until it is cut off, and then runs `on_loss`. The instance `b` runs `on_takeover` after that,
-/// and leads. The invariant also checks that it does not get the API server of the instance that is cut off.
+/// and leads. After a restart, `a` does not lead again. It also renews a Lease of its own, which must go on after the
+/// partition. The invariant also checks that it does not get the API server of the instance that is cut off.
 fn cut_off_operator(on_loss: &str, on_takeover: &str) -> String {
     script(&format!(
         r#"echo 'cd "$KVORUM_TEST_DIRECTORY"; me=$KVORUM_TEST_CLIENT; echo "$KUBECONFIG" >$me.config
             renew() {{ timeout 3 kvorum etcdctl put /registry/leases/shop/operator $me && touch $me.leader; }}
-            if [ $me = a ]; then
-                while renew || ! kvorum test-cluster report | grep -q isolate-client; do sleep 0.5; done
+            if [ $me = a ] && [ -e lost ]; then
+                while :; do timeout 3 kvorum etcdctl put /registry/leases/shop/member-a a; sleep 0.5; done
+            elif [ $me = a ]; then
+                while renew || ! kvorum test-cluster report | grep -q isolate-client; do
+                    timeout 3 kvorum etcdctl put /registry/leases/shop/member-a a; sleep 0.5
+                done
                 {on_loss}
             fi
             until [ -e lost ]; do sleep 0.1; done

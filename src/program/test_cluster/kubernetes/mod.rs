@@ -48,11 +48,13 @@ use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
 use self::webhooks::{Ports, Webhooks};
 use super::process::{Output, Process, Variables};
 use super::store::{
-    FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, refuse_web_pages, report_exit,
+    FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, is_cut_off, refuse_web_pages,
+    report_exit,
 };
 use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{api, block_on, warn_of_unmet_faults, write_line};
+use super::{api, block_on, no_thread, warn_of_unmet_faults, write_line};
 use crate::program::failure::Failure;
+use crate::program::parent;
 use crate::program::terminal::{say, warn};
 
 /// Time for the command to end after a signal. A second signal kills it at once.
@@ -94,6 +96,8 @@ pub(crate) struct Name {
 
 /// The failure has the exit code of the command.
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
+    // A download can take minutes, and must not outlive the test that has started it.
+    parent::exit_with(parent::find()).map_err(no_thread)?;
     let has_nodes = options.nodes > 0;
     let programs = match &options.version {
         Some(version) => Programs::of_release(version, options.has_controllers, has_nodes),
@@ -153,6 +157,10 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
                 ended = run_command(&options.command, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
             };
+            // After the end of its parent, this process has less time left than the check below can take.
+            if let Some((_, cluster)) = &store.own {
+                warn_of_unmet_faults(cluster);
+            }
             if has_nodes {
                 let _ = timeout(LAST_CHECK_MAX, kubelets.check_waiting()).await;
             }
@@ -165,9 +173,6 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
             never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
         };
-        if let Some((_, cluster)) = &store.own {
-            warn_of_unmet_faults(cluster);
-        }
         ended
     })
 }
@@ -275,10 +280,16 @@ async fn run_command(
     loop {
         let signal = tokio::select! {
             code = command.ended() => {
-                if stopped.is_some() || env::var_os(SUPERVISED).is_none() {
+                if stopped.is_some() {
                     return exit(code);
                 }
-                report_exit(control, code).map_err(trouble)?;
+                // A correct leader may exit when it loses its Lease, and Kubernetes then restarts it.
+                if !is_cut_off() {
+                    if env::var_os(SUPERVISED).is_none() {
+                        return exit(code);
+                    }
+                    report_exit(control, code).map_err(trouble)?;
+                }
                 sleep(RESTART_PAUSE).await;
                 command = start()?;
                 continue;

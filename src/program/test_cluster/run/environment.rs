@@ -44,7 +44,7 @@ pub(super) struct Environment<'a> {
     pub(super) scripts: Variables,
     /// Whether the command is known to start a control plane.
     starts_kubernetes: bool,
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     _slot: Slot<'a>,
 }
 

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tokio::sync::watch;
 
 use super::super::process::{Output, Process};
-use super::super::store::{DEFAULT_INSTANCE, for_scripts_of};
+use super::super::store::{DEFAULT_INSTANCE, cut_off_marker_of, for_scripts_of};
 use super::super::supervisor::Signals;
 use super::super::{Options, Report};
 use super::environment::{Environment, Slots, script_on};
@@ -30,8 +30,8 @@ pub(crate) struct Scenarios {
 struct Service<'a> {
     runs: &'a Runs,
     processes: RefCell<Vec<Process>>,
-    /// The index of the instance that the scenario goes on without.
-    excluded: Cell<Option<usize>>,
+    /// After an instance was cut off, another one, whose API server the scripts use.
+    instance_for_scripts: Cell<Option<&'a str>>,
     environment: Environment<'a>,
     output: Output,
 }
@@ -48,7 +48,7 @@ pub(super) async fn run(
         Ok(Service {
             runs,
             processes: RefCell::default(),
-            excluded: Cell::new(None),
+            instance_for_scripts: Cell::new(None),
             environment,
             output: Output::new(false, true).traced(cluster),
         })
@@ -79,20 +79,11 @@ pub(super) async fn run(
     }
 }
 
-impl Service<'_> {
-    /// The indexes and names of the instances that are not excluded.
-    fn included(&self) -> impl Iterator<Item = (usize, &String)> {
-        let instances = self.runs.clients.iter().enumerate();
-        instances.filter(|(index, _)| self.excluded.get() != Some(*index))
-    }
-}
-
 impl failover::Service for Service<'_> {
     fn start(&self) -> Result<(), Error> {
         let mut processes = self.processes.borrow_mut();
         for (index, variables) in self.environment.clients.iter().enumerate() {
-            let is_running = processes.get_mut(index).is_some_and(|one| one.code().is_none());
-            if is_running || self.excluded.get() == Some(index) {
+            if processes.get_mut(index).is_some_and(|process| process.code().is_none()) {
                 continue;
             }
             let started = Process::start(&self.runs.command, variables, &self.output, false)
@@ -107,21 +98,25 @@ impl failover::Service for Service<'_> {
 
     fn exited(&self) -> Option<InstanceExit> {
         let mut processes = self.processes.borrow_mut();
-        let (name, code) = self
-            .included()
-            .find_map(|(index, name)| Some((name, processes.get_mut(index)?.code()?)))?;
+        let mut instances = self.runs.clients.iter().zip(processes.iter_mut());
+        let (name, code) = instances.find_map(|(name, process)| Some((name, process.code()?)))?;
         let name = if name == DEFAULT_INSTANCE { None } else { Some(name.clone()) };
         Some(InstanceExit { name, code })
     }
 
-    fn exclude(&self, instance: &str) {
-        self.excluded.set(self.runs.clients.iter().position(|name| name == instance));
+    fn prepare_cut_off(&self, instance: &str) -> Result<(), Error> {
+        let mut instances = self.runs.clients.iter().map(String::as_str);
+        self.instance_for_scripts.set(instances.find(|name| *name != instance));
+        let marker = self.environment.directory.join(cut_off_marker_of(instance));
+        std::fs::write(&marker, "").map_err(|error| {
+            Error::Untested(format!("cannot write {}: {error}; check its disk", marker.display()))
+        })
     }
 
     async fn shell(&self, script: &str, endpoints: Vec<String>) -> Result<(), Exit> {
-        let script = match (self.excluded.get(), self.included().next()) {
-            (Some(_), Some((_, other))) => script_on(&for_scripts_of(other), script),
-            _ => script.to_owned(),
+        let script = match self.instance_for_scripts.get() {
+            Some(instance) => script_on(&for_scripts_of(instance), script),
+            None => script.to_owned(),
         };
         let script = self.environment.script(&script).await;
         Process::passes(&script, &self.environment.scripts_with(self.runs, &endpoints)).await

@@ -111,7 +111,7 @@ fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> 
 
 fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
     let advice = if cfg!(target_os = "linux") {
-        "Add --kubernetes-version 1.36 or another version, and kvorum downloads it. In pytest and Node.js, set \
+        "Add --kubernetes-version 1.36 or another version, and kvorum downloads it. In pytest, Node.js and Rust, set \
          $KVORUM_KUBERNETES_VERSION. Or install it"
     } else {
         "Install it"
