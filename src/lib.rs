@@ -181,8 +181,6 @@ mod invariant;
 #[cfg(unix)]
 mod lease;
 #[cfg(unix)]
-mod os;
-#[cfg(unix)]
 mod runtime;
 #[cfg(test)]
 #[cfg(unix)]
@@ -210,6 +208,9 @@ pub mod metrics;
 #[doc(hidden)]
 #[cfg(unix)]
 pub mod mvcc;
+#[doc(hidden)]
+#[cfg(unix)]
+pub mod os;
 #[doc(hidden)]
 #[cfg(unix)]
 pub mod peer;

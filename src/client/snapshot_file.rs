@@ -154,7 +154,7 @@ impl Part {
         })?;
         self.file = None;
         // The rename is durable only after the directory is synced.
-        files::sync_parent(target)
+        files::sync_parent_if_possible(target)
             .map_err(|error| format!("cannot sync the directory of {}: {error}", target.display()))
     }
 }
@@ -171,6 +171,18 @@ impl Drop for Part {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_is_saved_in_a_directory_that_may_not_be_listed() {
+        crate::os::atomic_file::tests::in_unlistable_directory(|directory| {
+            let target = directory.join("db");
+            let mut part = Part::create(&target).unwrap();
+            part.add(&Digest::new().finish()).unwrap();
+            part.finish(&target).unwrap();
+            assert!(target.is_file());
+        });
+    }
 
     #[test]
     fn a_file_has_its_name_when_it_is_whole_or_not_at_all() {

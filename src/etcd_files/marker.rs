@@ -7,10 +7,11 @@
 //!
 //! The file holds no data of the member. The member works without it.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use crate::os::atomic_file::{self, PRIVATE, Syncs};
 use crate::os::files;
 
 /// The first bytes of the file, in every version.
@@ -66,21 +67,16 @@ fn try_to_put(path: &Path, fsync: bool) -> io::Result<()> {
     }
     let Some(dir) = path.parent() else { return Ok(()) };
     files::create_directory_durably(dir, fsync, 1)?;
-    let temporary = dir.join(TEMPORARY);
-    let mut file = files::create(&temporary)?;
-    file.write_all(MAGIC)?;
-    file.write_all(TEXT.as_bytes())?;
+    let content = [MAGIC, TEXT.as_bytes()].concat();
     // Without the sync, a power failure could leave an empty file, which etcd takes for a new
     // database.
-    if fsync {
-        file.sync_all()?;
-    }
-    fs::rename(&temporary, path)?;
-    if fsync { files::sync_directory(dir) } else { Ok(()) }
+    atomic_file::write(&dir.join(TEMPORARY), path, &content, PRIVATE, Syncs::in_data_dir(fsync))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::etcd_files::TRAILER_BYTES;
 

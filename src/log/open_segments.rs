@@ -11,6 +11,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::dir::temporary_name;
+use crate::os::atomic_file::{self, Syncs};
 use crate::os::files;
 
 /// The segments of a log, oldest first. Their files stay open after the log is dropped.
@@ -33,15 +34,12 @@ impl OpenSegment {
     pub fn put_back(&self) -> io::Result<()> {
         let temporary = self.path.with_file_name(temporary_name("segment-copy"));
         let mut source = self.file.as_ref();
-        // The copy gets the segment's name only when it is complete and synced, so a crash leaves no partial segment.
         let copied = files::create(&temporary).and_then(|mut copy| {
             source.rewind()?;
             io::copy(&mut source, &mut copy)?;
-            copy.sync_all()?;
-            fs::rename(&temporary, &self.path)
+            atomic_file::commit(&copy, &temporary, &self.path, Syncs::ContentAndName)
         });
         // If the temporary file cannot be removed now, the next start removes it.
-        copied.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-        files::sync_parent(&self.path)
+        copied.inspect_err(|_| drop(fs::remove_file(&temporary)))
     }
 }

@@ -1,5 +1,6 @@
 //! What kvorum needs from the operating system: files, memory, clocks, names, tasks and the scheduler.
 
+pub mod atomic_file;
 pub(crate) mod boot_clock;
 pub(crate) mod disk_space;
 pub(crate) mod dns;

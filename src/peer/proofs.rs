@@ -13,14 +13,14 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
 use super::identity::{CallerClaims, KeyBytes, Secret, random_key};
 use crate::auth::sha256::{HASH_BYTES, Hash, sha256};
-use crate::os::files;
+use crate::os::atomic_file::{self, PRIVATE, Syncs};
 
 /// The name of the file.
 pub(crate) const FILE_NAME: &str = "peer-proofs";
@@ -89,10 +89,8 @@ impl Proofs {
         // This lock is held until the rename. It serializes writes, and makes `close` wait for this one.
         let path = self.path.lock();
         let Some((path, key)) = path.as_ref().zip(self.key) else { return Ok(()) };
-        let new = path.with_extension("new");
         let bytes = encode(key, &self.confirmed.lock());
-        files::create(&new)?.write_all(&bytes)?;
-        fs::rename(new, path)
+        atomic_file::write(&path.with_extension("new"), path, &bytes, PRIVATE, Syncs::Nothing)
     }
 
     /// Ends all writes to the data directory. Waits for one that is in progress.

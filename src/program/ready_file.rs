@@ -11,6 +11,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use kvorum::os::atomic_file::{self, Syncs};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use rustix::io::{Errno, FdFlags, fcntl_getfd};
 
@@ -169,7 +170,7 @@ fn replace(path: &Path, line: &str) -> io::Result<File> {
     file.write_all(line.as_bytes())?;
     // Some network file systems have no locks.
     let _ = flock(&file, FlockOperation::NonBlockingLockExclusive);
-    fs::rename(&temporary, path)?;
+    atomic_file::commit(&file, &temporary, path, Syncs::Nothing)?;
     Ok(file)
 }
 

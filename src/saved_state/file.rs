@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{BYTES_MAX, Contents, SavedState, StateError};
-use crate::os::files;
+use crate::os::atomic_file::{self, Syncs};
 
 const MAGIC: &[u8] = b"kvorum state ";
 const HEAD: &[u8] = b"kvorum state 1\n";
@@ -101,8 +101,8 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut part = path.clone().into_os_string();
     part.push(format!(".{:x}.part", getrandom::u64().map_err(io::Error::other)?));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    let renamed = written.and_then(|()| fs::rename(&part, &path));
-    renamed.inspect_err(|_| drop(fs::remove_file(&part)))?;
-    files::sync_parent_if_possible(&path)
+    let written = file.write_all(bytes).and_then(|()| {
+        atomic_file::commit(&file, part.as_ref(), &path, Syncs::ContentAndNameIfPossible)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&part)))
 }

@@ -4,8 +4,8 @@
 //! so both files are complete if both exist.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -13,6 +13,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs;
 
 use super::x509::{Certificate, LEAF};
 use super::{AutoTls, Side, TlsError, files};
+use crate::os::atomic_file::{self, Syncs};
 
 /// etcd's length of a year for the validity of a self-signed certificate.
 const DAYS_PER_YEAR: u32 = 365;
@@ -92,12 +93,7 @@ fn check_pair(side: Side, cert: &Path, key: &Path) -> Result<(), TlsError> {
         .map_err(|error| files::content(&side.flag("cert-file"), cert, error.to_string()))
 }
 
-/// Writes a temporary file and renames it, so that `path` never contains an incomplete file.
 fn replace(path: &Path, content: &str, mode: u32) -> io::Result<()> {
-    let aside = path.with_extension("pem.new");
-    let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&aside)?;
-    file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&aside, path)
+    let temporary = path.with_extension("pem.new");
+    atomic_file::write(&temporary, path, content.as_bytes(), mode, Syncs::Content)
 }

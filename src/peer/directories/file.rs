@@ -7,11 +7,12 @@
 //! ```
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use super::ids::DirectoryIds;
 use super::known::{Stored, Usage};
+use crate::os::atomic_file::{self, PRIVATE, Syncs};
 use crate::os::files;
 
 /// The name of the file.
@@ -21,12 +22,12 @@ pub(crate) const FILE_NAME: &str = "directory-ids";
 #[derive(Debug, Clone)]
 pub(super) struct IdFile {
     pub(super) path: PathBuf,
-    fsync: bool,
+    syncs: Syncs,
 }
 
 impl IdFile {
     pub(super) fn of(member_dir: &Path, fsync: bool) -> IdFile {
-        IdFile { path: member_dir.join(FILE_NAME), fsync }
+        IdFile { path: member_dir.join(FILE_NAME), syncs: Syncs::in_data_dir(fsync) }
     }
 
     /// Reads the file; `None` if it is missing. A file that cannot be used is logged, and counts as missing: the other
@@ -54,13 +55,7 @@ impl IdFile {
     /// Replaces the file atomically.
     pub(super) fn write(&self, stored: &Stored) -> io::Result<()> {
         let new = self.path.with_extension("new");
-        let mut file = files::create(&new)?;
-        file.write_all(encode(stored).as_bytes())?;
-        if self.fsync {
-            file.sync_all()?;
-        }
-        fs::rename(&new, &self.path)?;
-        if self.fsync { files::sync_parent(&self.path) } else { Ok(()) }
+        atomic_file::write(&new, &self.path, encode(stored).as_bytes(), PRIVATE, self.syncs)
     }
 }
 

@@ -39,7 +39,7 @@ use crate::etcd_files::encode::{self, Rest};
 use crate::etcd_files::{Bucket, Digest};
 use crate::metrics::Metrics;
 use crate::mvcc::{Record, RevisionWalk, read_records_with};
-use crate::os::files;
+use crate::os::atomic_file::{self, Syncs};
 use crate::os::task;
 use crate::os::time_slice::TimeSlice;
 use crate::values::ReadError;
@@ -187,9 +187,7 @@ impl Save {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&part)?;
         let mut sink = ToFile { file, replace };
         let written = self.make(&mut sink).map_err(io::Error::other).and_then(|_| {
-            sink.file.sync_all()?;
-            fs::rename(&part, path)?;
-            files::sync_parent(path)
+            atomic_file::commit(&sink.file, part.as_ref(), path, Syncs::ContentAndNameIfPossible)
         });
         // If it cannot be removed, a restore refuses it, because it has no checksum.
         written.inspect_err(|_| drop(fs::remove_file(&part)))

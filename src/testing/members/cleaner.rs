@@ -19,6 +19,8 @@ use std::process::{Child, Command, Stdio};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
 
+use crate::os::atomic_file::{self, Syncs};
+
 /// How the names of these directories begin.
 pub(crate) const PREFIX: &str = "kvorum-test-cluster-";
 /// The file that is locked while the directory is in use.
@@ -102,7 +104,7 @@ fn lock(directory: &Path) -> io::Result<File> {
     let new = directory.join("lock.new");
     let file = File::create(&new)?;
     flock(&file, FlockOperation::NonBlockingLockExclusive)?;
-    fs::rename(new, directory.join(LOCK_FILE))?;
+    atomic_file::commit(&file, &new, &directory.join(LOCK_FILE), Syncs::Nothing)?;
     Ok(file)
 }
 

@@ -31,6 +31,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use kvorum::config::{Config, LogLevel};
+use kvorum::os::atomic_file::{self, SHARED, Syncs};
 use kvorum::testing::Cluster;
 use kvorum::testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
@@ -211,10 +212,11 @@ async fn set_up(
     {
         files.push(for_scripts_of(&instance));
     }
+    let script = variables::script(&variables);
     for file in files {
         // It appears as a whole, because a script may read it at any time.
-        fs::write(directory.join(&file), variables::script(&variables))
-            .and_then(|()| fs::rename(directory.join(&file), store.directory.join(&file)))
+        let (temporary, path) = (directory.join(&file), store.directory.join(&file));
+        atomic_file::write(&temporary, &path, script.as_ref(), SHARED, Syncs::Nothing)
             .map_err(|error| unwritable(directory, &error))?;
     }
     variables.push(set("ETCDCTL_ENDPOINTS", store.own_endpoints.join(",").into()));

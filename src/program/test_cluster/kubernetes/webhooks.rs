@@ -8,6 +8,7 @@ use std::{fs, io};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
+use kvorum::os::atomic_file::{self, SHARED, Syncs};
 use kvorum::testing::Certificates;
 use kvorum::tls::has_certificate;
 use serde_json::Value;
@@ -103,8 +104,8 @@ impl Webhooks {
         for name in ["ca.crt", "tls.key", "tls.crt"] {
             let content = decoded(secret, &format!("/data/{name}"));
             if !content.is_empty() {
-                fs::write(self.directory.join("new"), content)?;
-                fs::rename(self.directory.join("new"), self.directory.join(name))?;
+                let (temporary, path) = (self.directory.join("new"), self.directory.join(name));
+                atomic_file::write(&temporary, &path, &content, SHARED, Syncs::Nothing)?;
             }
         }
         Ok(())
