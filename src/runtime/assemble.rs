@@ -15,7 +15,7 @@ use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
 use super::apply_thread::{ApplyThread, CompactionPace};
-use super::checkpoint_thread::{CheckpointThread, Checkpointer, large_log_id};
+use super::checkpoint_thread::{CheckpointThread, Checkpointer, Persisted, Store, large_log_id};
 use super::fatal::Fatal;
 use super::lease_duty::LeaseDuty;
 use super::log_thread::LogThread;
@@ -225,27 +225,27 @@ pub(crate) fn assemble(
             slow_apply: settings.slow_apply,
         },
         checkpoint: CheckpointThread {
-            storage: Some(storage),
+            store: Store::Open(storage),
             generations,
             sled_limit: settings.sled_limit,
             shared: shared.clone(),
             tasks: checkpoint_tasks,
             log: to_log,
             apply: to_apply,
-            durable_index: applied.index,
-            overhead_bytes: 0,
-            durable_revision,
+            durable: Persisted {
+                index: applied.index,
+                revision: durable_revision,
+                overhead_bytes: 0,
+                snapshots,
+                large_log_index: large_log.map_or(0, |log_id| log_id.index),
+            },
             busy,
             directory: settings.data_dir,
-            reopen: false,
             has_compacted: false,
             sorts_by_key: true,
             full_retry: settings.full_retry,
             catch_up_entries: settings.catch_up_entries,
-            snapshots,
-            large_log_index: large_log.map_or(0, |log_id| log_id.index),
             retired: Vec::new(),
-            closed_file: None,
             rewrite: None,
             returned_to_sled_at: None,
         },

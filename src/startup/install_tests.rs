@@ -1,6 +1,5 @@
 //! Tests of a snapshot installation, with a crash at each step and the next start.
 
-use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -19,7 +18,7 @@ use crate::pb::etcdserverpb::PutRequest;
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::peer::snapshot::SnapshotSource as _;
 use crate::raft::Node;
-use crate::runtime::checkpoint_thread::{CheckpointThread, PendingWork};
+use crate::runtime::checkpoint_thread::{CheckpointThread, PendingWork, Persisted, Store};
 use crate::runtime::log_thread::LogThread;
 use crate::runtime::log_writer::LogWriter;
 use crate::runtime::mailbox::{Inbox, mailbox};
@@ -162,27 +161,25 @@ impl Bench {
         });
         let log = (works == Works::ApplyAndLog).then(|| thread::spawn(move || log_thread.run()));
         let thread = CheckpointThread {
-            storage: Some(storage),
+            store: Store::Open(storage),
             generations,
             shared,
             tasks: mpsc::channel().1,
             log: log_sender,
             apply: apply_sender,
-            durable_index: applied.index,
+            durable: Persisted {
+                index: applied.index,
+                revision: durable_revision,
+                ..Persisted::default()
+            },
             sled_limit: Default::default(),
-            overhead_bytes: 0,
-            durable_revision,
             busy: Arc::default(),
             directory: None,
-            reopen: false,
             has_compacted: false,
             sorts_by_key: true,
             full_retry: Duration::ZERO,
             catch_up_entries: 0,
-            snapshots: VecDeque::new(),
-            large_log_index: 0,
             retired: Vec::new(),
-            closed_file: None,
             rewrite: None,
             returned_to_sled_at: None,
         };
@@ -335,11 +332,11 @@ fn snapshots_follow_each_other_and_never_go_back() {
     let mut bench = Bench::new(dir.path(), Works::ApplyAndLog);
     for index in [50, 51, 300] {
         // Left over from the previous checkpoint.
-        bench.thread.overhead_bytes = 7;
+        bench.thread.durable.overhead_bytes = 7;
         let (install, in_force) = install_of(received_of(other_state(index)), index);
         assert!(bench.thread.install(install).expect("installed"));
         in_force.blocking_recv().expect("in force");
-        assert_eq!((bench.thread.durable_index, bench.thread.overhead_bytes), (index, 0));
+        assert_eq!((bench.thread.durable.index, bench.thread.durable.overhead_bytes), (index, 0));
     }
     let (install, _) = install_of(received_of(other_state(60)), 60);
     bench.thread.install(install).expect_err("it is behind");
@@ -355,10 +352,10 @@ fn the_next_checkpoint_is_not_an_installed_one() {
     let mut bench = Bench::new(dir.path(), Works::ApplyAndLog);
     let (install, _in_force) = install_of(received_of(other_state(50)), 50);
     assert!(bench.thread.install(install).expect("installed"));
-    let storage = bench.thread.storage.as_deref_mut().expect("a store");
+    let storage = bench.thread.store.storage_mut().expect("a store");
     assert!(records::recover(storage).expect("a checkpoint").head.installed);
     let delta = bench.thread.shared.state.write().take_delta();
-    records::write(storage, &delta, bench.thread.durable_revision).expect("written");
+    records::write(storage, &delta, bench.thread.durable.revision).expect("written");
     let restored = records::recover(storage).expect("a checkpoint");
     assert!(!restored.head.installed);
     assert_eq!(StateMachine::restore(restored).hash(), other_state(50).hash());

@@ -180,7 +180,7 @@ impl Rig {
     /// Stops the member, and checks that a start finds all that the thread has reported as durable.
     fn restart(self) -> Result<(), records::RecoverError> {
         PLAN.set(None);
-        let durable_index = self.bench.thread.durable_index;
+        let durable_index = self.bench.thread.durable.index;
         drop(self.bench);
         let (_, storage) = DiskGenerations::open(self.dir.path())?;
         let state = StateMachine::restore(records::recover(&storage)?);
@@ -278,7 +278,7 @@ fn a_failure_harms_nothing_in_the_version_file_or_during_a_move() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_has_shrunk_returns_to_sled_at_its_first_rewrite_once_in_an_hour() {
-    let layout = |rig: &Rig| rig.bench.thread.storage.as_ref().unwrap().usage().layout;
+    let layout = |rig: &Rig| rig.bench.thread.store.storage().unwrap().usage().layout;
     let grow_and_shrink = |rig: &mut Rig| {
         (0..50).for_each(|_| rig.put("large"));
         rig.write().unwrap();
@@ -303,8 +303,8 @@ fn the_delta_that_exceeds_the_limit_is_written_only_to_the_new_checkpoint() {
     let before = commits(&rig.bench);
     rig.write().unwrap();
     assert_eq!(commits(&rig.bench), before);
-    assert_eq!(rig.bench.thread.storage.as_ref().unwrap().usage().layout, Layout::File);
-    assert_eq!(rig.bench.thread.durable_index, rig.leader.blocking_read().applied().index);
+    assert_eq!(rig.bench.thread.store.storage().unwrap().usage().layout, Layout::File);
+    assert_eq!(rig.bench.thread.durable.index, rig.leader.blocking_read().applied().index);
     rig.restart().unwrap();
 }
 
@@ -318,9 +318,10 @@ fn damage_that_a_write_finds_in_sled_is_repaired_from_memory() {
         rig.apply(Request::Put(PutRequest { key, value: value.clone(), ..PutRequest::default() }));
     }
     rig.write().unwrap();
-    rig.bench.thread.storage = None;
-    rig.bench.thread.reopen = true;
-    assert!(rig.bench.thread.try_reopen_storage().unwrap());
+    let CheckpointThread { store, generations, .. } = &mut rig.bench.thread;
+    *store = Store::ClosedWhileFull { file: None };
+    store.try_reopen(generations.as_mut());
+    assert!(store.is_open());
     let before = rig.checkpoints();
     let file = fs::File::options().write(true).open(before[0].join("db")).unwrap();
     file.write_all_at(&vec![0xff; 3 << 20], 0).unwrap();
@@ -328,7 +329,7 @@ fn damage_that_a_write_finds_in_sled_is_repaired_from_memory() {
     rig.put("new");
     rig.write().unwrap();
     assert_ne!(rig.checkpoints(), before);
-    assert_eq!(rig.bench.thread.durable_index, rig.leader.blocking_read().applied().index);
+    assert_eq!(rig.bench.thread.durable.index, rig.leader.blocking_read().applied().index);
     rig.restart().unwrap();
 }
 
@@ -409,16 +410,16 @@ fn a_rewrite_begins_again_if_the_damaged_version_was_compacted_meanwhile() {
     rig.damage_old();
     rig.compact_old();
     rig.run(None).unwrap();
-    assert_eq!(rig.bench.thread.durable_index, rig.leader.blocking_read().applied().index);
+    assert_eq!(rig.bench.thread.durable.index, rig.leader.blocking_read().applied().index);
     rig.restart().unwrap();
 }
 
 #[test]
 fn the_space_for_a_delta_is_that_of_its_compressed_records() {
     let mut rig = Rig::new();
-    let first = rig.bench.thread.durable_index + 1;
+    let first = rig.bench.thread.durable.index + 1;
     (first..first + 500).for_each(|index| rig.bench.apply(index, put("text")));
-    let (delta, held) = (rig.bench.take_delta(), rig.bench.thread.durable_revision);
+    let (delta, held) = (rig.bench.take_delta(), rig.bench.thread.durable.revision);
     let size_bytes = |rig: &Rig| fs::metadata(rig.checkpoints()[0].join("frozen")).unwrap().len();
     let (expected, before) = (records::new_stored_bytes(&delta, held), size_bytes(&rig));
     rig.run(Some(CheckpointTask::Write(delta, CheckpointReason::Dirty))).unwrap();

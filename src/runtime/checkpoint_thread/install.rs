@@ -22,7 +22,7 @@ use std::{io, thread};
 use tokio::sync::oneshot;
 
 use super::retired::ReclaimPacer;
-use super::{CheckpointError, CheckpointThread};
+use super::{CheckpointError, CheckpointThread, Persisted};
 use crate::log::{HardState, Identity, LogId};
 use crate::runtime::messages::{ApplyTask, Install, LogTask, Replacement};
 use crate::runtime::space;
@@ -80,13 +80,12 @@ impl CheckpointThread {
             .set_checkpoint_bytes(next.size_uncompressed()?, next.size_compressed()?);
         // Closes the old store, so that its space can be freed.
         self.replace_storage(next);
-        // The fields below describe the old checkpoint and the old log, so they start over at the snapshot.
-        self.reopen = false;
-        self.snapshots.clear();
-        self.large_log_index = snapshot_id.index;
-        self.overhead_bytes = 0;
-        self.durable_index = snapshot_id.index;
-        self.durable_revision = state.store().revision();
+        self.durable = Persisted {
+            index: snapshot_id.index,
+            revision: state.store().revision(),
+            large_log_index: snapshot_id.index,
+            ..Persisted::default()
+        };
 
         let (replaced, wait) = sync_channel(1);
         let replacement = Replacement { state, done: replaced };
@@ -174,11 +173,11 @@ impl CheckpointThread {
         };
         let state = StateMachine::restore(restored);
         // The snapshot must end at the entry that raft has announced, and be newer than the current checkpoint.
-        if state.applied() != snapshot_id || snapshot_id.index <= self.durable_index {
+        if state.applied() != snapshot_id || snapshot_id.index <= self.durable.index {
             drop(next);
             self.generations.discard();
             let found = state.applied();
-            let durable_index = self.durable_index;
+            let durable_index = self.durable.index;
             return Err(
                 FillError::OtherIndex { found, expected: snapshot_id, durable_index }.into()
             );

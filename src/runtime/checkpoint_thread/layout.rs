@@ -31,19 +31,19 @@ impl CheckpointThread {
 
     /// Whether this delta must go to the version file, although the checkpoint has its versions in sled.
     pub(super) fn overflows_with(&self, delta: &Delta) -> bool {
-        let Some(storage) = &self.storage else { return false };
+        let Some(storage) = self.store.storage() else { return false };
         let usage = storage.usage();
         if usage.layout != Layout::Sled {
             return false;
         }
-        let more_bytes = records::new_counted_bytes(delta, self.durable_revision);
+        let more_bytes = records::new_counted_bytes(delta, self.durable.revision);
         usage.has_overflowed || self.current_sled_limit().is_exceeded(usage, more_bytes)
     }
 
     /// Chooses the layout of a new checkpoint with `kept_bytes` of records.
     pub(super) fn next_layout(&self, kept_bytes: u64) -> Layout {
         // A store that was closed after a full disk or damage has no known usage. The version file takes any size.
-        let Some(storage) = &self.storage else { return Layout::File };
+        let Some(storage) = self.store.storage() else { return Layout::File };
         let limit = self.current_sled_limit();
         let mut usage = storage.usage();
         let has_returned_lately =
@@ -65,7 +65,7 @@ impl CheckpointThread {
     /// Records the time if the switch to a checkpoint with layout `next` moves the versions back to sled.
     pub(super) fn note_next_layout(&mut self, next: Layout) {
         let is_in_file =
-            self.storage.as_ref().is_some_and(|storage| storage.usage().layout == Layout::File);
+            self.store.storage().is_some_and(|storage| storage.usage().layout == Layout::File);
         if is_in_file && next == Layout::Sled {
             self.returned_to_sled_at = Some(Instant::now());
         }
@@ -80,7 +80,7 @@ impl CheckpointThread {
         if self.rewrite.is_some() || !self.overflows_with(delta) {
             return Ok(false);
         }
-        let Some(storage) = &mut self.storage else { return Ok(false) };
+        let Some(storage) = self.store.storage_mut() else { return Ok(false) };
         // After an earlier overflow, the data can have any size, so a synchronous rewrite could take too long.
         if storage.usage().has_overflowed {
             return Ok(false);
@@ -96,14 +96,14 @@ impl CheckpointThread {
         {
             rewrite.duty_cycle = DutyCycle::Quarter;
         }
-        Ok(self.try_rewrite_now()?.is_ok())
+        self.try_rewrite_now()
     }
 
     /// If new versions have overflowed to the version file, begins a rewrite that moves the older ones there too.
     /// Without disk space, the next delta retries.
     pub(super) fn begin_rewrite_after_overflow(&mut self) -> Result<(), StorageError> {
         let has_overflowed =
-            self.storage.as_ref().is_some_and(|storage| storage.usage().has_overflowed);
+            self.store.storage().is_some_and(|storage| storage.usage().has_overflowed);
         if has_overflowed && self.rewrite.is_none() {
             let _ = self.begin_rewrite()?;
         }
@@ -114,7 +114,7 @@ impl CheckpointThread {
     /// thread must have ended. Does nothing if they do not fit, because the log has them too.
     pub(super) fn write_last_changes(&mut self) -> Result<(), StorageError> {
         let is_in_sled =
-            self.storage.as_ref().is_some_and(|storage| storage.usage().layout == Layout::Sled);
+            self.store.storage().is_some_and(|storage| storage.usage().layout == Layout::Sled);
         if !is_in_sled || self.shared.fatal.get().is_some() {
             return Ok(());
         }
@@ -123,8 +123,8 @@ impl CheckpointThread {
             return Ok(());
         }
         self.set_installed_if_ahead_of_log(&mut delta);
-        let Some(storage) = self.storage.as_deref_mut() else { return Ok(()) };
-        match records::write(storage, &delta, self.durable_revision) {
+        let Some(storage) = self.store.storage_mut() else { return Ok(()) };
+        match records::write(storage, &delta, self.durable.revision) {
             Err(error) if error.is_damage() => self.replace_damaged(&error),
             Err(error) if !error.is_full() => Err(error),
             // A full disk is ignored, because the next start replays these changes from the log.

@@ -11,7 +11,7 @@
 //! log thread   ◀── truncate to the last snapshot ≤ A − catch-up ──┘
 //! ```
 //!
-//! The *store* (`storage`) is the open checkpoint. A *record* is one stored version of a key. The *head* holds the
+//! The [`Store`] is the current checkpoint. A *record* is one stored version of a key. The *head* holds the
 //! checkpoint's applied index and revision. The *version file* is an append-only file that takes the versions when
 //! they *overflow* the size limit for sled. `shortage` tells other threads about disk space and unwritten changes.
 //!
@@ -37,6 +37,7 @@ mod layout;
 mod replace;
 mod retired;
 mod rewrite;
+mod store;
 mod throttle;
 
 use std::collections::VecDeque;
@@ -54,6 +55,7 @@ pub(crate) use self::checkpointer::{Checkpointer, large_log_id};
 pub(crate) use self::install::Installing;
 use self::retired::ReclaimPacer;
 pub(crate) use self::rewrite::Rewrite;
+pub(crate) use self::store::Store;
 use super::mailbox::Mailbox;
 use super::messages::{ApplyTask, CheckpointReason, CheckpointTask, Flow, LogTask};
 use super::shared::MemberHandles;
@@ -63,7 +65,7 @@ use crate::log::LogId;
 use crate::snapshot::records;
 use crate::snapshot::transfer::FillError;
 use crate::state::Delta;
-use crate::storage::{Generations, SledLimit, Storage, StorageError};
+use crate::storage::{Generations, SledLimit, StorageError};
 use crate::values::KvFile;
 
 /// Backoff before a write to a full disk is retried.
@@ -80,8 +82,8 @@ const DAMAGE_POLL: Duration = Duration::from_secs(1);
 
 /// Everything the checkpoint thread works with.
 pub(crate) struct CheckpointThread {
-    /// The current checkpoint. `None` after it was closed because its disk was full or it is damaged.
-    pub storage: Option<Box<dyn Storage>>,
+    /// The current checkpoint.
+    pub store: Store,
     /// Creates, switches and deletes checkpoints.
     pub generations: Box<dyn Generations>,
     /// The size above which versions move from sled to the version file. Low disk space reduces the limit.
@@ -96,19 +98,12 @@ pub(crate) struct CheckpointThread {
     pub log: Sender<LogTask>,
     /// Sends installed snapshots and the disk locations of versions to the apply thread.
     pub apply: Mailbox<ApplyTask>,
-    /// The applied index of the checkpoint on disk.
-    pub durable_index: u64,
-    /// Size of the checkpoint's data other than key versions (for example leases) at the last
-    /// rewrite by this thread, in bytes; 0 before the first.
-    pub overhead_bytes: u64,
-    /// The revision of the checkpoint on disk.
-    pub durable_revision: i64,
+    /// What is on disk.
+    pub durable: Persisted,
     /// Set while a delta is being written; cleared by this thread.
     pub busy: Arc<AtomicBool>,
     /// The store's directory, for checking the free space; `None` when the store is in memory.
     pub directory: Option<PathBuf>,
-    /// Whether the current checkpoint may be reopened while `storage` is `None`.
-    pub reopen: bool,
     /// [`FULL_RETRY`], or a shorter time in tests.
     pub full_retry: Duration,
     /// Whether compaction removed data since the last rewrite, while the disk was short of space.
@@ -118,18 +113,28 @@ pub(crate) struct CheckpointThread {
     pub sorts_by_key: bool,
     /// `--snapshot-catchup-entries`.
     pub catch_up_entries: u64,
+    /// The version files of earlier checkpoints, from which versions may still be read.
+    pub retired: Vec<Arc<KvFile>>,
+    /// The rewrite in progress. Each turn continues it.
+    pub rewrite: Option<Rewrite>,
+}
+
+/// Describes the checkpoint and the log on disk. The installation of a snapshot replaces both.
+#[derive(Default)]
+pub(crate) struct Persisted {
+    /// The applied index of the checkpoint.
+    pub index: u64,
+    /// The revision of the checkpoint.
+    pub revision: i64,
+    /// Size of the checkpoint's data other than key versions (for example leases) at the last
+    /// rewrite by this thread, in bytes; 0 before the first.
+    pub overhead_bytes: u64,
     /// Snapshots whose entries are still in the log, oldest first. The log is only truncated at one of them.
     pub snapshots: VecDeque<LogId>,
     /// The index of the last snapshot that was installed or taken for [`CheckpointReason::LargeLog`];
     /// after a start, that of [`large_log_id`]. The next snapshot for that reason removes the
     /// entries up to it, however few are left.
     pub large_log_index: u64,
-    /// The version files of earlier checkpoints, from which versions may still be read.
-    pub retired: Vec<Arc<KvFile>>,
-    /// The version file of the current checkpoint, while `storage` is `None`.
-    pub closed_file: Option<Arc<KvFile>>,
-    /// The rewrite in progress. Each turn continues it.
-    pub rewrite: Option<Rewrite>,
 }
 
 impl CheckpointThread {
@@ -214,7 +219,9 @@ impl CheckpointThread {
         {
             pending.delta = None;
         }
-        self.continue_rewrite()?;
+        if let Some(rewrite) = self.rewrite.take() {
+            self.continue_rewrite(rewrite)?;
+        }
         Ok(Flow::Continue)
     }
 
@@ -254,12 +261,12 @@ impl CheckpointThread {
         let WaitingDelta { delta, reason, since } = waiting;
         // Either the checkpoint was rewritten while the delta waited and now includes it, or a
         // snapshot was installed and the log no longer reaches back to the delta.
-        let is_superseded = delta.head.applied_index < self.durable_index;
-        let delta_bytes = records::new_bytes(delta, self.durable_revision);
+        let is_superseded = delta.head.applied_index < self.durable.index;
+        let delta_bytes = records::new_bytes(delta, self.durable.revision);
         if !is_superseded && !self.try_write_delta(delta, delta_bytes)? {
             // Report a shortage once, and not if the delta only waits for the rewrite of an unusable store.
             let waits_for_rewrite =
-                self.storage.is_none() && !self.reopen && self.rewrite.is_some();
+                matches!(self.store, Store::Damaged { .. }) && self.rewrite.is_some();
             // `set_checkpoint_waits` returns the previous value of the flag.
             if !waits_for_rewrite && !self.shared.shortage.set_checkpoint_waits(true) {
                 tracing::error!(
@@ -283,7 +290,7 @@ impl CheckpointThread {
         // durable too. Only a delta from before an installed snapshot is below `large_log_index`, and the log does
         // not have its entries any more.
         let log_id = LogId { index: delta.head.applied_index, term: delta.head.applied_term };
-        if *reason != CheckpointReason::Dirty && log_id.index >= self.large_log_index {
+        if *reason != CheckpointReason::Dirty && log_id.index >= self.durable.large_log_index {
             self.truncate_log(log_id, *reason);
         }
         Ok(true)
@@ -304,9 +311,12 @@ impl CheckpointThread {
         let has_space_for = |bytes| self.has_free_space(self.needed_bytes(bytes));
         // The compressed size is expensive to compute, so it is used only if the uncompressed size does not fit.
         let fits = has_space_for(delta_bytes)
-            || has_space_for(records::new_stored_bytes(delta, self.durable_revision));
-        if fits && self.try_reopen_storage()? {
-            return self.append_delta(delta, delta_bytes);
+            || has_space_for(records::new_stored_bytes(delta, self.durable.revision));
+        if fits {
+            self.store.try_reopen(self.generations.as_mut());
+            if self.store.is_open() {
+                return self.append_delta(delta, delta_bytes);
+            }
         }
         // The delta cannot be appended. After a compaction, a whole new checkpoint may still fit, and would include
         // the delta. Skip that if it was tried above, or if a rewrite is in progress: that rewrite may not include
@@ -314,20 +324,20 @@ impl CheckpointThread {
         if is_rewrite_due || self.rewrite.is_some() {
             return Ok(false);
         }
-        Ok(self.try_rewrite_now()?.is_ok())
+        self.try_rewrite_now()
     }
 
     /// Appends a delta to the current checkpoint, and recovers from a full disk or a damaged store. Returns whether
     /// the delta is durable.
     fn append_delta(&mut self, delta: &Delta, delta_bytes: u64) -> Result<bool, StorageError> {
         let overflows = self.overflows_with(delta);
-        let Some(storage) = self.storage.as_deref_mut() else { return Ok(false) };
+        let Some(storage) = self.store.storage_mut() else { return Ok(false) };
         if overflows {
             // sled has reached its limit, so this delta and later ones go to the version file.
             storage.overflow();
         }
         let began = Instant::now();
-        match records::write(storage, delta, self.durable_revision) {
+        match records::write(storage, delta, self.durable.revision) {
             Ok(written) => {
                 if !written.is_empty() {
                     // With their locations on disk, the apply thread can evict these values from memory. If it has
@@ -338,8 +348,8 @@ impl CheckpointThread {
                 // slow disk.
                 let took = began.elapsed().as_secs_f64();
                 self.shared.metrics.disk_backend_commit_duration_seconds.observe(took);
-                self.durable_index = delta.head.applied_index;
-                self.durable_revision = delta.head.revision;
+                self.durable.index = delta.head.applied_index;
+                self.durable.revision = delta.head.revision;
                 if let Some(rewrite) = &mut self.rewrite {
                     // The rewrite must copy this delta too, and enlarges its next step accordingly.
                     rewrite.grown_bytes += delta_bytes;
@@ -349,67 +359,33 @@ impl CheckpointThread {
                 Ok(true)
             }
             Err(error) if error.is_full() => {
-                self.close_full_storage(&error);
+                tracing::error!(
+                    %error,
+                    "the checkpoint's disk is full; free space on the disk of --data-dir"
+                );
+                self.store.close_after_full_disk();
                 Ok(false)
             }
             Err(error) if error.is_damage() => {
                 // This call tries to replace the damaged store by a rewrite, and has three outcomes.
                 self.replace_damaged(&error)?;
                 // 1. The checkpoint is small and was rewritten at once. The new one includes the delta.
-                if self.durable_index >= delta.head.applied_index {
+                if self.durable.index >= delta.head.applied_index {
                     return Ok(true);
                 }
                 // 2. The rewrite continues in later turns, or has no disk space. The damaged store is closed, so the
                 // delta waits until a rewrite has replaced it.
-                if self.storage.is_none() {
+                if !self.store.is_open() {
                     return Ok(false);
                 }
                 // 3. A rewrite that began before this delta has completed, so the new checkpoint lacks the delta.
                 // `try_write_delta` retries it, and may call this function again. That call cannot get here, because
                 // any rewrite that begins from now on includes the delta.
-                let delta_bytes = records::new_bytes(delta, self.durable_revision);
+                let delta_bytes = records::new_bytes(delta, self.durable.revision);
                 self.try_write_delta(delta, delta_bytes)
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Closes a store that has filled the disk and is unusable. The store is reopened when there is space, if that
-    /// is safe.
-    fn close_full_storage(&mut self, error: &StorageError) {
-        tracing::error!(
-            %error,
-            "the checkpoint's disk is full; free space on the disk of --data-dir"
-        );
-        if let Some(mut storage) = self.storage.take() {
-            // The state still reads values from the version file, so its handle is kept for the reopened store.
-            self.closed_file = storage.kv_file();
-            self.reopen = storage.may_be_reopened();
-        }
-    }
-
-    /// Reopens the store if it was closed on a full disk; all earlier deltas are durable in it. Returns whether a
-    /// store is open.
-    fn try_reopen_storage(&mut self) -> Result<bool, StorageError> {
-        if self.storage.is_none() && self.reopen {
-            match self.generations.reopen() {
-                Ok(mut storage) => {
-                    // The store takes over the handle through which the state still reads the version file.
-                    storage.keep_kv_file(self.closed_file.take());
-                    self.storage = Some(storage);
-                }
-                Err(error) => {
-                    tracing::warn!(
-                        %error,
-                        "cannot reopen the checkpoint after its disk was full; free space on the \
-                         disk of --data-dir"
-                    );
-                    // Only a full disk is worth a retry. After any other error, a rewrite must replace the store.
-                    self.reopen = error.is_full();
-                }
-            }
-        }
-        Ok(self.storage.is_some())
     }
 
     /// Logs that a delta is durable, and updates the metrics.
@@ -428,7 +404,7 @@ impl CheckpointThread {
             records = delta.dirty.records.len(),
             "checkpoint is durable"
         );
-        if let Some(storage) = &self.storage {
+        if let Some(storage) = self.store.storage() {
             self.shared
                 .published
                 .set_checkpoint_bytes(storage.size_uncompressed()?, storage.size_compressed()?);
@@ -449,11 +425,11 @@ impl CheckpointThread {
         // fewer than `catch_up_entries` remain. For other snapshots, 0 sets no such minimum.
         let previous_large_log_index = match reason {
             CheckpointReason::LargeLog => {
-                std::mem::replace(&mut self.large_log_index, snapshot.index)
+                std::mem::replace(&mut self.durable.large_log_index, snapshot.index)
             }
             _ => 0,
         };
-        self.snapshots.push_back(snapshot);
+        self.durable.snapshots.push_back(snapshot);
         // A disk that is low on space keeps no entries for members that are behind. They are sent a
         // snapshot.
         let catch_up_entries =
@@ -461,8 +437,13 @@ impl CheckpointThread {
         let truncate_index_max =
             snapshot.index.saturating_sub(catch_up_entries).max(previous_large_log_index);
         let mut to = None;
-        while self.snapshots.front().is_some_and(|oldest| oldest.index <= truncate_index_max) {
-            to = self.snapshots.pop_front();
+        while self
+            .durable
+            .snapshots
+            .front()
+            .is_some_and(|oldest| oldest.index <= truncate_index_max)
+        {
+            to = self.durable.snapshots.pop_front();
         }
         if let Some(to) = to {
             // When the server stops, the log thread may have stopped already.
@@ -530,5 +511,7 @@ struct WaitingDelta {
 
 #[cfg(test)]
 mod fault_tests;
+#[cfg(test)]
+mod store_tests;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ impl CheckpointThread {
     /// At startup, rewrites a checkpoint that would lose new writes, has an older format or no index, or has the
     /// wrong layout for its size.
     pub(crate) fn rewrite_at_start_if_needed(&mut self) -> Result<(), StorageError> {
-        let Some(storage) = &self.storage else { return Ok(()) };
+        let Some(storage) = self.store.storage() else { return Ok(()) };
         let usage = storage.usage();
         if !storage.is_usable() {
             tracing::warn!(
@@ -52,19 +52,14 @@ impl CheckpointThread {
         // Without disk space, no rewrite begins here. The attempt to write the next delta then retries it.
         self.rewrite_now_or_begin()?;
         // The unusable store is still open if the rewrite continues in the background, or had no space.
-        let is_unusable = self.storage.as_ref().is_some_and(|storage| !storage.is_usable());
-        if is_unusable && let Some(storage) = self.storage.take() {
-            self.closed_file = storage.kv_file();
-            // sled would overwrite the data after the damage, which a rescue may still need.
-            self.reopen = false;
-        }
+        self.store.close_if_unusable();
         Ok(())
     }
 
     /// Checks some versions, and rewrites the checkpoint if this or another read has found damage.
     /// Returns whether more versions are left to check.
     pub(super) fn verify_some(&mut self) -> Result<bool, StorageError> {
-        let Some(storage) = &mut self.storage else { return Ok(false) };
+        let Some(storage) = self.store.storage_mut() else { return Ok(false) };
         let error = match storage.verify_some() {
             Ok(has_more) => return Ok(has_more),
             Err(error) => error,

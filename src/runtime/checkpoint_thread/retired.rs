@@ -91,14 +91,13 @@ impl ReclaimPacer {
 impl CheckpointThread {
     /// Replaces the open store with `next`, and retires the old version file.
     pub(super) fn replace_storage(&mut self, next: Box<dyn Storage>) {
-        let old = self.storage.replace(next);
-        self.retired.extend(old.and_then(|old| old.kv_file()).or(self.closed_file.take()));
+        self.retired.extend(self.store.replace(next));
     }
 
     /// Tells the apply thread where the versions are in the new checkpoint, so that the state stops referring to the
     /// retired file.
     pub(super) fn send_new_locations(&self, duty_cycle: DutyCycle) -> Result<(), StorageError> {
-        let Some(storage) = self.storage.as_deref() else { return Ok(()) };
+        let Some(storage) = self.store.storage() else { return Ok(()) };
         // `kv_file` is the new checkpoint's version file, and that of the old checkpoint would be in `retired`.
         if self.retired.is_empty() && storage.kv_file().is_none() {
             // Both checkpoints have all versions in sled. Such versions always stay in memory too, so the state has no

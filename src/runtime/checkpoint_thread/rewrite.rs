@@ -39,6 +39,14 @@ type Caller = oneshot::Sender<Result<(), Error>>;
 /// The outer error is fatal. The inner error means too little disk space, and is returned to clients.
 type RewriteResult = Result<Result<(), Error>, StorageError>;
 
+/// The result of one step of a rewrite.
+#[derive(PartialEq, Eq)]
+pub(super) enum RewriteStep {
+    Continues,
+    Done,
+    NoSpace,
+}
+
 /// A rewrite in progress.
 pub(crate) struct Rewrite {
     /// The new checkpoint.
@@ -72,7 +80,7 @@ impl CheckpointThread {
             self.has_compacted = false;
             return Ok(());
         }
-        let Some(storage) = &self.storage else { return Ok(()) };
+        let Some(storage) = self.store.storage() else { return Ok(()) };
         let kept_bytes = records::kept_bytes(&self.shared.state, usize::MAX);
         // The rewrite is worthwhile if the new checkpoint needs less than half the size of the current one.
         if storage.size_uncompressed()? / 2 > self.needed_bytes(kept_bytes) {
@@ -84,16 +92,17 @@ impl CheckpointThread {
 
     /// Runs a rewrite to completion: writes the whole state to a new checkpoint, switches to it, and deletes the
     /// old one. The rewrite is rejected if it would leave the log without space. After a rejection or an error, the
-    /// old checkpoint stays in use.
-    pub(super) fn try_rewrite_now(&mut self) -> RewriteResult {
-        if let Err(refused) = self.begin_rewrite()? {
-            return Ok(Err(refused));
+    /// old checkpoint stays in use. Returns whether the rewrite is complete.
+    pub(super) fn try_rewrite_now(&mut self) -> Result<bool, StorageError> {
+        if self.begin_rewrite()?.is_err() {
+            return Ok(false);
         }
-        loop {
-            if let Some(rewritten) = self.continue_rewrite()? {
-                return Ok(rewritten);
+        while let Some(rewrite) = self.rewrite.take() {
+            if self.continue_rewrite(rewrite)? == RewriteStep::Done {
+                return Ok(true);
             }
         }
+        Ok(false)
     }
 
     /// Rewrites a small checkpoint synchronously. For a large one, begins a rewrite that later turns continue. Does
@@ -105,7 +114,7 @@ impl CheckpointThread {
         if kept_bytes > space::rewrite_floor_bytes(None) {
             return self.begin_rewrite().map(|_| false);
         }
-        Ok(self.try_rewrite_now()?.is_ok())
+        self.try_rewrite_now()
     }
 
     /// Starts a rewrite or joins the one in progress. The callers get their response when it ends.
@@ -192,14 +201,15 @@ impl CheckpointThread {
         Ok(Ok(()))
     }
 
-    /// Runs one step of the rewrite in progress. If the rewrite ends, responds to its callers and returns its result,
-    /// in which an error means too little disk space. Returns `None` if it continues, or if none is in progress.
-    pub(super) fn continue_rewrite(&mut self) -> Result<Option<Result<(), Error>>, StorageError> {
-        let Some(mut rewrite) = self.rewrite.take() else { return Ok(None) };
+    /// Runs one step of the rewrite in progress. If the rewrite ends, responds to its callers.
+    pub(super) fn continue_rewrite(
+        &mut self,
+        mut rewrite: Rewrite,
+    ) -> Result<RewriteStep, StorageError> {
         let result = match self.write_step(&mut rewrite) {
             Ok(false) => {
                 self.rewrite = Some(rewrite);
-                return Ok(None);
+                return Ok(RewriteStep::Continues);
             }
             // The new checkpoint is complete, and is already the current one on disk.
             Ok(true) => {
@@ -221,7 +231,7 @@ impl CheckpointThread {
                 let begun = self.begin_rewrite()?;
                 if let Some(retry) = &mut self.rewrite {
                     retry.callers = rewrite.callers;
-                    return Ok(None);
+                    return Ok(RewriteStep::Continues);
                 }
                 // The new attempt was rejected for lack of disk space, and the callers get that error.
                 begun
@@ -232,7 +242,7 @@ impl CheckpointThread {
             }
         };
         self.respond(rewrite.callers, rewrite.began.elapsed(), &result);
-        Ok(Some(result))
+        Ok(if result.is_ok() { RewriteStep::Done } else { RewriteStep::NoSpace })
     }
 
     /// Cleans up after a failed rewrite. A full disk only rejects the rewrite; other errors are fatal.
@@ -260,7 +270,7 @@ impl CheckpointThread {
     /// estimate is capped at their current size on disk, plus unwritten changes. Each step checks the space again.
     fn rewritten_bytes(&self, kept_bytes: u64) -> Result<u64, StorageError> {
         let bytes = space::rewritten_bytes(kept_bytes);
-        let Some(storage) = &self.storage else { return Ok(bytes) };
+        let Some(storage) = self.store.storage() else { return Ok(bytes) };
         Ok(bytes.min(storage.size_compressed()?.saturating_add(self.shared.shortage.owed_bytes())))
     }
 
@@ -272,12 +282,17 @@ impl CheckpointThread {
         delta_bytes: u64,
         overflows: bool,
     ) -> Result<bool, StorageError> {
-        let (Some(storage), None) = (&self.storage, &self.rewrite) else { return Ok(false) };
+        let (Some(storage), None) = (self.store.storage(), &self.rewrite) else { return Ok(false) };
         let on_disk_bytes = storage.size_uncompressed()?.saturating_add(delta_bytes);
         let floor_bytes =
             if overflows { 0 } else { space::rewrite_floor_bytes(self.directory.as_deref()) };
         let is_due = |kept_bytes| {
-            space::is_rewrite_due(on_disk_bytes, kept_bytes, self.overhead_bytes, floor_bytes)
+            space::is_rewrite_due(
+                on_disk_bytes,
+                kept_bytes,
+                self.durable.overhead_bytes,
+                floor_bytes,
+            )
         };
         // Counting the kept bytes takes a scan. If no rewrite is due even with nothing kept, the scan is skipped.
         // Otherwise `KEPT_STEPS_MAX` limits its time.
@@ -365,7 +380,7 @@ impl CheckpointThread {
                     return Some(record);
                 }
                 // The log may be truncated up to the old checkpoint, so the new one must reach as far.
-                is_complete = metadata.head.applied_index >= self.durable_index;
+                is_complete = metadata.head.applied_index >= self.durable.index;
                 if !is_complete {
                     // This extends `records` to the current state, and returns the metadata of that state.
                     *metadata = records.catch_up();
@@ -400,11 +415,12 @@ impl CheckpointThread {
         self.generations.switch()?;
         self.shared.published.set_checkpoint_bytes(size_bytes, stored_bytes);
         // Another rewrite would not free the space beyond the records, so `is_worth_rewriting` counts it as needed.
-        self.overhead_bytes = size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
-        self.durable_index = metadata.head.applied_index;
-        self.durable_revision = metadata.head.revision;
+        self.durable.overhead_bytes =
+            size_bytes.saturating_sub(space::rewritten_bytes(*written_bytes));
+        self.durable.index = metadata.head.applied_index;
+        self.durable.revision = metadata.head.revision;
         let layout = next.usage().layout;
-        tracing::info!(applied_index = self.durable_index, ?layout, "rewrote the checkpoint");
+        tracing::info!(applied_index = self.durable.index, ?layout, "rewrote the checkpoint");
         Ok(())
     }
 }

@@ -9,10 +9,10 @@ use crate::pb::etcdserverpb::{
 };
 use crate::pb::kvorumpb::{Command, command::Request};
 use crate::state::{Effects, StateMachine};
-use crate::storage::{FaultyDisk, Layout, MemoryGenerations, MemoryStorage};
+use crate::storage::{FaultyDisk, Layout, MemoryGenerations, MemoryStorage, Storage};
 
 /// Fails to create a checkpoint, because the disk is full.
-struct FullDisk;
+pub(super) struct FullDisk;
 
 impl Generations for FullDisk {
     fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {
@@ -46,27 +46,21 @@ impl Bench {
         let (tasks, receiver) = mpsc::channel();
         let (log_sender, log) = mpsc::channel();
         let thread = CheckpointThread {
-            storage,
+            store: storage.map_or(Store::Damaged { file: None }, Store::Open),
             generations,
             sled_limit: SledLimit::of_bytes(0),
             shared: MemberHandles::of_new_member(),
             tasks: receiver,
             log: log_sender,
             apply: crate::runtime::mailbox::mailbox().0,
-            durable_index: 0,
-            overhead_bytes: 0,
-            durable_revision: 0,
+            durable: Persisted::default(),
             busy: Arc::default(),
             directory: None,
-            reopen: false,
             has_compacted: false,
             sorts_by_key: true,
             full_retry: FULL_RETRY,
             catch_up_entries: 0,
-            snapshots: VecDeque::new(),
-            large_log_index: 0,
             retired: Vec::new(),
-            closed_file: None,
             rewrite: None,
             returned_to_sled_at: None,
         };
@@ -114,7 +108,7 @@ fn the_log_is_truncated_to_a_snapshot_that_is_durable() {
     bench.apply(1, put("k", 0));
     bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
     bench.work();
-    assert_eq!((bench.thread.durable_index, bench.truncations()), (1, 1));
+    assert_eq!((bench.thread.durable.index, bench.truncations()), (1, 1));
 }
 
 /// Otherwise a start after a crash would take the short log for a damaged one.
@@ -126,7 +120,7 @@ fn a_checkpoint_with_entries_that_the_log_lacks_is_marked() {
         bench.apply(applied, put("k", 0));
         bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
         bench.work();
-        let storage = bench.thread.storage.as_deref().expect("it is open");
+        let storage = bench.thread.store.storage().expect("it is open");
         let head = crate::snapshot::records::recover(storage).expect("it is intact").head;
         assert_eq!((head.applied_index, head.installed), (applied, applied > logged));
     }
@@ -156,7 +150,7 @@ fn a_snapshot_that_a_rewrite_overtakes_still_truncates_the_log() {
     let _answer = bench.ask_for_rewrite();
     bench.send_task(CheckpointTask::Write(older, CheckpointReason::LargeLog));
     bench.work();
-    assert_eq!((bench.thread.durable_index, bench.thread.large_log_index), (2, 1));
+    assert_eq!((bench.thread.durable.index, bench.thread.durable.large_log_index), (2, 1));
     assert!(matches!(bench.log.try_recv(), Ok(LogTask::Truncate(LogId { index: 1, .. }))));
 }
 
@@ -169,7 +163,7 @@ fn the_log_is_not_truncated_to_a_snapshot_that_was_given_up() {
     bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Snapshot));
     bench.work();
     assert!(bench.thread.shared.shortage.is_present());
-    assert_eq!((bench.thread.durable_index, bench.truncations()), (0, 0));
+    assert_eq!((bench.thread.durable.index, bench.truncations()), (0, 0));
 }
 
 /// Defragmentation is often requested when a disk is almost full. If there is no space for it, the
@@ -182,7 +176,7 @@ fn without_room_for_a_rewrite_the_checkpoint_stays_in_use() {
     bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
     bench.work();
     assert!(matches!(answer.try_recv().expect("an answer"), Err(Error::DiskFull(_))));
-    assert_eq!(bench.thread.durable_index, 1);
+    assert_eq!(bench.thread.durable.index, 1);
     assert!(!bench.thread.shared.shortage.is_present(), "a refused rewrite must not block writes");
 }
 
@@ -261,7 +255,7 @@ fn who_waits_while_a_checkpoint_is_written_anew_shares_the_next_one() {
         assert_eq!(answer.try_recv().expect("an answer"), Ok(()));
     }
     assert_eq!((answers.lock().len(), begun.load(Ordering::Relaxed)), (2, 2));
-    assert_eq!((bench.thread.durable_index, bench.truncations()), (1, 1), "the delta is not lost");
+    assert_eq!((bench.thread.durable.index, bench.truncations()), (1, 1), "the delta is not lost");
     assert_eq!(
         bench.thread.shared.metrics.disk_backend_defrag_duration_seconds.get_sample_count(),
         2
@@ -282,7 +276,7 @@ fn a_delta_older_than_a_rewrite_is_not_written() {
     let _answer = bench.ask_for_rewrite();
     bench.send_task(CheckpointTask::Write(older, CheckpointReason::Dirty));
     bench.work();
-    let storage = bench.thread.storage.as_deref_mut().expect("a store");
+    let storage = bench.thread.store.storage_mut().expect("a store");
     let restored = StateMachine::restore(records::recover(storage).expect("a checkpoint"));
     assert_eq!(restored.applied(), LogId { index: 3, term: 1 });
     assert_eq!(restored.hash(), bench.thread.shared.state.blocking_read().hash());
@@ -329,7 +323,7 @@ fn a_crash_after_a_rewrite_brings_no_key_back() {
     while !bench.thread.shared.state.write().compact_step(i64::MAX, 10) {}
     let _answer = bench.ask_for_rewrite();
     bench.work();
-    assert_eq!(bench.thread.durable_index, 304);
+    assert_eq!(bench.thread.durable.index, 304);
 
     bench.apply(305, put("other", 0));
     disk.fail_write_after(1);
@@ -367,14 +361,14 @@ fn what_is_deleted_after_a_rewrite_stays_deleted() {
         bench.send_task(CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty));
         bench.work();
     }
-    let storage = bench.thread.storage.as_deref_mut().expect("a store");
+    let storage = bench.thread.store.storage_mut().expect("a store");
     let mut restored = StateMachine::restore(records::recover(storage).expect("a checkpoint"));
     assert_eq!(restored.store().keys_total(), 1, "k was deleted");
     while !restored.compact_step(i64::MAX, 10) {}
     assert_eq!(restored.hash(), bench.thread.shared.state.blocking_read().hash());
     let _answer = bench.ask_for_rewrite();
     bench.work();
-    let storage = bench.thread.storage.as_deref_mut().expect("a store");
+    let storage = bench.thread.store.storage_mut().expect("a store");
     let restored = records::recover(storage).expect("a checkpoint").store;
     let state = bench.thread.shared.state.blocking_read();
     assert_eq!(restored.size_bytes(), state.store().size_bytes(), "nothing else is left");
@@ -409,7 +403,7 @@ fn with_superseded_versions(generations: Box<dyn Generations>) -> (Bench, Box<De
 }
 
 fn on_disk_bytes(bench: &Bench) -> u64 {
-    bench.thread.storage.as_deref().expect("a store").size_compressed().expect("a size")
+    bench.thread.store.storage().expect("a store").size_compressed().expect("a size")
 }
 
 pub(super) fn commits(bench: &Bench) -> u64 {
@@ -418,7 +412,7 @@ pub(super) fn commits(bench: &Bench) -> u64 {
 
 /// The checkpoint and the state after all compacted versions were removed from both.
 fn hashes(bench: &mut Bench) -> [u32; 2] {
-    let storage = bench.thread.storage.as_deref_mut().expect("a store");
+    let storage = bench.thread.store.storage_mut().expect("a store");
     let mut restored = StateMachine::restore(records::recover(storage).expect("a checkpoint"));
     let mut state = bench.thread.shared.state.write();
     [&mut restored, &mut *state].map(|state| {
@@ -440,7 +434,7 @@ fn what_compaction_gave_up_is_given_back_before_it_is_removed() {
     assert!(
         bench.thread.shared.state.blocking_read().store().size_bytes() > space::REWRITE_FLOOR_BYTES
     );
-    assert_eq!((bench.thread.durable_index, bench.truncations()), (index, 1));
+    assert_eq!((bench.thread.durable.index, bench.truncations()), (index, 1));
     assert_eq!(commits(&bench), 1, "a rewrite is not counted as a commit");
     let [restored, state] = hashes(&mut bench);
     assert_eq!(restored, state);
@@ -455,7 +449,7 @@ fn where_the_next_checkpoint_has_no_room_a_delta_is_written_all_the_same() {
     bench.send_task(CheckpointTask::Write(delta, CheckpointReason::Dirty));
     bench.work();
     assert!(on_disk_bytes(&bench) > before_bytes);
-    assert_eq!(bench.thread.durable_index, index);
+    assert_eq!(bench.thread.durable.index, index);
     assert!(!bench.thread.shared.shortage.is_present());
     assert_eq!(commits(&bench), 2);
     let [restored, state] = hashes(&mut bench);
@@ -477,9 +471,9 @@ fn what_the_checkpoint_holds_already_does_not_make_it_due_again() {
     bench.work();
     let second = bench.take_delta();
     assert!(second.dirty.records_bytes >= 2 * value.len());
-    assert_eq!(bench.thread.durable_index, index, "the rewrite includes the current state");
+    assert_eq!(bench.thread.durable.index, index, "the rewrite includes the current state");
     space::FLOOR_BYTES.set(1 << 20);
-    let new_bytes = records::new_bytes(&second, bench.thread.durable_revision);
+    let new_bytes = records::new_bytes(&second, bench.thread.durable.revision);
     assert!(!bench.thread.is_worth_rewriting(new_bytes, false).expect("a size"));
 }
 
@@ -495,7 +489,7 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
     let mut index = 200;
     while bench.thread.rewrite.is_some() {
         assert!(answer.try_recv().is_err() && index < 1000, "index {index}");
-        let (id, revision) = (index as i64, bench.thread.durable_revision);
+        let (id, revision) = (index as i64, bench.thread.durable.revision);
         bench.apply(index + 1, Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 }));
         bench.apply(index + 2, put("other", id));
         bench
@@ -503,7 +497,7 @@ fn deltas_are_written_during_a_long_rewrite_and_the_new_checkpoint_has_them() {
         index += 3;
         let write = CheckpointTask::Write(bench.take_delta(), CheckpointReason::Dirty);
         bench.thread.turn(Ok(write), &mut pending_work).expect("a turn");
-        assert_eq!(bench.thread.durable_index, index);
+        assert_eq!(bench.thread.durable.index, index);
     }
     assert!(index > 230, "it took several steps");
     assert_eq!(answer.try_recv(), Ok(Ok(())));
