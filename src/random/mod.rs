@@ -7,6 +7,8 @@
 #[allow(dead_code, reason = "tests/fuzz uses the rest")]
 pub(crate) mod damage;
 #[cfg(test)]
+pub(crate) mod seed_range;
+#[cfg(test)]
 pub(crate) mod seeds;
 
 /// A source of random numbers, equal for equal seeds.

@@ -5,14 +5,13 @@
 
 use std::cell::Cell;
 use std::io::Write as _;
-use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use super::Rng;
+use super::{Rng, seed_range};
 
 /// A case takes milliseconds. This allows for a machine that does other work.
 const CASE_TIME_MAX: Duration = Duration::from_secs(60);
@@ -24,15 +23,6 @@ thread_local! {
     static PANICS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// `KVORUM_FUZZ_SEEDS=start..end`, or the first `short` seeds.
-fn seeds(short: u64) -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_FUZZ_SEEDS") else { return 0..short };
-    let range = text
-        .split_once("..")
-        .and_then(|(start, end)| Some(start.trim().parse().ok()?..end.trim().parse().ok()?));
-    range.unwrap_or_else(|| panic!("KVORUM_FUZZ_SEEDS is {text:?}, not like 0..100000"))
-}
-
 /// Runs `case` with the random numbers of each seed. `target` and `test` are the arguments of
 /// `cargo test` that run it again.
 pub(crate) fn run(target: &str, test: &str, short: u64, mut case: impl FnMut(&mut Rng)) {
@@ -42,7 +32,7 @@ pub(crate) fn run(target: &str, test: &str, short: u64, mut case: impl FnMut(&mu
     let watched = again.clone();
     thread::spawn(move || watch(&begun, &watched));
     let mut failed = Vec::new();
-    for seed in seeds(short) {
+    for seed in seed_range::from_env("KVORUM_FUZZ_SEEDS").unwrap_or(0..short) {
         begin.send(seed).expect("the thread that watches the time runs");
         let before = PANICS.get();
         let ended = catch_unwind(AssertUnwindSafe(|| case(&mut Rng::new(seed))));

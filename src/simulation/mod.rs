@@ -196,13 +196,7 @@ fn campaign_of(
         let seconds = text.trim().parse().ok();
         seconds.unwrap_or_else(|| panic!("KVORUM_SIM_SECONDS is {text:?}, not a number like 3600"))
     });
-    let seeds = seeds.map(|text| {
-        let range = text
-            .split_once("..")
-            .and_then(|(from, to)| Some(from.trim().parse().ok()?..to.trim().parse().ok()?));
-        let range = range.filter(|range| !range.is_empty());
-        range.unwrap_or_else(|| panic!("KVORUM_SIM_SEEDS is {text:?}, not a range like 0..100000"))
-    });
+    let seeds = seeds.map(|text| crate::random::seed_range::parse("KVORUM_SIM_SEEDS", &text));
     let endless = if seconds.is_some() { 0..u64::MAX } else { default };
     (seeds.unwrap_or(endless), seconds.map(Duration::from_secs))
 }

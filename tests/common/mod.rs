@@ -15,6 +15,7 @@
 //! * [`wait`]: waits for a condition, with a limit.
 //! * [`frozen_clock`]: keeps the timeouts of a runtime from ending.
 //! * [`test_log`]: captures the log of a server in this process.
+//! * [`seed_range`]: reads the seeds of a test from a variable.
 //! * [`scrape`]: reads `/metrics`.
 //! * [`scratch`]: a temporary directory in memory.
 //! * [`disk`], [`slow_link`]: a file system that can be filled or frozen, and a proxy with a limited rate.
@@ -50,6 +51,8 @@ pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod scrape;
 pub(crate) mod scratch;
+#[path = "../../src/random/seed_range.rs"]
+pub(crate) mod seed_range;
 pub(crate) mod server;
 pub(crate) mod slow_link;
 #[path = "../../src/os/test_log.rs"]

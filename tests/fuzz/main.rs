@@ -35,6 +35,8 @@ mod raft;
 mod sample;
 #[path = "../common/scratch.rs"]
 mod scratch;
+#[path = "../../src/random/seed_range.rs"]
+mod seed_range;
 #[path = "../../src/random/seeds.rs"]
 mod seeds;
 mod tokens;

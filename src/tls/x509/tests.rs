@@ -30,9 +30,7 @@ fn damage(random: &mut Rng, data: &mut Vec<u8>) {
 
 /// The seeds; `KVORUM_TLS_SEEDS=7..8` repeats one.
 fn seeds() -> std::ops::Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_TLS_SEEDS") else { return 0..4 };
-    let (start, end) = text.split_once("..").expect("like 0..200");
-    start.parse().unwrap()..end.parse().unwrap()
+    crate::random::seed_range::from_env("KVORUM_TLS_SEEDS").unwrap_or(0..4)
 }
 
 /// A CA with every extension that is read, and a certificate that it signed.

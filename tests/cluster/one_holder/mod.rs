@@ -17,9 +17,7 @@ use self::round::Round;
 use crate::common::cluster::steady_three;
 
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_HOLDER_SEEDS") else { return usual };
-    let (start, end) = text.split_once("..").expect("KVORUM_HOLDER_SEEDS is like 0..100");
-    start.trim().parse().unwrap()..end.trim().parse().unwrap()
+    crate::common::seed_range::from_env("KVORUM_HOLDER_SEEDS").unwrap_or(usual)
 }
 
 async fn run(cluster: &Cluster, seeds: Range<u64>) {

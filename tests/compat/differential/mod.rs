@@ -47,11 +47,7 @@ const MISMATCHES_SHOWN: usize = 10;
 
 /// `KVORUM_DIFF_SEEDS=start..end`, or `usual`.
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_DIFF_SEEDS") else { return usual };
-    let range = text
-        .split_once("..")
-        .and_then(|(start, end)| Some(start.trim().parse().ok()?..end.trim().parse().ok()?));
-    range.unwrap_or_else(|| panic!("KVORUM_DIFF_SEEDS is {text:?}, not like 0..200"))
+    crate::common::seed_range::from_env("KVORUM_DIFF_SEEDS").unwrap_or(usual)
 }
 
 /// `KVORUM_DIFF_OPS`.

@@ -33,10 +33,7 @@ const SNAPSHOT_COUNT: u64 = 10;
 const COMPACTED: &[u8] = b"a compacted value";
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_CRASH_DAMAGE_SEEDS") else { return SEEDS };
-    let range = text.split_once("..");
-    let range = range.and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
-    range.unwrap_or_else(|| panic!("KVORUM_CRASH_DAMAGE_SEEDS is {text:?}, not like 0..200"))
+    crate::common::seed_range::from_env("KVORUM_CRASH_DAMAGE_SEEDS").unwrap_or(SEEDS)
 }
 
 /// How the member that wrote a directory has ended.

@@ -44,11 +44,7 @@ const WITH_BINARY: u64 = 50;
 
 /// `KVORUM_MUTATION_SEEDS=start..end`.
 fn seeds(default: Range<u64>) -> Range<u64> {
-    let Ok(text) = std::env::var("KVORUM_MUTATION_SEEDS") else { return default };
-    let range = text
-        .split_once("..")
-        .and_then(|(start, end)| Some(start.trim().parse().ok()?..end.trim().parse().ok()?));
-    range.unwrap_or_else(|| panic!("KVORUM_MUTATION_SEEDS is {text:?}, not like 0..200"))
+    crate::common::seed_range::from_env("KVORUM_MUTATION_SEEDS").unwrap_or(default)
 }
 
 /// What a server left behind, and what was in it.

@@ -28,6 +28,8 @@ use std::ops::Range;
 
 use walk::{Situation, Walk};
 
+use crate::random::seed_range;
+
 /// The seeds to run if `KVORUM_RAFT_SEEDS` is not set.
 const SEEDS: Range<u64> = 0..200;
 /// The seeds that `just test-long` adds.
@@ -37,7 +39,7 @@ const TURNS: usize = 1200;
 
 #[test]
 fn raft_is_safe_under_faults_and_makes_progress_after_them() {
-    if let Some(seeds) = selected_seeds() {
+    if let Some(seeds) = seed_range::from_env("KVORUM_RAFT_SEEDS") {
         check_seeds(seeds);
         return;
     }
@@ -51,16 +53,6 @@ fn raft_is_safe_under_faults_and_makes_progress_after_them() {
 #[ignore = "takes long: just test-long"]
 fn raft_is_safe_and_makes_progress_with_more_seeds() {
     check_seeds(MORE_SEEDS);
-}
-
-fn selected_seeds() -> Option<Range<u64>> {
-    let text = std::env::var("KVORUM_RAFT_SEEDS").ok()?;
-    let range = text.split_once("..").and_then(|(from, to)| {
-        let range = from.trim().parse().ok()?..to.trim().parse().ok()?;
-        (!range.is_empty()).then_some(range)
-    });
-    assert!(range.is_some(), "KVORUM_RAFT_SEEDS is {text:?}, not a range like 0..1000");
-    range
 }
 
 /// Runs a walk for each seed. Returns the situations that they have reached.
