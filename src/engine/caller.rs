@@ -205,7 +205,7 @@ impl Engine {
     pub(crate) fn may_have_auth(&self) -> bool {
         let published = &self.parts.shared.published;
         !published.has_caught_up()
-            || published.role.borrow().leader == 0
+            || !published.role.borrow().has_leader()
             || published.is_auth_enabled()
     }
 }

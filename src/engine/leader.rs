@@ -26,14 +26,25 @@ const LEADERLESS_TIMEOUTS: u32 = 3;
 const NO_LEADER_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Engine {
+    /// 0 if there is no leader.
+    pub(super) fn leader_id(&self) -> u64 {
+        self.shared().published.role.borrow().leader
+    }
+
+    pub(super) async fn until_leader_is(&self, is_wanted: impl Fn(u64) -> bool) {
+        let mut role = self.shared().published.role.subscribe();
+        // The wait cannot fail, because the sender lives as long as the engine.
+        let _ = role.wait_for(|role| is_wanted(role.leader)).await;
+    }
+
     /// Repeats a warning while this member has lost its leader, until the future is dropped.
     pub(crate) async fn warn_without_leader(self) {
         let mut role = self.parts.shared.published.role.subscribe();
         // Startup has its own warnings until there is a first leader. The wait cannot fail, because the sender
         // lives as long as the engine.
-        let _ = role.wait_for(|role| role.leader != 0).await;
-        while role.wait_for(|role| role.leader == 0).await.is_ok() {
-            let found = role.wait_for(|role| role.leader != 0);
+        let _ = role.wait_for(|role| role.has_leader()).await;
+        while role.wait_for(|role| !role.has_leader()).await.is_ok() {
+            let found = role.wait_for(|role| role.has_leader());
             if tokio::time::timeout(NO_LEADER_WARNING_INTERVAL, found).await.is_err() {
                 self.log_unreachable_voters();
             }
@@ -45,8 +56,8 @@ impl Engine {
         let timeout = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
         let mut role = self.parts.shared.published.role.subscribe();
         // The sender lives as long as the engine.
-        while role.wait_for(|role| role.leader == 0).await.is_ok() {
-            let found = role.wait_for(|role| role.leader != 0);
+        while role.wait_for(|role| !role.has_leader()).await.is_ok() {
+            let found = role.wait_for(|role| role.has_leader());
             if tokio::time::timeout(timeout, found).await.is_err() {
                 return;
             }
@@ -82,7 +93,7 @@ impl Engine {
             // stopped member skips the first branch, because its `role` may still name a leader.
             let (leader, term) = tokio::select! {
                 biased;
-                role = role.wait_for(|role| role.leader != 0 || unresponsive.is_some()), if !has_stopped => {
+                role = role.wait_for(|role| role.has_leader() || unresponsive.is_some()), if !has_stopped => {
                     role.map(|role| (unresponsive.unwrap_or(role.leader), role.term)).map_err(|_| Error::Stopped)?
                 }
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(Error::Stopped),
@@ -116,7 +127,7 @@ impl Engine {
                 answer = tokio::time::timeout_at(deadline, attempt) => answer,
                 // Retry as soon as a new leader is elected: a call to a leader that hangs would fail only when its
                 // connection times out.
-                Ok(_) = role.wait_for(|now| now.leader != 0 && now.term != term),
+                Ok(_) = role.wait_for(|now| now.has_leader() && now.term != term),
                     if leader != self.member_id() && !waits_for_leader => continue,
             };
             match answer {

@@ -60,7 +60,7 @@ impl Engine {
         let outline = self.outline();
         let target = outline.downgrade_target.clone();
         let mut errors: Vec<String> = Vec::new();
-        if role.leader == 0 {
+        if !role.has_leader() {
             errors.push(Error::NoLeader.to_string());
         }
         errors.extend(outline.alarms.iter().map(alarm_text));

@@ -353,7 +353,7 @@ impl Engine {
     /// Logs at startup that this member waits for a quorum before it serves clients.
     pub(crate) fn log_if_waiting_for_majority(&self) {
         let voters = self.member_records().iter().filter(|one| !one.is_learner).count();
-        if voters > 1 && self.parts.shared.published.role.borrow().leader == 0 {
+        if voters > 1 && !self.parts.shared.published.role.borrow().has_leader() {
             let quorum = reconfig::quorum(voters);
             tracing::info!(
                 "waiting for a majority: {quorum} of {voters} voting members must run to elect a leader"

@@ -274,7 +274,7 @@ impl Engine {
 
     /// Whether this member knows the leader.
     pub fn has_leader(&self) -> bool {
-        self.parts.shared.published.role.borrow().leader != 0
+        self.parts.shared.published.role.borrow().has_leader()
     }
 
     /// Whether this member leads and has no other members.

@@ -275,14 +275,18 @@ impl Log {
         Ok(())
     }
 
-    /// Writes the batch, and syncs it if `syncs` is true. An error poisons the log.
-    fn write(&mut self, syncs: bool) -> Result<SyncStats, LogError> {
+    fn push_empty_record(&mut self) -> Result<(), LogError> {
+        self.push(None, None, false, &[])
+    }
+
+    /// Writes the batch. An error poisons the log.
+    fn write(&mut self, fsync: Fsync) -> Result<SyncStats, LogError> {
         self.check_poison()?;
-        self.write_batch(syncs).inspect_err(|error| self.poison = Some(error.clone()))
+        self.write_batch(fsync).inspect_err(|error| self.poison = Some(error.clone()))
     }
 
     /// Writes the batch after the last record, in a new segment if the current one is too full, and empties the batch.
-    fn write_batch(&mut self, syncs: bool) -> Result<SyncStats, LogError> {
+    fn write_batch(&mut self, fsync: Fsync) -> Result<SyncStats, LogError> {
         if self.batch.is_empty() {
             return Ok(SyncStats::default());
         }
@@ -309,7 +313,7 @@ impl Log {
         self.dir.crash_point(CrashPoint::BatchWritten);
         let write_duration = began.elapsed();
         let began = Instant::now();
-        if syncs {
+        if fsync == Fsync::Yes {
             self.dir.sync_file(&self.current.file, &self.current.path)?;
             self.dir.crash_point(CrashPoint::BatchSynced);
         }
@@ -323,7 +327,7 @@ impl Log {
         }
         self.current.end = end;
         self.current.capacity = capacity.max(end);
-        if syncs && self.dir.fsync() {
+        if fsync == Fsync::Yes && self.dir.fsync() {
             self.current.synced = end;
         }
         // The position of the batch is known now, so its spans get their segment and their absolute offsets.
@@ -366,6 +370,13 @@ impl Log {
     }
 }
 
+/// Whether a write is followed by a sync.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fsync {
+    Yes,
+    No,
+}
+
 impl LogStore for Log {
     fn append(
         &mut self,
@@ -384,7 +395,7 @@ impl LogStore for Log {
     }
 
     fn sync(&mut self) -> Result<SyncStats, LogError> {
-        self.write(true)
+        self.write(Fsync::Yes)
     }
 
     /// Writes and syncs a record with the new start. Only then are the sealed segments without later entries retired.
@@ -392,7 +403,7 @@ impl LogStore for Log {
         self.check_poison()?;
         if self.appended.check_truncate(to)? {
             self.push(None, Some(to), false, &[])?;
-            self.write(true)?;
+            self.write(Fsync::Yes)?;
             self.spans.remove_up_to(to.index);
             let segments = drain_up_to(&mut self.sealed, to.index);
             self.retire(segments);
@@ -405,7 +416,7 @@ impl LogStore for Log {
         self.check_poison()?;
         self.appended.check_install(start)?;
         self.push(Some(hard_state), Some(start), true, &[])?;
-        self.write(true)?;
+        self.write(Fsync::Yes)?;
         // The entries in the current segment are obsolete too, and must not keep it from being retired later.
         self.current.last_index = 0;
         self.spans = Spans::default();
@@ -448,18 +459,18 @@ impl LogStore for Log {
         if !is_all_synced || !fits {
             return Ok(());
         }
-        self.push(None, None, false, &[])?;
-        self.write(false).map(drop)
+        self.push_empty_record()?;
+        self.write(Fsync::No).map(drop)
     }
 
     /// Syncs the batch and writes proof of that sync, so that recovery does not take later damage for a torn write.
     fn close(&mut self) -> Result<(), LogError> {
         self.check_poison()?;
-        self.write(true)?;
+        self.write(Fsync::Yes)?;
         // An empty record proves the sync above. The record itself needs no sync, but one more sync at shutdown does no
         // harm.
-        self.push(None, None, false, &[])?;
-        self.write(true)?;
+        self.push_empty_record()?;
+        self.write(Fsync::Yes)?;
         Ok(())
     }
 }

@@ -383,15 +383,17 @@ impl Store {
     fn drop_replaced_by(&mut self, entry: &Entry) -> usize {
         let key = entry.key.as_ref();
         let (mut freed_bytes, mut removed) = (0, 0);
-        let left = self.tree.update(key, |chain| {
+        let compacted = self.tree.update(key, |chain| {
             chain.compact(entry.main + 1, |version| {
                 freed_bytes += size_bytes(key, version);
                 removed += 1;
             })
         });
+        // An earlier change of the same revision may have removed the key.
+        let Some(has_versions) = compacted else { return 0 };
         self.size_bytes =
             self.size_bytes.checked_sub(freed_bytes).must("the size counts all versions");
-        if left == Some(false) {
+        if !has_versions {
             self.tree.remove(key);
         }
         removed

@@ -84,6 +84,13 @@ pub struct Role {
     pub term: u64,
 }
 
+impl Role {
+    /// Whether this node knows a leader.
+    pub fn has_leader(&self) -> bool {
+        self.leader != 0
+    }
+}
+
 /// An atomic write to the log.
 #[derive(Debug)]
 pub struct Append {

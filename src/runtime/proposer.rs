@@ -306,7 +306,7 @@ impl Proposer {
     /// the lost leader only if a new one was elected since.
     fn timeout_error(&self, first_term: u64) -> Error {
         let role = *self.published.role.borrow();
-        if role.leader != 0 && role.term != first_term {
+        if role.has_leader() && role.term != first_term {
             Error::TimeoutLeaderFail
         } else {
             Error::Timeout
@@ -407,7 +407,8 @@ impl Proposer {
         if let Some(role_before) = role_before {
             // etcd fails pending reads when it learns of a new leader.
             let now = *self.published.role.borrow();
-            if now.leader != 0 && (now.leader, now.term) != (role_before.leader, role_before.term) {
+            if now.has_leader() && (now.leader, now.term) != (role_before.leader, role_before.term)
+            {
                 return Err(Error::LeaderChanged);
             }
         }
@@ -471,7 +472,7 @@ impl Proposer {
         }
         let deadline = Instant::now() + self.election_timeout;
         if self.mailbox.send(RaftInput::TransferLeadership).is_ok() {
-            let has_new_leader = |now: &Role| now.leader != 0 && now.leader != role.leader;
+            let has_new_leader = |now: &Role| now.has_leader() && now.leader != role.leader;
             let moved = self.wait_for(&self.published.role, has_new_leader, deadline).await;
             tracing::info!(moved = moved.is_ok(), "tried to transfer leadership before stopping");
         }
@@ -484,7 +485,7 @@ impl Proposer {
             return self.wait_for_leader(deadline).await;
         };
         let mut role = *self.published.role.borrow();
-        if role.leader == 0 {
+        if !role.has_leader() {
             // Boxed, so that the future of the common case stays small.
             role = Box::pin(call.unless_refused(self.wait_for_leader(deadline))).await?;
         }
@@ -496,10 +497,10 @@ impl Proposer {
     async fn wait_for_leader(&self, deadline: Instant) -> Result<Role, Error> {
         loop {
             let role = *self.published.role.borrow();
-            if role.leader != 0 {
+            if role.has_leader() {
                 return Ok(role);
             }
-            self.wait_for(&self.published.role, |role| role.leader != 0, deadline).await?;
+            self.wait_for(&self.published.role, |role| role.has_leader(), deadline).await?;
         }
     }
 

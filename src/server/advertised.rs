@@ -103,7 +103,7 @@ fn stored_urls(engine: &Engine) -> Vec<String> {
     own.map(|member| member.peer_urls).unwrap_or_default()
 }
 
-fn is_only_voter(engine: &Engine) -> bool {
+pub(super) fn is_only_voter(engine: &Engine) -> bool {
     let members = engine.member_records();
     members.iter().all(|member| member.id == engine.member_id() || member.is_learner)
 }

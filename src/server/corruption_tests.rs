@@ -140,7 +140,7 @@ async fn one_of_three(configs: &[Config], pick: impl Fn(usize) -> usize) {
     assert_eq!(servers[bad].engine().serializable_check(), Err(Error::Stopped));
     // An election counts ticks, so on a busy machine it can take longer than a request may.
     let mut role = servers[good].engine().shared().published.role.subscribe();
-    let has_good_leader = role.wait_for(|role| role.leader != 0 && role.leader != id);
+    let has_good_leader = role.wait_for(|role| role.has_leader() && role.leader != id);
     timeout(PATIENCE, has_good_leader).await.expect("the others have a leader").unwrap();
     assert_eq!(put(&servers[good], "refused").await, Err(Error::Corrupt));
     for server in servers {

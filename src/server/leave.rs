@@ -12,7 +12,7 @@ use crate::pb::etcdserverpb::MemberRemoveRequest;
 
 /// No new attempt begins after this time. It is longer than a new connection needs to count as healthy.
 const ATTEMPTS_FOR: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 impl Server {
     /// Removes this member from its cluster, and waits until it has stopped serving. Call [`Server::shutdown`] afterwards.
@@ -42,7 +42,7 @@ impl Server {
                 self.is_leaving.store(unknown.is_some(), Ordering::Relaxed);
                 return Err(unknown.unwrap_or(error));
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
         // Until then, the others may need this member to learn of the removal.
         let mut stopped = self.engine.shared().published.stopped.subscribe();

@@ -20,7 +20,7 @@ use crate::startup::join;
 /// No new lookup starts later than this after the first one; etcd's value.
 const LOOKUPS_FOR: Duration = Duration::from_secs(30);
 /// Pause between lookups; etcd's value.
-const PAUSE: Duration = Duration::from_secs(1);
+const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The member is not in the cluster that its flags describe. The text says why, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +61,7 @@ pub(super) async fn check(
             "cannot resolve a host name in a peer URL; retrying. Check DNS, --initial-cluster and \
              --initial-advertise-peer-urls"
         );
-        sleep(PAUSE).await;
+        sleep(LOOKUP_BACKOFF).await;
     }
 }
 

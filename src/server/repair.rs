@@ -42,7 +42,7 @@ use crate::storage::received_snapshot::ReceivedSnapshots;
 /// No new attempt starts later than this after the first one.
 const REPAIR_FOR: Duration = Duration::from_secs(60);
 /// Pause between attempts.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Time limit for a peer to return the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -143,7 +143,7 @@ async fn from_a_peer(
         if began.elapsed() >= REPAIR_FOR {
             return Err(NotHealed { what: damage.what().to_owned(), errors }.into());
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 

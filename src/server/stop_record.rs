@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::advertised::listed_urls;
+use super::advertised::{is_only_voter, listed_urls};
 use crate::config::Config;
 use crate::engine::Engine;
 use crate::os::task;
@@ -36,10 +36,7 @@ impl StopRecord {
 
     /// Writes the file if the member has a leader now, and if other voters can continue without it.
     pub(super) async fn write(self, engine: &Engine) {
-        let members = engine.member_records();
-        let has_other_voter =
-            members.iter().any(|member| member.id != engine.member_id() && !member.is_learner);
-        if engine.has_leader() && has_other_voter && !engine.has_stopped() {
+        if engine.has_leader() && !is_only_voter(engine) && !engine.has_stopped() {
             let write = move || stopped_with_leader::write(&self.member_dir, self.fsync);
             // An error means that the runtime has ended.
             let _ = task::spawn_blocking(write).await;

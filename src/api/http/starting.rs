@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use tower::Service as _;
 
 use super::{error, plain};
+use crate::api::intercept::SNAPSHOT_PATH;
 use crate::transport::listener::{Grpc, LaterRoutes, replaced};
 
 /// How long a request waits. A probe that has given up may have left its connection open.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// What a listener answers before its member is ready.
 #[derive(Clone)]

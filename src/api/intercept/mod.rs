@@ -58,14 +58,11 @@ pub(super) use messages::RequestBody;
 pub(super) use proof::Proof;
 pub(super) use received::PREFIX_BYTES;
 
+pub(super) const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Methods that a learner answers. For `Range` this applies only to serializable reads, which the
 /// KV service checks.
-const ANSWERED_BY_LEARNERS: [&str; 4] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Snapshot",
-    call::MEASURE,
-];
+const ANSWERED_BY_LEARNERS: [&str; 4] =
+    ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Status", SNAPSHOT_PATH, call::MEASURE];
 
 // A lookup by a string would parse the name for each call.
 static API_VERSION_KEY: HeaderName = HeaderName::from_static("client-api-version");

@@ -53,17 +53,6 @@ impl Engine {
         }
     }
 
-    /// 0 if there is no leader.
-    pub(super) fn leader_id(&self) -> u64 {
-        self.shared().published.role.borrow().leader
-    }
-
-    pub(super) async fn until_leader_is(&self, is_wanted: impl Fn(u64) -> bool) {
-        let mut role = self.shared().published.role.subscribe();
-        // The wait cannot fail, because the sender lives as long as the engine.
-        let _ = role.wait_for(|role| is_wanted(role.leader)).await;
-    }
-
     async fn until_shortage_is(&self, is_present: bool) {
         while self.shared().shortage.is_present() != is_present {
             sleep(POLL_INTERVAL).await;

@@ -691,9 +691,9 @@ impl RaftThread {
         published.set_lone_leader(false);
         published.set_confirmed(None);
         let before = published.set_role(role, now);
-        metrics.server_has_leader.set(i64::from(role.leader != 0));
+        metrics.server_has_leader.set(i64::from(role.has_leader()));
         metrics.server_is_leader.set(i64::from(role.is_leader));
-        if before.leader != role.leader && role.leader != 0 {
+        if before.leader != role.leader && role.has_leader() {
             metrics.server_leader_changes_seen_total.inc();
         }
         if before.leader != role.leader || before.is_leader != role.is_leader {
@@ -701,8 +701,7 @@ impl RaftThread {
         }
     }
 
-    /// Logs a change of leader. A leader ID of 0 means that none is known, which causes a warning unless a leader
-    /// transfer is the likely reason.
+    /// Logs a change of leader. The loss of the leader causes a warning, unless a transfer is the likely reason.
     fn log_leader_change(&self, before: Role, role: Role) {
         let member = format!("{:x}", self.parts.shared.identity.member_id);
         let leader = format!("{:x}", role.leader);
@@ -715,11 +714,13 @@ impl RaftThread {
                 "{member} became leader at term {}",
                 role.term
             );
-        } else if role.leader == 0 && before.is_leader && role.term > before.term {
+        } else if role.has_leader() {
+            tracing::info!(member, term = role.term, leader, "following leader");
+        } else if before.is_leader && role.term > before.term {
             // The usual end of a transfer. A leader that loses its quorum keeps its term, and warns below.
             let term = role.term;
             tracing::info!(member, term, "{member} became follower at term {term}");
-        } else if role.leader == 0 && is_transfer {
+        } else if is_transfer {
             let leader = format!("{:x}", before.leader);
             tracing::info!(
                 member,
@@ -727,7 +728,7 @@ impl RaftThread {
                 leader,
                 "lost leader, because it transfers its leadership"
             );
-        } else if role.leader == 0 {
+        } else {
             let leader = format!("{:x}", before.leader);
             tracing::warn!(
                 member,
@@ -736,10 +737,8 @@ impl RaftThread {
                 "lost leader, electing another: unless the leader was stopped, check its machine \
                      and the network"
             );
-        } else {
-            tracing::info!(member, term = role.term, leader, "following leader");
         }
-        if role.leader != 0 {
+        if role.has_leader() {
             // etcd's text, which scripts look for.
             tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
         }

@@ -33,7 +33,7 @@ const NEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a peer to answer a joining member, per attempt; etcd's value.
 const EXISTING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// No new attempt starts later than this after the first one.
 const ATTEMPTS_FOR: Duration = Duration::from_secs(30);
 
@@ -93,7 +93,7 @@ pub async fn when_joining<E: Error>(
             tracing::warn!(error, "failed to get cluster response");
         }
         told = errors;
-        sleep(PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 

@@ -38,7 +38,7 @@ use crate::tls::{Side, TlsSettings};
 use crate::transport::connector::{CLIENT_PING_INTERVAL, Dial, PING_TIMEOUT, connector_with};
 
 /// Pause after no endpoint has answered.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// Replaces a timeout of 0, which nothing could meet.
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -149,7 +149,7 @@ impl Registry {
                     told.insert(reason);
                 }
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 

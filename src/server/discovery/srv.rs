@@ -38,7 +38,7 @@ use crate::startup::join;
 /// No new lookup starts later than this after the first one.
 const LOOKUPS_FOR: Duration = Duration::from_secs(30);
 /// Pause between lookups.
-const PAUSE: Duration = Duration::from_secs(1);
+const LOOKUP_BACKOFF: Duration = Duration::from_secs(1);
 /// What to do for a member with several peer URLs.
 const LATER_URLS: &str = "Set --initial-advertise-peer-urls to the URL of one record. When the \
                           cluster runs, add the other peer URLs with `etcdctl member update`";
@@ -168,7 +168,7 @@ impl Search {
                 tracing::warn!(reason, "failed to resolve during SRV discovery; retrying");
                 told = reason;
             }
-            sleep(PAUSE).await;
+            sleep(LOOKUP_BACKOFF).await;
         }
     }
 
@@ -407,7 +407,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failed_lookup_is_repeated_before_its_members_are_left_out() {
-        for (fails_for, members) in [(PAUSE, 2), (2 * LOOKUPS_FOR, 1)] {
+        for (fails_for, members) in [(LOOKUP_BACKOFF, 2), (2 * LOOKUPS_FOR, 1)] {
             let began = Instant::now();
             let look_up = |service: String| async move {
                 match service.as_str() {

@@ -18,14 +18,14 @@ use crate::startup::decision::Answer;
 /// A join fails if the cluster has not taken part in it for so long.
 pub(in crate::server) const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The pause before a call is repeated.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest result of [`backoff`].
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// The pause before the next attempt of a node that has tried for `waited`. A wait can last for hours, and each
 /// call to a name that does not resolve causes several DNS queries.
 pub(in crate::server) fn backoff(waited: Duration) -> Duration {
-    (waited / 5).clamp(PAUSE, PAUSE_MAX)
+    (waited / 5).clamp(RETRY_BACKOFF, RETRY_BACKOFF_MAX)
 }
 
 /// Calls the peer ports of other nodes.

@@ -2,7 +2,7 @@
 
 use tokio::time::{Instant, sleep};
 
-use super::calls::{PAUSE, SILENCE_MAX};
+use super::calls::{RETRY_BACKOFF, SILENCE_MAX};
 use crate::engine::Engine;
 use crate::pb::etcdserverpb::MemberPromoteRequest;
 use crate::state::reconfig::join::is_joining;
@@ -26,7 +26,7 @@ pub(in crate::server) async fn become_voter(engine: &Engine) {
                 Err(error) => tracing::debug!(%error, "this learner is not promoted yet"),
             }
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
     if !published.has_data() && fatal.get().is_some_and(|fatal| fatal.is_removal()) {
         fatal.raise_cause("join", "this learner was removed before it got data; check that the other members can connect to its peer URL, and start it again");

@@ -67,7 +67,7 @@ impl Member {
         // The senders live as long as `self`.
         let mut applied = self.published.applied.subscribe();
         let _ = applied.wait_for(|applied| *applied >= self.recovered_commit).await;
-        let _ = self.published.role.subscribe().wait_for(|role| role.leader == 0).await;
+        let _ = self.published.role.subscribe().wait_for(|role| !role.has_leader()).await;
         let (id, members) = (self.engine.member_id(), self.engine.member_records());
         let has_served =
             members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
@@ -114,7 +114,7 @@ impl Readiness {
         self.engine.log_if_waiting_for_majority();
         // A member that has published is listed as started, and cannot join again with an empty directory.
         loop {
-            let has_leader = role.borrow().leader != 0;
+            let has_leader = role.borrow().has_leader();
             if has_leader && self.published.has_data() {
                 break;
             }
@@ -181,7 +181,7 @@ mod tests {
         let config = Config { max_request_bytes: 1, ..Config::in_memory() };
         let mut peers = PeerListeners::new(&config);
         let member = start::member(&config, &mut peers, None, Default::default()).await.unwrap();
-        member.published.role.subscribe().wait_for(|role| role.leader != 0).await.unwrap();
+        member.published.role.subscribe().wait_for(|role| role.has_leader()).await.unwrap();
         tokio::time::pause();
         let ready = member.ready(&config, Advertised::default());
         tokio::time::timeout(6 * TELL_EVERY, ready).await.unwrap_err();

@@ -96,7 +96,7 @@ impl Run {
     }
 
     pub(super) fn serves(&self) -> bool {
-        self.life.shared.published.has_caught_up() && self.life.role().leader != 0
+        self.life.shared.published.has_caught_up() && self.life.role().has_leader()
     }
 }
 
@@ -176,7 +176,7 @@ impl Host {
         let (Some(run), Some(directory)) = (&self.run, &mut self.directory) else { return };
         let has_other_voter =
             run.members().iter().any(|other| other.id != run.id && !other.is_learner);
-        directory.was_stopped_with_leader = run.life.role().leader != 0 && has_other_voter;
+        directory.was_stopped_with_leader = run.life.role().has_leader() && has_other_voter;
     }
 
     pub(super) fn store(&mut self, stored: Stored) {

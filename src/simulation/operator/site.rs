@@ -147,10 +147,12 @@ impl Site {
     /// `None` if the member list that it gets does not fit its flags.
     pub(super) fn decide(&mut self, host: usize) -> Result<Option<Decision>, Failure> {
         let Host { flags: bootstrap, join, .. } = &self.hosts[host];
-        let flags = match (join.is_empty(), bootstrap.joins) {
-            (false, _) => Flags::joining(bootstrap, urls(host), join),
-            (true, true) => Flags::new(Mode::Existing, bootstrap),
-            (true, false) => Flags::new(Mode::New, bootstrap),
+        let flags = if !join.is_empty() {
+            Flags::joining(bootstrap, urls(host), join)
+        } else if bootstrap.joins {
+            Flags::new(Mode::Existing, bootstrap)
+        } else {
+            Flags::new(Mode::New, bootstrap)
         };
         let directory = self.hosts[host].read_directory()?;
         let mut answers = Answers::default();
@@ -231,7 +233,7 @@ impl Site {
         let (id, published) = (run.id, Arc::clone(&run.life.shared.published));
         let has_data = published.has_data() || planted == Planted::PublishesWithoutData;
         let publishes =
-            may_publish && has_data && run.life.role().leader != 0 && !published.has_caught_up();
+            may_publish && has_data && run.life.role().has_leader() && !published.has_caught_up();
         if publishes {
             let publish = MemberPublish { id, name: format!("m{host}"), client_urls: urls(host) };
             let proposer = Arc::clone(&run.life.proposer);

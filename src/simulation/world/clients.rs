@@ -97,7 +97,7 @@ impl World {
         let end = self.judge.last_index();
         let has_leader = self
             .members()
-            .all(|machine| machine.life.as_ref().is_some_and(|life| life.role().leader != 0));
+            .all(|machine| machine.life.as_ref().is_some_and(|life| life.role().has_leader()));
         if self.wrote_last && self.last_writes.is_empty() {
             return;
         }

@@ -302,16 +302,15 @@ fn finish_restore_or_import(
 ) -> Result<(), OpenError> {
     let data_dir = claim.data_dir();
     let failed = |error| data_dir_error(data_dir, error);
-    // This call renames a complete staging directory to `member`, and returns whether a staging directory is left.
-    // An import removes such a directory and begins again. Without etcd's data, it is that of an interrupted restore.
-    let has_staging = stage::complete(data_dir).map_err(failed)?;
+    // An import removes a remaining staging directory. Without etcd's data, it is that of an interrupted restore.
+    let staging = stage::complete(data_dir).map_err(failed)?;
     if import::has_etcd_data(data_dir, wal_dir).map_err(failed)? {
         // `CURRENT` shows that kvorum has data here too.
         if !DiskGenerations::is_new(&data_dir.join("member"))? {
             return Err(OpenError::MixedWithEtcd(data_dir.to_owned()));
         }
         import::import(claim, wal_dir, fsync, is_forced)?;
-    } else if has_staging {
+    } else if staging == stage::Staging::Remains {
         return Err(OpenError::RestoreCutShort(stage::directory(data_dir)));
     }
     // The caller overwrites this database with kvorum's marker file once the member is open.

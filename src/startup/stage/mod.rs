@@ -166,21 +166,28 @@ pub fn is_complete(data_dir: &Path) -> io::Result<bool> {
     DiskGenerations::current(&data_dir.join(STAGING)).try_exists()
 }
 
-/// If an earlier process has left a complete staging directory, renames it to `member`. Returns whether a staging
-/// directory remains, because it is incomplete or because `member` exists.
+/// Whether a staging directory exists after [`complete`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Staging {
+    /// There was none, or it has become `member`.
+    Gone,
+    /// It is incomplete, or `member` exists.
+    Remains,
+}
+
+/// If an earlier process has left a complete staging directory, renames it to `member`.
 ///
 /// # Errors
 /// The error of the operating system.
-pub fn complete(data_dir: &Path) -> io::Result<bool> {
-    let staging = data_dir.join(STAGING);
-    if !staging.try_exists()? {
-        return Ok(false);
+pub fn complete(data_dir: &Path) -> io::Result<Staging> {
+    if !data_dir.join(STAGING).try_exists()? {
+        return Ok(Staging::Gone);
     }
     if !is_complete(data_dir)? || data_dir.join(MEMBER).try_exists()? {
-        return Ok(true);
+        return Ok(Staging::Remains);
     }
     rename_to_member(data_dir)?;
-    Ok(false)
+    Ok(Staging::Gone)
 }
 
 /// Durably renames the staging directory to `member`.
