@@ -198,6 +198,9 @@ pub mod api;
 pub mod auth;
 #[doc(hidden)]
 #[cfg(unix)]
+pub mod backoff;
+#[doc(hidden)]
+#[cfg(unix)]
 pub mod etcd_files;
 #[doc(hidden)]
 #[cfg(unix)]

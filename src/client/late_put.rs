@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::txn::Compare;
-use super::{Client, RETRY_PAUSE};
+use super::{Client, RETRY_BACKOFF};
 use crate::error::Error;
 
 /// Time between two looks at whether the session still uses the key. A wait for the turn itself would make a
@@ -28,7 +28,7 @@ pub(super) async fn remove_orphans(client: Client, key: Bytes, turn: Arc<Mutex<(
         if !may_pass {
             return error;
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 

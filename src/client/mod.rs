@@ -135,7 +135,7 @@ pub use self::kv::{
 pub use self::lease::{Lease, LeaseTimeToLive};
 pub use self::queue::Guard;
 use self::queue::Queue;
-use self::remote::{Credentials, RETRY_PAUSE, Remote};
+use self::remote::{Credentials, RETRY_BACKOFF, Remote};
 use self::servers::Servers;
 pub use self::session::Session;
 pub use self::shared_view::SharedView;

@@ -24,7 +24,7 @@ use super::data::copy;
 use super::kv::{GetPrefix, Put, SortOrder, SortTarget};
 use super::session::{Session, Use};
 use super::txn::{Compare, OpResponse};
-use super::{Client, RETRY_PAUSE};
+use super::{Client, RETRY_BACKOFF};
 use crate::error::Error;
 use crate::os::task;
 use crate::pb::mvccpb::KeyValue;
@@ -57,7 +57,7 @@ impl Queue {
                 match self.wait_for_previous(&place).await {
                     Ok(true) => return Ok(()),
                     Ok(false) | Err(Error::Compacted) => {}
-                    Err(error) if error.is_temporary() => sleep(RETRY_PAUSE).await,
+                    Err(error) if error.is_temporary() => sleep(RETRY_BACKOFF).await,
                     Err(error) => return Err(error),
                 }
             }
@@ -364,7 +364,7 @@ impl Place {
     async fn deleted(&self, created: i64) {
         let mut seen = created;
         while deletion(self.client(), self.key.clone(), seen).await.is_err() {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
             let read = self.client().txn().when(self.created_at(created));
             match read.then(self.client().get(&self.key)).await {
                 Ok(read) if read.succeeded => seen = read.revision,
@@ -383,7 +383,7 @@ impl Place {
             loop {
                 match delete.clone().await {
                     Err(error) if error.is_temporary() && !self.session.is_lost() => {
-                        sleep(RETRY_PAUSE).await;
+                        sleep(RETRY_BACKOFF).await;
                     }
                     done => return done.map(drop),
                 }

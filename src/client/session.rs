@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::late_put::remove_orphans;
 use super::lease::Lease;
-use super::{Client, RETRY_PAUSE};
+use super::{Client, RETRY_BACKOFF};
 use crate::error::Error;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
@@ -252,7 +252,9 @@ async fn renew_once(lease: &Lease) -> Result<Duration, Error> {
             overlapping_attempts(lease).await
         };
         match renewed {
-            Err(error) if error.is_temporary() || error.is_ambiguous() => sleep(RETRY_PAUSE).await,
+            Err(error) if error.is_temporary() || error.is_ambiguous() => {
+                sleep(RETRY_BACKOFF).await
+            }
             // The lease lasts for its TTL nevertheless, and an operator may restore the user meanwhile.
             Err(error @ (Error::AuthFailed | Error::PermissionDenied)) => {
                 tracing::warn!(%error, lease = lease.id, "cannot renew the lease of a session; restore its user or permissions before it expires");

@@ -7,13 +7,15 @@ use bytes::Bytes;
 use super::Client;
 use super::data::Data;
 use super::txn::Compare;
+use crate::backoff::Backoff;
 use crate::error::Error;
 use crate::pb::mvccpb::KeyValue;
 
 /// An update fails after this many conflicts.
 const ATTEMPTS_MAX: u32 = 1000;
-/// The backoff after a conflict doubles up to this limit. Without it, most work of many writers is wasted.
-const BACKOFF_MAX: Duration = Duration::from_millis(128);
+/// Without a backoff, most work of many writers is wasted.
+const CONFLICT_BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(1), max: Duration::from_millis(128) };
 
 impl Client {
     /// Reads a key, and writes the value that `change` computes from it. `change` gets `None` if the key does not
@@ -102,7 +104,7 @@ async fn back_off(conflicts: u32) {
     if conflicts <= 1 || Error::check_runtime().is_err() {
         return;
     }
-    let longest = Duration::from_millis(2_u64.saturating_pow(conflicts - 1)).min(BACKOFF_MAX);
+    let longest = CONFLICT_BACKOFF.delay(conflicts - 1);
     // Without random numbers, writers only meet more often.
     let random = getrandom::u32().unwrap_or(u32::MAX);
     tokio::time::sleep(longest * random / u32::MAX).await;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::RETRY_PAUSE;
+use super::RETRY_BACKOFF;
 use super::watch::{Changes, Event, Watch, Watcher};
 use crate::error::Error;
 use crate::pb::mvccpb::KeyValue;
@@ -104,7 +104,7 @@ impl View {
         Error::check_runtime()?;
         tokio::select! {
             () = self.watch.connection.stopped() => Err(Error::Stopped),
-            () = sleep(RETRY_PAUSE) => Ok(None),
+            () = sleep(RETRY_BACKOFF) => Ok(None),
         }
     }
 

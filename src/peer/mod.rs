@@ -77,6 +77,7 @@ use self::identity::{Caller, CallerClaims, Identity, Secret};
 use self::link::Link;
 use self::proofs::Proofs;
 use self::reverse::Reverse;
+use crate::backoff::Backoff;
 use crate::metrics::{Metrics, PeerMetrics};
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
@@ -99,11 +100,10 @@ pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// entry in the leader's log, all writes would block. No command comes near this size, see
 /// `PENDING_BYTES_MAX`.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Backoff between two attempts to connect to a peer.
-pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
-/// Backoff after the first attempt. The backoff doubles up to [`RECONNECT_BACKOFF`] until the first connection. The
+/// Backoff between two attempts to connect to a peer. It is short only before the first connection, because the
 /// members of a new cluster start at about the same time, and wait for the last one.
-pub const FIRST_RECONNECT_BACKOFF: Duration = Duration::from_millis(5);
+pub const RECONNECT_BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(5), max: Duration::from_millis(100) };
 /// Backoff after the peer rejected the connection. Retries will fail until an operator changes something.
 pub const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// Time between two measurements of the round-trip time to a peer.

@@ -21,7 +21,7 @@ use crate::pb::etcdserverpb::MemberUpdateRequest;
 use crate::startup::join;
 
 /// The pause between two attempts to store new URLs. DNS can be late.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_BACKOFF: Duration = Duration::from_secs(2);
 /// The time between two warnings about URLs that cannot be stored.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -74,7 +74,7 @@ impl Move {
     async fn retry(&self) {
         let mut warned_at = Instant::now();
         loop {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
             // An operator's `member update` takes precedence. An attempt that timed out may have succeeded, too.
             if stored_urls(&self.engine) != self.stored {
                 return;

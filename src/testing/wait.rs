@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// Pause between two checks.
-pub(super) const PAUSE: Duration = Duration::from_millis(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Repeats `check` until it returns a value; `None` if that takes longer than `patience`.
 pub(super) async fn until<T>(
@@ -18,6 +18,6 @@ pub(super) async fn until<T>(
         if began.elapsed() > patience {
             return None;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -25,7 +25,7 @@ const LEVELS: &[&[&str]] = &[
     &["auth", "config", "metrics", "log", "storage", "tls"],
     &["usage"],
     &["advice", "error", "faults", "os", "pb", "random", "trace", "values", "version"],
-    &["invariant", "shell"],
+    &["backoff", "invariant", "shell"],
 ];
 
 /// The modules of `testing`, from the top down.

@@ -40,7 +40,7 @@ use crate::servers::server::Server;
 const USERS: usize = 10;
 const CLIENTS: usize = 1_000;
 /// The average time until a client authenticates again.
-const PAUSE: Duration = Duration::from_secs(1);
+const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long puts are measured before.
 const USUAL: Duration = Duration::from_secs(15);
 /// How long a call may take that adds a user or a role.
@@ -160,7 +160,7 @@ impl Clients {
             let first = *first.get_or_insert_with(|| begun.elapsed());
             // A random time of up to two pauses, so that clients are not synchronized.
             let per_mille = random.next() % 2_000;
-            tokio::time::sleep(PAUSE * per_mille as u32 / 1_000).await;
+            tokio::time::sleep(LOGIN_INTERVAL * per_mille as u32 / 1_000).await;
             if begun.elapsed() >= self.duration {
                 return first;
             }

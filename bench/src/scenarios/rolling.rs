@@ -4,7 +4,7 @@
 //! five seconds for every request (`tests/judge/client`). Each member gets SIGTERM, and is started
 //! again when it has ended. Each pass begins with another member.
 //!
-//! The next restart begins [`PAUSE`] after all three members serve. A gRPC client needs a second to
+//! The next restart begins [`RESTART_INTERVAL`] after all three members serve. A gRPC client needs a second to
 //! reconnect. Without the pause, clients of the program that restarts fastest would have one
 //! connection or none.
 
@@ -24,7 +24,7 @@ const PASSES: usize = 3;
 /// Goroutines of the client that put and get.
 const GOROUTINES: usize = 20;
 /// Time between the restarts of two members.
-const PAUSE: Duration = Duration::from_secs(2);
+const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number of the client's requests, and of those that failed.
 #[derive(Debug, Default, PartialEq)]
@@ -53,7 +53,7 @@ pub async fn measure(plan: &Plan, side: usize, figures: &mut Figures) -> Result<
             cluster.stop(member).await?;
             cluster.restart(member)?;
             cluster.settled().await?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RESTART_INTERVAL).await;
         }
     }
     let tally = parse(&client.finish().await?)?;

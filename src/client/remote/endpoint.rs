@@ -24,7 +24,7 @@ use crate::os::{paused_clock, task};
 use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
 
 /// Pause before a failed request is repeated.
-pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -138,7 +138,7 @@ impl Endpoint {
     /// Repeats the health check until it passes.
     pub(in crate::client) async fn passed(&self, need: Need) {
         while !self.check(need).await {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::endpoint::{Endpoint, Need, RETRY_PAUSE};
+use super::endpoint::{Endpoint, Need, RETRY_BACKOFF};
 use super::errors::{error_of, is_broken, is_lost, is_other_protocol, is_unsent};
 use super::link::{Link, Purpose};
 use super::search::Search;
@@ -383,7 +383,7 @@ impl<'a> Attempts<'a> {
         self.tell(self.endpoints.get(index));
         self.failures += 1;
         if self.failures.is_multiple_of(self.endpoints.all.len()) {
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 

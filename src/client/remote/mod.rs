@@ -22,7 +22,7 @@ mod unusable;
 mod url;
 mod wire;
 
-pub use self::endpoint::{Endpoint, Need, RETRY_PAUSE};
+pub use self::endpoint::{Endpoint, Need, RETRY_BACKOFF};
 pub use self::endpoints::{Call, Endpoints, Failed, Policy};
 pub(super) use self::errors::is_other_protocol;
 pub use self::errors::{error_in, error_of, is_lost};

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
 
-use super::endpoint::{Endpoint, Need, RETRY_PAUSE};
+use super::endpoint::{Endpoint, Need, RETRY_BACKOFF};
 use crate::invariant::Must as _;
 
 /// The settings of one search.
@@ -47,7 +47,7 @@ impl<'a> Search<'a> {
             let index = match checks.next().await.must("a failed check is repeated") {
                 Outcome::Passed(index) => return index,
                 Outcome::Failed(index) => {
-                    checks.push(self.check(index, RETRY_PAUSE));
+                    checks.push(self.check(index, RETRY_BACKOFF));
                     index
                 }
                 Outcome::Overdue(index) => {

@@ -52,8 +52,8 @@ use super::identity::{protocol_of, responder_of};
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
-    ACCEPT_TIMEOUT, BadUrl, Client, Contact, ContactKind, FIRST_RECONNECT_BACKOFF, LINGER, Lane,
-    LinkContext, PROBE_INTERVAL, PeerEvent, RECONNECT_BACKOFF, REFUSED_BACKOFF, refusal,
+    ACCEPT_TIMEOUT, BadUrl, Client, Contact, ContactKind, LINGER, Lane, LinkContext,
+    PROBE_INTERVAL, PeerEvent, RECONNECT_BACKOFF, REFUSED_BACKOFF, refusal,
 };
 use crate::metrics::PeerMetrics;
 use crate::os::task;
@@ -240,7 +240,7 @@ impl LinkState {
         let mut last_working = None;
         let mut urls = self.urls.subscribe();
         let mut logged_errors = Vec::new();
-        let mut backoff = FIRST_RECONNECT_BACKOFF;
+        let mut retries = 0_u32;
         loop {
             // Start a new round of attempts if the URLs have changed, or all routes have been tried.
             if urls.borrow_and_update().has_changed() || untried.is_empty() {
@@ -287,14 +287,20 @@ impl LinkState {
             );
             if was_active {
                 // This route has worked. Emptying `untried` starts a new round, which begins with it if it is listed.
-                backoff = RECONNECT_BACKOFF;
                 last_working = Some(route);
                 untried.clear();
                 // Calls must not stay on an unlisted route during the backoff.
                 self.route_calls_to_listed_url();
             }
-            sleep(if refused { REFUSED_BACKOFF } else { backoff }).await;
-            backoff = RECONNECT_BACKOFF.min(2 * backoff);
+            let backoff = if refused {
+                REFUSED_BACKOFF
+            } else if last_working.is_some() {
+                RECONNECT_BACKOFF.max
+            } else {
+                RECONNECT_BACKOFF.delay(retries)
+            };
+            sleep(backoff).await;
+            retries = retries.saturating_add(1);
         }
     }
 

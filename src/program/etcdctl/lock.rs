@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::client::remote::{RANGE, RETRY_PAUSE, error_of};
+use kvorum::client::remote::{RANGE, RETRY_BACKOFF, error_of};
 use kvorum::client::{Guard, Session, prefix_range};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
@@ -329,7 +329,7 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
                 {
                     return Err(failure("the server", &status));
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
         };
         tokio::select! {

@@ -37,7 +37,7 @@ const SETUP_PREFIXES: [&str; 6] = [
 const SETUP_PAUSE: Duration = Duration::from_secs(3);
 const SETUP_MAX: Duration = Duration::from_secs(120);
 /// The pause between two looks at these keys, and after a connection that cannot be accepted.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves until the future is dropped. `port` is that of the HTTP API.
 pub(super) async fn serve(
@@ -96,7 +96,7 @@ async fn forward(listener: TcpListener, endpoints: &[String]) -> Result<(), Stri
         addresses.collect::<Option<_>>().ok_or("--test-members cannot use a cluster with --tls")?;
     loop {
         let Ok((mut client, _)) = listener.accept().await else {
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         addresses.rotate_left(1);
@@ -121,11 +121,11 @@ async fn wait_for_api_server(store: &Store) -> Result<(), String> {
     let request =
         RangeRequest { key: READY_KEY.into(), count_only: true, ..RangeRequest::default() };
     while !channel.range(request.clone()).await.is_ok_and(|found| found.count > 0) {
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
     let (began, mut changed, mut newest) = (Instant::now(), Instant::now(), 0);
     while changed.elapsed() < SETUP_PAUSE && began.elapsed() < SETUP_MAX {
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
         for prefix in SETUP_PREFIXES {
             let range_end = [prefix.as_bytes(), b"\xff"].concat().into();
             let request = RangeRequest {

@@ -27,7 +27,7 @@ use crate::testing::state::State;
 use crate::testing::trace::Event;
 use crate::testing::trace::journal::Journal;
 use crate::testing::trace::seen::Seen;
-use crate::testing::wait::PAUSE;
+use crate::testing::wait::POLL_INTERVAL;
 
 /// The most named clients of a cluster. Each one has a port for each member.
 const CLIENTS_MAX: usize = 100;
@@ -237,7 +237,7 @@ impl Endpoint {
                 match accepted {
                     Ok((caller, _)) => drop(task::spawn(Arc::clone(&self).carry(caller))),
                     // There are too many open files, or the caller has hung up.
-                    Err(_) => sleep(PAUSE).await,
+                    Err(_) => sleep(POLL_INTERVAL).await,
                 }
             }
             // Before the look at the member, so that a restart that ends meanwhile waits for the listener.

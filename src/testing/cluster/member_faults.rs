@@ -9,7 +9,7 @@ use super::leader::PATIENCE;
 use crate::testing::error::Error;
 use crate::testing::members::{Member, Simulated};
 use crate::testing::state::State;
-use crate::testing::wait::{PAUSE, until};
+use crate::testing::wait::{POLL_INTERVAL, until};
 
 /// What to use instead of a full disk.
 const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::config or a script";
@@ -268,7 +268,7 @@ impl Cluster {
             {
                 return Ok(());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(self.none_elected())
     }

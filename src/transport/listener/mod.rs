@@ -70,7 +70,7 @@ pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_MAX_CONNECTIONS: usize = 10_000;
 /// Pause after `accept` failed, for example because there are no free file descriptors or no
 /// memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Minimum time between two warnings that share a [`Warnings`].
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -229,7 +229,7 @@ pub(crate) async fn run_until_replaced(
                 // Connections that end during the pause free their file descriptors.
                 tokio::select! {
                     () = &mut shutdown => break,
-                    () = tokio::time::sleep(ACCEPT_PAUSE) => {}
+                    () = tokio::time::sleep(ACCEPT_BACKOFF) => {}
                 }
             }
         }
@@ -257,7 +257,7 @@ pub(crate) async fn run_until_replaced(
 pub async fn refuse(listener: &Listener) -> Infallible {
     loop {
         if listener.accept().await.is_err() {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::status::{Roles, connect, up_to_date};
 /// `--strict-reconfig-check` refuses changes until the connections between members are 5 s old.
 pub const CONNECTION_AGE: Duration = Duration::from_millis(5_500);
 /// The pause between two attempts.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_BACKOFF: Duration = Duration::from_millis(300);
 /// The timeout of the changes of a fault. It is longer than that of the servers, so that none of them
 /// is still retried during the restoration.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -88,7 +88,7 @@ pub async fn request(requests: Vec<Request>) {
     while send_at_once(requests.clone(), FAULT_TIMEOUT).await == 0
         && began.elapsed() < CONNECTION_AGE
     {
-        sleep(PAUSE).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }
 
@@ -140,7 +140,7 @@ impl Restoration {
             if began.elapsed() > RESTORATION_DEADLINE {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
             let asked = round % cluster.members.len();
             let Some(list) = member_list(cluster, asked).await else { continue };
             let changes = self.advance(cluster, &list).await?;

@@ -272,9 +272,9 @@ pub async fn patient(mut session: Session, mut rng: Rng, mut stop: Stop) {
 
 /// Writes large values through random members while a link is thin.
 pub async fn large_values(mut sessions: Vec<Session>, links: Links, mut rng: Rng, stop: Stop) {
-    const PAUSE: Duration = Duration::from_millis(500);
+    const INTERVAL: Duration = Duration::from_millis(500);
     while !*stop.borrow() {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
         if !links.has_throttle() {
             continue;
         }
@@ -288,9 +288,9 @@ pub async fn large_values(mut sessions: Vec<Session>, links: Links, mut rng: Rng
 /// Makes leases, hangs keys on them, keeps them alive for a while, and ends them or lets
 /// them end.
 pub async fn leases(mut session: Session, mut rng: Rng, stop: Stop) {
-    const PAUSE: Duration = Duration::from_millis(300);
+    const INTERVAL: Duration = Duration::from_millis(300);
     while !*stop.borrow() {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
         let id = session.recorder.unique() as i64;
         let request = Request::Grant { id, ttl_secs: rng.between(1, 4) };
         let Outcome::Done { ttl_secs, .. } = session.run("lease-grant", request).await else {

@@ -17,8 +17,8 @@ use super::monitor::{Monitor, has_ordered_progress};
 use super::queue::WatchEnd;
 use super::table::{Command, Next, OnLeaderLoss, Table, Watch};
 use crate::client::remote::{
-    Call, Endpoint, Failed, Purpose, RANGE, RETRY_PAUSE, STATUS, Token, Unusable, WATCH, error_of,
-    is_lost,
+    Call, Endpoint, Failed, Purpose, RANGE, RETRY_BACKOFF, STATUS, Token, Unusable, WATCH,
+    error_of, is_lost,
 };
 use crate::client::servers::calls::{Calls, Effect, next};
 use crate::client::{ZERO, revision};
@@ -88,7 +88,7 @@ impl Task {
             }
             self.table.forget_stream();
             if !self.table.is_empty() {
-                self.while_needed(sleep(RETRY_PAUSE)).await;
+                self.while_needed(sleep(RETRY_BACKOFF)).await;
             }
         }
     }

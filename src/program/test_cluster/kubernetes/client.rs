@@ -21,7 +21,7 @@ use super::super::json::{items, text};
 use super::super::warn;
 
 /// The delay before a watch is restarted.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// A watch is restarted after this time, also without an error.
 const WATCH_MAX: Duration = Duration::from_secs(600);
 /// An object that was postponed is handled again this much later.
@@ -130,7 +130,7 @@ impl Client {
                     }
                 }
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
@@ -213,7 +213,7 @@ impl Watch {
     }
 
     fn end_soon(&mut self) {
-        self.end = self.end.min(Instant::now() + RETRY_PAUSE);
+        self.end = self.end.min(Instant::now() + RETRY_BACKOFF);
     }
 
     /// Returns an object, and whether it still exists.

@@ -27,7 +27,7 @@ use super::webhooks::{Ports, port_of};
 /// The longest head of a request to connect.
 const HEAD_BYTES_MAX: u64 = 8 << 10;
 /// The pause after a connection that cannot be accepted.
-const PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 /// The path of a socket can have only about 100 bytes. If that in `TMPDIR` is longer, the socket goes to one of these.
 const SHORT_DIRECTORIES: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 const SOCKET: &str = "egress";
@@ -72,7 +72,7 @@ impl Egress {
                 Ok((stream, _)) => {
                     drop(tokio::spawn(connect(stream, Arc::clone(client), Arc::clone(ports))))
                 }
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
             }
         }
     }

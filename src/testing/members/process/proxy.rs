@@ -23,7 +23,7 @@ use super::sender::{self, Connection, Sockets};
 use crate::os::listening::Listening;
 use crate::os::task;
 use crate::testing::faults::network::Network;
-use crate::testing::wait::PAUSE;
+use crate::testing::wait::POLL_INTERVAL;
 
 /// Time between two checks whether a caller that has sent something has hung up.
 const HANG_UP_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,7 +83,7 @@ impl Proxies {
                             .spawn(task::boxed(proxies.clone().join(caller, from, member, behind)));
                     }
                     // There are too many open files, or the caller has hung up.
-                    Err(_) => sleep(PAUSE).await,
+                    Err(_) => sleep(POLL_INTERVAL).await,
                 }
             }
         })

@@ -3,13 +3,14 @@
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use kvorum::backoff::Backoff;
 use ureq::http::HeaderMap;
 use ureq::http::header::{DATE, RETRY_AFTER};
 
 use crate::program::terminal::say;
 
-/// The first backoff. It doubles with each failure in a row.
-const BACKOFF: Duration = Duration::from_secs(1);
+/// Progress resets the backoff.
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(8) };
 /// The longest wait that a server can ask for with `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
 /// A file is given up after this many failures without progress, or after this many in all.
@@ -55,7 +56,7 @@ impl Retries {
             self.received_bytes = received_bytes;
             self.failures_in_a_row = 0;
         }
-        let backoff = BACKOFF * 2_u32.pow(self.failures_in_a_row);
+        let backoff = BACKOFF.delay(self.failures_in_a_row);
         self.failures += 1;
         self.failures_in_a_row += 1;
         if self.failures_in_a_row == FAILURES_IN_A_ROW_MAX || self.failures == FAILURES_MAX {
