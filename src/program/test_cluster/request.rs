@@ -1,14 +1,15 @@
 //! Sends an action to the HTTP API of a test cluster, for `kvorum test-cluster kill-leader`.
 
-use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::time::Duration;
 
 use kvorum::testing::Action;
 use kvorum::testing::text::{Layout, Line};
-use percent_encoding::percent_decode_str;
+use percent_encoding::percent_decode;
 use serde_json::Value;
+use ureq::Agent;
+use ureq::http::{Response, StatusCode};
 
 use super::api::FAILED;
 use super::json::{field, items, text};
@@ -27,6 +28,13 @@ pub(crate) const QUESTIONS: [(&str, &str); 4] = [
 /// How long an answer may take. Actions that cannot take effect fail earlier.
 const ANSWER_MAX: Duration = Duration::from_secs(120);
 
+/// A request to the API. Its path has no leading slash.
+#[derive(Clone, Copy)]
+enum Request<'a> {
+    Get { path: &'a str },
+    Post { path: &'a str, body: &'a str },
+}
+
 /// Sends an action or a question and returns the answer. `control` is the URL of the API, or the path of
 /// a file that contains it.
 ///
@@ -34,20 +42,22 @@ const ANSWER_MAX: Duration = Duration::from_secs(120);
 /// The words are not an action, the cluster cannot be reached, or the action failed.
 pub(crate) fn send(control: &str, text: &str) -> Result<String, String> {
     let question = QUESTIONS.iter().find(|(name, _)| text.trim().eq_ignore_ascii_case(name));
+    let action_path;
     let request = match question {
-        Some(("start", _)) => "POST /start".to_owned(),
-        Some((name, _)) => format!("GET /{name}"),
+        Some(("start", _)) => Request::Post { path: "start", body: "" },
+        Some((path, _)) => Request::Get { path },
         None => {
             let named = Action::check_name(text, &QUESTIONS.map(|(name, _)| name));
             let action = named.and_then(|()| text.parse::<Action>());
             let action = action.map_err(|error| error.to_string())?.to_string();
             let (options, words): (Vec<&str>, _) =
                 action.split(' ').partition(|word| word.contains('='));
-            format!("POST /{}?{}", words.join("/"), options.join("&"))
+            action_path = format!("{}?{}", words.join("/"), options.join("&"));
+            Request::Post { path: &action_path, body: "" }
         }
     };
-    let answer = ask(control, &request, "", Some(ANSWER_MAX))?.1;
-    let done = (!request.starts_with("GET"))
+    let answer = ask(control, request, Some(ANSWER_MAX))?.into_body();
+    let done = matches!(request, Request::Post { .. })
         .then(|| text.split(' ').filter(|word| !word.contains('=')).collect::<Vec<_>>().join(" "));
     Ok(match serde_json::from_str(&answer) {
         Ok(answer) if io::stdout().is_terminal() => terminal::shown(
@@ -101,51 +111,58 @@ pub(crate) fn report(
     file: Option<&Report>,
     limit: Option<Duration>,
 ) -> Result<(), String> {
-    let path = if schedule.is_some() { "POST /schedule" } else { "GET /report" };
     let limit = limit.map(|limit| format!("&max-unavailable={}ns", limit.as_nanos()));
     let format = file.map_or("text", |file| file.format);
-    let request = format!("{path}?format={format}{}", limit.unwrap_or_default());
-    let (head, report) = ask(control, &request, schedule.unwrap_or_default(), None)?;
+    let query = format!("format={format}{}", limit.unwrap_or_default());
+    let (schedule_path, report_path) = (format!("schedule?{query}"), format!("report?{query}"));
+    let request = match schedule {
+        Some(body) => Request::Post { path: &schedule_path, body },
+        None => Request::Get { path: &report_path },
+    };
+    let (head, report) = ask(control, request, None)?.into_parts();
     match file {
         Some(file) => file.write_text(&report)?,
         None => show(&[Line::new(Layout::Fixed, report)]),
     }
-    let failed = head.lines().find_map(|line| line.strip_prefix(FAILED)?.strip_prefix(": "));
-    failed.map_or(Ok(()), |reason| Err(percent_decode_str(reason).decode_utf8_lossy().into_owned()))
+    match head.headers.get(FAILED) {
+        Some(reason) => Err(percent_decode(reason.as_bytes()).decode_utf8_lossy().into_owned()),
+        None => Ok(()),
+    }
 }
 
 /// Sends a `POST` to this path.
 pub(super) fn post(control: &str, path: &str) -> Result<(), String> {
-    ask(control, &format!("POST /{path}"), "", Some(ANSWER_MAX)).map(drop)
+    ask(control, Request::Post { path, body: "" }, Some(ANSWER_MAX)).map(drop)
 }
 
 /// Whether a cluster answers at this address.
 pub(crate) fn is_running(control: &str) -> bool {
-    ask(control, "GET /members", "", Some(ANSWER_MAX)).is_ok()
+    ask(control, Request::Get { path: "members" }, Some(ANSWER_MAX)).is_ok()
 }
 
-/// Returns the head and the body of an answer with the status 200.
+/// Returns an answer with the status 200.
 fn ask(
     control: &str,
-    request: &str,
-    body: &str,
-    patience: Option<Duration>,
-) -> Result<(String, String), String> {
+    request: Request<'_>,
+    timeout: Option<Duration>,
+) -> Result<Response<String>, String> {
     let address = address(control)?;
-    let (head, body) = exchange(&address, request, body, patience).map_err(|error| {
+    let response = exchange(&address, request, timeout).map_err(|error| {
+        let error = error.into_io();
         format!(
             "cannot reach the test cluster at {address}: {error}; is `kvorum test-cluster` running?"
         )
     })?;
-    if head.starts_with("HTTP/1.1 200 ") {
-        return Ok((head, body));
+    if response.status() == StatusCode::OK {
+        return Ok(response);
     }
-    let answer: Value = serde_json::from_str(&body).unwrap_or_default();
+    let answer: Value = serde_json::from_str(response.body()).unwrap_or_default();
     Err(answer.get("error").and_then(Value::as_str).map(str::to_owned).unwrap_or_else(|| {
         format!(
-            "{address} answers {:?}; check that it is the URL that \
+            "{address} answers \"{:?} {}\"; check that it is the URL that \
              `kvorum test-cluster` writes as \"control\", not one of its endpoints",
-            head.lines().next().unwrap_or_default()
+            response.version(),
+            response.status()
         )
     }))
 }
@@ -176,28 +193,28 @@ fn address(control: &str) -> Result<String, String> {
     })
 }
 
-/// Sends a request such as `GET /members`. Returns the head and the body of the answer.
+/// Sends a request without a proxy, because the API is local.
 fn exchange(
     address: &str,
-    request: &str,
-    body: &str,
-    patience: Option<Duration>,
-) -> io::Result<(String, String)> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(patience)?;
-    let length = body.len();
-    let request = format!(
-        "{request} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-    );
-    stream.write_all(request.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
-    Ok((head.to_owned(), body.to_owned()))
+    request: Request<'_>,
+    timeout: Option<Duration>,
+) -> Result<Response<String>, ureq::Error> {
+    let config = Agent::config_builder().proxy(None).http_status_as_error(false).max_redirects(0);
+    let agent = config.timeout_per_read(timeout).build().new_agent();
+    let response = match request {
+        Request::Get { path } => agent.get(format!("http://{address}/{path}")).call()?,
+        Request::Post { path, body } => {
+            agent.post(format!("http://{address}/{path}")).send(body)?
+        }
+    };
+    let (head, body) = response.into_parts();
+    Ok(Response::from_parts(head, io::read_to_string(body.into_reader())?))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use super::*;
 
     #[test]
