@@ -38,36 +38,81 @@ pub(super) async fn record(
     parallel: usize,
     run: impl AsyncFn(Pace) -> Result<TestRun, Error>,
 ) -> Result<CleanRuns, Error> {
-    let (mut baseline, has_calls) = (Baseline::default(), !first.calls.is_empty());
+    let has_calls = !first.calls.is_empty();
+    let mut baseline = Baseline::default();
     baseline.add(checked(first, 0)?);
     if !has_calls {
         return Ok(CleanRuns { baseline, are_disturbed: false, warning: None });
     }
-    let paces =
-        [Pace::Usual; CLEAN_RUNS - 1].into_iter().chain([Pace::Slow]).filter(|_| parallel > 1);
-    let together: Vec<TestRun> =
-        stream::iter(paces).map(|pace| run(pace)).buffered(parallel).try_collect().await?;
-    let mut together = Vec::from_iter(together.into_iter().map(|run| checked(run, 0).ok()));
-    let slow = together.pop().flatten();
-    let agree = |baseline: &Baseline| {
-        parallel > 1
-            && together.iter().all(|run| run.as_ref().is_some_and(|run| baseline.agrees_with(run)))
-    };
+    let concurrent = ConcurrentRuns::make(parallel, &run).await?;
     // More runs alone show what varies anyway.
-    while baseline.runs.len() < CLEAN_RUNS && !agree(&baseline) {
+    while baseline.runs.len() < CLEAN_RUNS && !concurrent.agree_with(&baseline) {
         baseline.add(checked(run(Pace::Usual).await?, baseline.runs.len())?);
     }
-    let mut are_disturbed = !agree(&baseline);
-    together.into_iter().flatten().filter(|_| !are_disturbed).for_each(|run| baseline.add(run));
-    let warning = check_variation(&baseline)?;
-    let mut slow = slow.filter(|run| baseline.agrees_with(run));
-    if slow.is_none() {
-        slow = checked(run(Pace::Slow).await?, 0).ok();
-        are_disturbed |= slow.as_ref().is_some_and(|run| baseline.agrees_with(run));
+    let are_disturbed = !concurrent.agree_with(&baseline);
+    if !are_disturbed {
+        for run in concurrent.usual.into_iter().flatten() {
+            baseline.add(run);
+        }
     }
-    let usual = baseline.runs.iter().map(TestRun::given_up).max();
-    slow.into_iter().filter(|run| Some(run.given_up()) <= usual).for_each(|run| baseline.add(run));
-    Ok(CleanRuns { baseline, are_disturbed, warning })
+    let warning = check_variation(&baseline)?;
+    let mut clean = CleanRuns { baseline, are_disturbed, warning };
+    match concurrent.slow {
+        Some(slow) if clean.baseline.agrees_with(&slow) => clean.add_slow(slow),
+        _ => clean.repeat_slow_alone(&run).await?,
+    }
+    Ok(clean)
+}
+
+/// The clean runs that were made at the same time.
+#[derive(Default)]
+struct ConcurrentRuns {
+    /// `None` unless they were made and all have passed.
+    usual: Option<Vec<TestRun>>,
+    slow: Option<TestRun>,
+}
+
+impl ConcurrentRuns {
+    async fn make(
+        parallel: usize,
+        run: &impl AsyncFn(Pace) -> Result<TestRun, Error>,
+    ) -> Result<ConcurrentRuns, Error> {
+        if parallel <= 1 {
+            return Ok(ConcurrentRuns::default());
+        }
+        let paces = [Pace::Usual; CLEAN_RUNS - 1].into_iter().chain([Pace::Slow]);
+        let mut runs: Vec<TestRun> =
+            stream::iter(paces).map(|pace| run(pace)).buffered(parallel).try_collect().await?;
+        let slow = runs.pop().and_then(|run| checked(run, 0).ok());
+        let usual = runs.into_iter().map(|run| checked(run, 0).ok()).collect();
+        Ok(ConcurrentRuns { usual, slow })
+    }
+
+    fn agree_with(&self, baseline: &Baseline) -> bool {
+        let Some(usual) = &self.usual else { return false };
+        usual.iter().all(|run| baseline.agrees_with(run))
+    }
+}
+
+impl CleanRuns {
+    async fn repeat_slow_alone(
+        &mut self,
+        run: &impl AsyncFn(Pace) -> Result<TestRun, Error>,
+    ) -> Result<(), Error> {
+        if let Ok(slow) = checked(run(Pace::Slow).await?, 0) {
+            // If it agrees only when it is alone, the other runs have disturbed it.
+            self.are_disturbed |= self.baseline.agrees_with(&slow);
+            self.add_slow(slow);
+        }
+        Ok(())
+    }
+
+    /// Adds the slow run, unless its pace has made the test give up requests.
+    fn add_slow(&mut self, slow: TestRun) {
+        if self.baseline.runs.iter().any(|usual| slow.given_up() <= usual.given_up()) {
+            self.baseline.add(slow);
+        }
+    }
 }
 
 /// Fails if the clean runs differ too much. Returns a warning if they differ a little.

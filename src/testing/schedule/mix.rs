@@ -328,44 +328,64 @@ impl Mix {
         if self.began.is_none() {
             self.begin_round(now);
         }
-        let lasted = now.saturating_sub(self.began.unwrap_or_default());
-        let is_last = lasted >= ROUND;
-        let is_first = self.since_theme.is_none() && !is_last;
-        let need = |fault: &Fault| {
-            if is_first
-                && fault.need == SHORT_LEASE
-                && self.theme.is_some_and(|theme| theme.name == fault.name)
-            {
-                LONG_LEASE
-            } else {
-                fault.need
-            }
+        let lasted = now.saturating_sub(self.began.unwrap_or(now));
+        let (chosen, calm) = if lasted < ROUND {
+            let chosen = self.next_of_round(&has)?;
+            (Some(chosen), Duration::from_millis(self.random.pick(&GAPS)))
+        } else {
+            let last = self.last_of_round(lasted, &has);
+            (last.map(|fault| (fault, fault.need)), self.end_round())
         };
-        let is_due = lasted < ROUND_MAX
-            && (is_last || self.since_theme.is_none_or(|since| since >= BETWEEN));
-        let theme =
-            self.theme.filter(|theme| is_due && has(need(theme))).map(|theme| (theme, need(theme)));
-        let may_lose = is_last && (self.theme.is_none() || self.names().contains(&"kill"));
-        let loss =
-            self.faults.iter().find(|fault| may_lose && fault.kind == LOSS && has(fault.need));
-        let fault = match loss.map(|loss| (*loss, loss.need)).or(theme) {
-            None if is_last => None,
-            None => Some(self.other(&has).map(|fault| (fault, fault.need))?),
-            theme => theme,
-        };
-        self.since_theme =
-            if theme.is_some() { Some(0) } else { self.since_theme.map(|since| since + 1) };
-        let calm = match is_last {
-            true if self.rounds.is_multiple_of(3) => LONG_CALM,
-            true => CALM,
-            false => Duration::from_millis(self.random.pick(&GAPS)),
-        };
-        if is_last {
-            (self.began, self.rounds) = (None, self.rounds + 1);
-        }
-        let Some((fault, need)) = fault else { return Some((Vec::new(), Need::Nothing, calm)) };
+        let Some((fault, need)) = chosen else { return Some((Vec::new(), Need::Nothing, calm)) };
         let program = &program();
         Some(((fault.actions)(&mut Draw { random: &mut self.random, program, need }), need, calm))
+    }
+
+    /// The fault of the theme if it is due, or another one.
+    fn next_of_round(&mut self, has: &impl Fn(Need) -> bool) -> Option<(&'static Fault, Need)> {
+        if let Some((theme, need)) = self.due_theme()
+            && has(need)
+        {
+            self.since_theme = Some(0);
+            return Some((theme, need));
+        }
+        let fault = self.other(has)?;
+        self.since_theme = self.since_theme.map(|since| since + 1);
+        Some((fault, fault.need))
+    }
+
+    fn due_theme(&self) -> Option<(&'static Fault, Need)> {
+        let theme = self.theme?;
+        match self.since_theme {
+            None if theme.need == SHORT_LEASE => Some((theme, LONG_LEASE)),
+            Some(since) if since < BETWEEN => None,
+            _ => Some((theme, theme.need)),
+        }
+    }
+
+    /// The loss of a member, the fault of the theme, or none.
+    fn last_of_round(
+        &self,
+        lasted: Duration,
+        has: &impl Fn(Need) -> bool,
+    ) -> Option<&'static Fault> {
+        let may_lose_member = self.theme.is_none() || self.names().contains(&"kill");
+        let loss = self.faults.iter().find(|fault| fault.kind == LOSS);
+        if may_lose_member
+            && let Some(loss) = loss
+            && has(loss.need)
+        {
+            return Some(loss);
+        }
+        self.theme.filter(|theme| lasted < ROUND_MAX && has(theme.need))
+    }
+
+    /// Returns the calm that follows the round.
+    fn end_round(&mut self) -> Duration {
+        let calm = if self.rounds.is_multiple_of(3) { LONG_CALM } else { CALM };
+        self.began = None;
+        self.rounds += 1;
+        calm
     }
 
     fn names(&self) -> &'static [&'static str] {
