@@ -75,7 +75,7 @@ impl Entry {
     }
 
     /// Maximum time to wait for the next keepalive before the lease counts as abandoned.
-    fn patience(&self) -> Duration {
+    fn renewal_timeout(&self) -> Duration {
         (secs(self.ttl_secs) / 3).max(self.interval) + LATE_KEEPALIVE
     }
 
@@ -167,7 +167,7 @@ impl Expiry {
             remainder: if remaining > 0 { self.next_token() } else { 0 },
             taken_back: 0,
         };
-        let wait = if remaining > 0 { ttl / TAKEN_OVER_PART } else { entry.patience() };
+        let wait = if remaining > 0 { ttl / TAKEN_OVER_PART } else { entry.renewal_timeout() };
         entry.checkpoint_at = self.next_checkpoint(now, wait, deadline);
         self.insert(lease.id(), entry);
     }
@@ -203,7 +203,7 @@ impl Expiry {
         entry.interval = now.saturating_sub(entry.since);
         entry.since = now;
         entry.renewed = true;
-        entry.checkpoint_at = self.next_checkpoint(now, entry.patience(), entry.deadline);
+        entry.checkpoint_at = self.next_checkpoint(now, entry.renewal_timeout(), entry.deadline);
         self.insert(id, entry);
         Renewal::Renewed { ttl_secs }
     }
@@ -277,8 +277,9 @@ impl Expiry {
         after: Option<i64>,
         max: usize,
     ) -> Vec<(i64, i64)> {
-        let is_abandoned =
-            |entry: &Entry| !entry.renewed || now >= entry.since.saturating_add(entry.patience());
+        let is_abandoned = |entry: &Entry| {
+            !entry.renewed || now >= entry.since.saturating_add(entry.renewal_timeout())
+        };
         let later = self.entries.range((after.map_or(Unbounded, Excluded), Unbounded));
         let ids: Vec<i64> = later
             .filter(|(_, entry)| is_abandoned(entry) && entry.remainder_secs(now).is_some())

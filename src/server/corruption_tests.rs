@@ -22,12 +22,12 @@ use crate::runtime::fatal::Fatal;
 use crate::state::Effects;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// So long that a busy machine causes no election. The timeouts of requests and of calls between members grow with it.
 /// A start and a closed connection to the leader do not wait for it.
 const ELECTION_TIMEOUT_MS: u64 = 10_000;
-/// With this election timeout, a starting member waits for answers about its alarm for longer than [`PATIENCE`].
+/// With this election timeout, a starting member waits for answers about its alarm for longer than [`WAIT_TIMEOUT`].
 const LONGEST_ELECTION_TIMEOUT_MS: u64 = 50_000;
 
 /// Configurations for the members of a new cluster, in memory unless directories are set.
@@ -53,7 +53,7 @@ pub(super) fn configs(count: usize) -> Vec<Config> {
 pub(super) async fn start(configs: &[Config]) -> Vec<Server> {
     // The others may wait for a member that failed, so report its error at once.
     let starting = try_join_all(configs.iter().map(|config| Server::start(config.clone())));
-    timeout(PATIENCE, starting).await.expect("in time").expect("started")
+    timeout(WAIT_TIMEOUT, starting).await.expect("in time").expect("started")
 }
 
 /// [`Server::shutdown`] without the wait for a new leader, which takes an election timeout if there is no successor.
@@ -111,7 +111,7 @@ async fn wait_for_alarm(server: &Server, member_id: u64) {
         }
     };
     let alarms = || server.engine().alarms();
-    assert!(timeout(PATIENCE, raised).await.is_ok(), "no alarm: {:?}", alarms());
+    assert!(timeout(WAIT_TIMEOUT, raised).await.is_ok(), "no alarm: {:?}", alarms());
 }
 
 pub(super) fn leader(servers: &[Server]) -> usize {
@@ -134,14 +134,14 @@ async fn one_of_three(configs: &[Config], pick: impl Fn(usize) -> usize) {
         assert!(server.engine().serializable_check().is_ok());
         assert_eq!(server.engine().alarms().len(), 1);
     }
-    let fatal = timeout(PATIENCE, servers[bad].wait_for_failure()).await.expect("it stops");
+    let fatal = timeout(WAIT_TIMEOUT, servers[bad].wait_for_failure()).await.expect("it stops");
     let fatal = fatal.to_string();
     assert!(fatal.starts_with("self-check: ") && fatal.contains(&format!("{id:x}")), "{fatal}");
     assert_eq!(servers[bad].engine().serializable_check(), Err(Error::Stopped));
     // An election counts ticks, so on a busy machine it can take longer than a request may.
     let mut role = servers[good].engine().shared().published.role.subscribe();
     let has_good_leader = role.wait_for(|role| role.has_leader() && role.leader != id);
-    timeout(PATIENCE, has_good_leader).await.expect("the others have a leader").unwrap();
+    timeout(WAIT_TIMEOUT, has_good_leader).await.expect("the others have a leader").unwrap();
     assert_eq!(put(&servers[good], "refused").await, Err(Error::Corrupt));
     for server in servers {
         let is_bad = server.engine().member_id() == id;
@@ -195,7 +195,7 @@ async fn an_alarm_alone_stops_nobody_also_after_a_restart() {
         set_alarm(&servers[2], member, AlarmAction::Activate).await;
     }
     servers.remove(0).shutdown().await.expect("it did not stop by itself");
-    let again = timeout(PATIENCE, Server::start(configs[0].clone())).await.expect("in time");
+    let again = timeout(WAIT_TIMEOUT, Server::start(configs[0].clone())).await.expect("in time");
     servers.push(again.expect("it holds what the others hold"));
     assert_eq!(put(&servers[0], "refused").await, Err(Error::Corrupt));
     for member in named {
@@ -217,12 +217,12 @@ async fn a_member_that_differs_on_disk_does_not_serve_again() {
     reveal(&servers[0]).await;
     let bad = servers.pop().unwrap();
     wait_for_alarm(&servers[0], bad.engine().member_id()).await;
-    timeout(PATIENCE, bad.wait_for_failure()).await.expect("it stops");
+    timeout(WAIT_TIMEOUT, bad.wait_for_failure()).await.expect("it stops");
     bad.shutdown().await.expect_err("it says why it stopped");
     let config = Config { election_timeout: LONGEST_ELECTION_TIMEOUT_MS, ..configs[2].clone() };
     for _ in 0..2 {
         // It does not wait for further answers.
-        let started = timeout(PATIENCE, Server::start(config.clone())).await;
+        let started = timeout(WAIT_TIMEOUT, Server::start(config.clone())).await;
         let refused = started.expect("in time").expect_err("it does not serve").to_string();
         assert!(refused.starts_with("self-check: "), "{refused}");
     }
@@ -257,7 +257,7 @@ async fn data_that_changed_in_memory_is_found_by_the_periodic_check() {
     tamper(&servers[bad]).await;
     let id = servers[bad].engine().member_id();
     wait_for_alarm(&servers[(bad + 1) % 3], id).await;
-    timeout(PATIENCE, servers[bad].wait_for_failure()).await.expect("it stops");
+    timeout(WAIT_TIMEOUT, servers[bad].wait_for_failure()).await.expect("it stops");
     for server in servers {
         let _ = shut_down(server).await;
     }
@@ -321,7 +321,7 @@ async fn who_does_not_answer_is_not_counted_as_compared() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, all).await.expect("both answer");
+    timeout(WAIT_TIMEOUT, all).await.expect("both answer");
     for server in servers {
         shut_down(server).await.expect("stopped");
     }
@@ -359,7 +359,7 @@ async fn assert_alike(one: &Server, other: &Server) {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, alike).await.expect("they come to the same index");
+    timeout(WAIT_TIMEOUT, alike).await.expect("they come to the same index");
     assert_eq!(at(one), at(other));
     assert_ne!(at(one).1, 0);
 }

@@ -15,7 +15,7 @@ use crate::mvcc::Store;
 use crate::pb::etcdserverpb::{HashKvRequest, PutRequest, RangeRequest};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn all_keys() -> RangeRequest {
     RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() }
@@ -29,12 +29,13 @@ async fn stops(who: &str, damage: fn(&mut Store), reach: impl AsyncFnOnce(&Serve
     let server = start().await;
     put(&server, "k").await.unwrap();
     damage(server.engine().state().write().store_mut());
-    timeout(PATIENCE, reach(&server)).await.expect("the call ends");
-    let fatal = timeout(PATIENCE, server.wait_for_failure()).await.expect("it stops").to_string();
+    timeout(WAIT_TIMEOUT, reach(&server)).await.expect("the call ends");
+    let fatal =
+        timeout(WAIT_TIMEOUT, server.wait_for_failure()).await.expect("it stops").to_string();
     assert!(fatal.starts_with(&format!("{who}: an invariant is violated at src/mvcc/")), "{fatal}");
     let serializable = RangeRequest { serializable: true, ..all_keys() };
     assert_eq!(server.engine().range(serializable).await, Err(Error::Stopped));
-    let stopped = timeout(PATIENCE, server.shutdown()).await.expect("its threads end");
+    let stopped = timeout(WAIT_TIMEOUT, server.shutdown()).await.expect("its threads end");
     assert_eq!(stopped.unwrap_err().to_string(), fatal);
 
     let server = start().await;

@@ -17,7 +17,7 @@ use crate::pb::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemo
 use crate::state::reconfig::HEALTHY_AFTER;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for a call to return, if it wrongly does not wait.
 const A_WHILE: Duration = Duration::from_millis(300);
 
@@ -27,13 +27,16 @@ async fn until(condition: impl AsyncFn() -> bool) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, met).await.expect("in time");
+    timeout(WAIT_TIMEOUT, met).await.expect("in time");
 }
 
 /// Starts three members, and waits until their connections are old enough for a change. The leader comes first.
 async fn healthy_three() -> Vec<Server> {
-    let patient =
-        |config| Config { raft_read_timeout: PATIENCE, raft_write_timeout: PATIENCE, ..config };
+    let patient = |config| Config {
+        raft_read_timeout: WAIT_TIMEOUT,
+        raft_write_timeout: WAIT_TIMEOUT,
+        ..config
+    };
     let mut servers = start(&configs(3).into_iter().map(patient).collect::<Vec<_>>()).await;
     for server in &servers {
         let engine = server.engine();
@@ -157,13 +160,17 @@ impl Pair {
         };
         let learner = Server::start_with(second, OpenSockets::default(), Start::InTest(hooks));
         let learner = learner.await.unwrap();
-        timeout(PATIENCE, learner.ready()).await.expect("in time").unwrap();
+        timeout(WAIT_TIMEOUT, learner.ready()).await.expect("in time").unwrap();
         Pair { leader, learner, faults }
     }
 
     /// Blocks the learner's disk, or lets it work again.
     fn set_disk_blocked(&self, is_blocked: bool) {
-        self.faults.disk.set_sync_delay(if is_blocked { 10 * PATIENCE } else { Duration::ZERO });
+        self.faults.disk.set_sync_delay(if is_blocked {
+            10 * WAIT_TIMEOUT
+        } else {
+            Duration::ZERO
+        });
         self.faults.gate.wake();
     }
 

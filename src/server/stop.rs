@@ -209,7 +209,7 @@ mod tests {
     use crate::pb::etcdserverpb::RangeRequest;
 
     /// Time limit for steps that hang. It is far longer than a shutdown takes.
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn a_thread_that_panics_is_a_fatal_error_and_one_that_ends_is_not() {
@@ -233,11 +233,11 @@ mod tests {
             // This index was never committed.
             let too_far = RaftInput::Applied(u64::MAX);
             member.stop.threads.as_ref().unwrap().raft.send(too_far).unwrap();
-            let fatal = timeout(PATIENCE, member.fatal.wait()).await;
+            let fatal = timeout(WAIT_TIMEOUT, member.fatal.wait()).await;
             let answer =
                 member.engine.range(RangeRequest { key: "key".into(), ..Default::default() });
-            let answer = timeout(PATIENCE, answer).await;
-            (fatal, answer, timeout(PATIENCE, member.stop.finish()).await)
+            let answer = timeout(WAIT_TIMEOUT, answer).await;
+            (fatal, answer, timeout(WAIT_TIMEOUT, member.stop.finish()).await)
         });
         // Dropping the runtime would wait for threads that hang.
         runtime.shutdown_background();

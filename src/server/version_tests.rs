@@ -15,7 +15,7 @@ use crate::pb::kvorumpb::VersionsSet;
 use crate::state::{Response, StateMachine};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the cluster version and the target of a downgrade on one member only.
 fn plant(server: &Server, cluster: &str, target: &str) {
@@ -32,7 +32,7 @@ async fn reaches(server: &Server, what: &str, condition: impl Fn(&StateMachine) 
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, reached).await.expect(what);
+    timeout(WAIT_TIMEOUT, reached).await.expect(what);
 }
 
 async fn downgrade(server: &Server, action: DowngradeAction) -> Result<String, Error> {

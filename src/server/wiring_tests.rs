@@ -25,7 +25,7 @@ use crate::raft::Refused;
 use crate::runtime::waiters::Answer;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// It delays no start, because the only voter campaigns at once.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(50);
 /// No entry has a later term, so a caller that waits for this term is never told to retry.
@@ -51,7 +51,8 @@ async fn a_command_of_an_earlier_run_answers_no_caller_of_this_run() {
     let server = start_alone(directory.path()).await;
     let waiters = &server.engine().shared().waiters;
     let own = waiters.next_header();
-    let _answer = waiters.register(&own, 0, LAST_TERM, Instant::now() + PATIENCE, None).unwrap();
+    let _answer =
+        waiters.register(&own, 0, LAST_TERM, Instant::now() + WAIT_TIMEOUT, None).unwrap();
     assert_eq!(earlier.member, own.member);
     assert!(waiters.take(&CommandHeader { sequence: own.sequence, ..earlier }).is_none());
     assert!(waiters.take(&own).is_some());
@@ -85,8 +86,11 @@ async fn a_new_leader_extends_leases_by_the_configured_election_timeout() {
 #[tokio::test]
 async fn a_forwarded_proposal_for_an_earlier_term_is_refused_and_its_proposer_is_told() {
     // A connection that breaks on a busy machine would lose the refusal.
-    let patient =
-        |config| Config { raft_read_timeout: PATIENCE, raft_write_timeout: PATIENCE, ..config };
+    let patient = |config| Config {
+        raft_read_timeout: WAIT_TIMEOUT,
+        raft_write_timeout: WAIT_TIMEOUT,
+        ..config
+    };
     let servers = start(&configs(2).into_iter().map(patient).collect::<Vec<_>>()).await;
     // An election after this point does no harm, because a follower refuses the proposal too.
     let (leader, follower) = if servers[0].engine().raft_status().is_leader {
@@ -97,7 +101,8 @@ async fn a_forwarded_proposal_for_an_earlier_term_is_refused_and_its_proposer_is
 
     let waiters = &follower.shared().waiters;
     let header = waiters.next_header();
-    let answer = waiters.register(&header, 0, LAST_TERM, Instant::now() + PATIENCE, None).unwrap();
+    let answer =
+        waiters.register(&header, 0, LAST_TERM, Instant::now() + WAIT_TIMEOUT, None).unwrap();
     let put = Request::Put(PutRequest { key: "late".into(), ..PutRequest::default() });
     let command = Command { header: Some(header), identity: None, request: Some(put) };
     let proposal = Proposal {
@@ -109,7 +114,7 @@ async fn a_forwarded_proposal_for_an_earlier_term_is_refused_and_its_proposer_is
     };
     assert!(follower.peers().propose(leader.member_id(), proposal));
 
-    let answer = timeout(PATIENCE, answer).await.expect("the proposer is told").unwrap();
+    let answer = timeout(WAIT_TIMEOUT, answer).await.expect("the proposer is told").unwrap();
     assert!(matches!(answer, Answer::Refused(Refused::NotLeader)), "{answer:?}");
     for server in servers {
         server.shutdown().await.unwrap();

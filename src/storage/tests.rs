@@ -13,7 +13,7 @@ use crate::os::file_lock::{self, FileLock};
 
 const LAYOUTS: [Layout; 2] = [Layout::Sled, Layout::File];
 /// Longer than any operation in these tests takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Records = Vec<(Vec<u8>, Bytes)>;
 
@@ -466,7 +466,7 @@ fn only_one_at_a_time_has_a_checkpoint_open() {
         if let Some(lock) = FileLock::acquire(&path.join("db")).unwrap() {
             break lock;
         }
-        assert!(dropped_at.elapsed() < PATIENCE, "sled has not released its file");
+        assert!(dropped_at.elapsed() < WAIT_TIMEOUT, "sled has not released its file");
     };
     let waiting = std::thread::spawn(move || SledStorage::open(&path).map(|_| ()));
     std::thread::sleep(2 * file_lock::RETRY);
@@ -511,13 +511,13 @@ fn a_newer_format_is_refused() {
 
 /// Changes the sled database of a closed checkpoint directly.
 fn with_sled(path: &Path, change: impl FnOnce(&sled::Db)) {
-    let patience = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + Duration::from_secs(60);
     let db = loop {
         let config = sled::Config::new().path(path).segment_size(4 << 20);
         match config.open() {
             Ok(db) => break db,
             // The previous owner may not have released the lock yet.
-            Err(error) => assert!(Instant::now() < patience, "{error}"),
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
         }
         std::thread::sleep(file_lock::RETRY);
     };

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 /// Pause between two checks.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Repeats `check` until it returns a value; `None` if that takes longer than `patience`.
+/// Repeats `check` until it returns a value; `None` if that takes longer than `time_limit`.
 pub(super) async fn until<T>(
-    patience: Duration,
+    time_limit: Duration,
     mut check: impl FnMut() -> Option<T>,
 ) -> Option<T> {
     let (began, _slow) = (Instant::now(), crate::os::paused_clock::slow_down());
@@ -15,7 +15,7 @@ pub(super) async fn until<T>(
         if let Some(found) = check() {
             return Some(found);
         }
-        if began.elapsed() > patience {
+        if began.elapsed() > time_limit {
             return None;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

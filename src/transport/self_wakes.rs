@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn wake_ups_from_another_thread_are_not_lost() {
         const MESSAGES: usize = 20_000;
-        const PATIENCE: std::time::Duration = std::time::Duration::from_secs(30);
+        const WAIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
         let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
         let thread = std::thread::spawn(move || {
             (0..MESSAGES).for_each(|_| sender.blocking_send(()).unwrap());
@@ -171,7 +171,7 @@ mod tests {
         }));
         // A busy machine delays each wake-up, so only a time without any progress is a failure.
         let mut received_before = 0;
-        while tokio::time::timeout(PATIENCE, &mut receiving).await.is_err() {
+        while tokio::time::timeout(WAIT_TIMEOUT, &mut receiving).await.is_err() {
             let received_now = received.load(Ordering::Relaxed);
             assert!(received_now > received_before, "no wake-up after {received_now} messages");
             received_before = received_now;

@@ -15,7 +15,7 @@ use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
 use crate::common::server::{TestServer, kvorum};
 use crate::common::test_log::SHUTDOWN_TIMED_OUT;
-use crate::common::wait::{PATIENCE, until_blocking};
+use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
 use crate::common::{http, judge};
 
 /// The requests whose answers are compared: method, path.
@@ -178,7 +178,7 @@ fn the_integration_tests_of_kubernetes_start_it(judges: Option<judge::Judges>) {
     ]);
     let mut started = Process::start(&kvorum(), directory.path(), &arguments);
     let mut stream = until_blocking("the socket", || UnixStream::connect(&socket).ok());
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
         .write_all(b"GET /health HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
         .unwrap();

@@ -13,7 +13,7 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::{Config, Engine, Error};
 use tokio::sync::mpsc;
 
-use crate::common::wait::{PATIENCE, POLL};
+use crate::common::wait::{POLL, WAIT_TIMEOUT};
 use crate::rig::*;
 
 /// More than a read looks at in two steps.
@@ -57,7 +57,7 @@ async fn until_nothing_is_pinned(engine: &Engine) {
     let began = Instant::now();
     while readers(engine) > 0 {
         assert!(
-            began.elapsed() < PATIENCE,
+            began.elapsed() < WAIT_TIMEOUT,
             "a client that takes nothing holds its revision for ever"
         );
         pass(LONG).await;

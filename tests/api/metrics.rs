@@ -24,7 +24,7 @@ use tonic::Streaming;
 
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::PATIENCE;
+use crate::common::wait::WAIT_TIMEOUT;
 use crate::common::{http, judge};
 
 /// Every series name in the alerts (`alerts/`) and the dashboards (`dashboards/`) of
@@ -168,7 +168,7 @@ fn scrape_until(server: &TestServer, what: &str, good: impl Fn(&Scrape) -> bool)
         if good(&scrape) {
             return scrape;
         }
-        assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

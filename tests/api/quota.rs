@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{PATIENCE, until_blocking};
+use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
 use crate::common::{http, judge};
 
 const MIB: usize = 1 << 20;
@@ -266,7 +266,7 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
     };
     let began = Instant::now();
     while size(&server).await.0 < WRITTEN {
-        assert!(began.elapsed() < PATIENCE, "the checkpoint is not written");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "the checkpoint is not written");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert!(size(&server).await.1 > WRITTEN);
@@ -277,7 +277,7 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
         if total < 32 * MIB {
             break in_use;
         }
-        assert!(began.elapsed() < PATIENCE, "{total} bytes are taken, {in_use} in use");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{total} bytes are taken, {in_use} in use");
         clients.put("small", "v").await.unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
@@ -464,7 +464,7 @@ async fn history_older_than_its_period_is_compacted() {
         if compacted > 2.0 {
             break compacted as i64;
         }
-        assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for a compaction");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for a compaction");
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     let age = sent_at[&compacted].elapsed();
@@ -508,7 +508,9 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
     let refusal = loop {
         match engine.range(RangeRequest { revision: 40, ..get("k") }).await {
             Err(refusal) => break refusal,
-            Ok(_) => assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for a compaction"),
+            Ok(_) => {
+                assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for a compaction")
+            }
         }
         std::thread::sleep(Duration::from_millis(1));
         tokio::task::yield_now().await;

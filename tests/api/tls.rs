@@ -268,7 +268,7 @@ async fn served_until(
         if good(&answer) {
             return answer;
         }
-        assert!(began.elapsed() < common::wait::PATIENCE, "waited for {what}: {answer:?}");
+        assert!(began.elapsed() < common::wait::WAIT_TIMEOUT, "waited for {what}: {answer:?}");
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }

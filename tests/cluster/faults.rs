@@ -18,7 +18,7 @@ use crate::common::cluster::{
     Ask as _, Cluster, STEADY_ELECTION_MS, address, equal, get, get_page, put, steady_three, three,
     three_of, three_with,
 };
-use crate::common::wait::{PATIENCE, soon, until};
+use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 use crate::common::{judge, server};
 use crate::every_member::{Watch, keep_alive};
 
@@ -285,7 +285,7 @@ async fn a_member_without_a_majority_answers_as_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_health_check_with_a_token_does_not_wait_for_a_leader() {
     let (cluster, members) =
-        three_with(|config| config.election_timeout = PATIENCE.as_millis() as u64 / 2).await;
+        three_with(|config| config.election_timeout = WAIT_TIMEOUT.as_millis() as u64 / 2).await;
     for other in others(0) {
         cluster.kill(other).await.unwrap();
     }

@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::ports::free_port;
-use crate::common::wait::{PATIENCE, soon, until};
+use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 use crate::common::{again, judge, server};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -219,7 +219,7 @@ async fn three_members_in_one_process_are_a_cluster() {
     let directory = tempfile::TempDir::new().unwrap();
     let configs = configurations(directory.path());
     let start = async |config: &Config| {
-        let started = tokio::time::timeout(PATIENCE, Server::start(config.clone())).await;
+        let started = tokio::time::timeout(WAIT_TIMEOUT, Server::start(config.clone())).await;
         started.expect("the server to start").unwrap()
     };
     let (one, two, three) =
@@ -267,7 +267,7 @@ async fn a_dropped_server_can_be_started_again_in_the_same_process() {
     soon("a put", servers[0].client().put("k", "v").into_future()).await.unwrap();
     let server = until("the server to start again", || async {
         // Its port and its directory are free a moment after the drop.
-        tokio::time::timeout(PATIENCE, Server::start(configs[0].clone())).await.unwrap().ok()
+        tokio::time::timeout(WAIT_TIMEOUT, Server::start(configs[0].clone())).await.unwrap().ok()
     })
     .await;
     let found = soon("a get", server.client().get("k").into_future()).await.unwrap().unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{PATIENCE, until_blocking};
+use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
 
 const OFFERED: &str = "`kvorum snapshot save` works while other clients wait";
 
@@ -82,7 +82,7 @@ async fn only_root_saves_a_snapshot_and_other_clients_wait_for_the_quorum() {
     }
     cluster[1].spawn();
     for mut stream in &waiting {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream.read_exact(&mut [0]).unwrap();
     }
     let said = save_until(&cluster[0], &file, &["--user=root:secret"], "Snapshot saved");

@@ -25,7 +25,7 @@ use super::member::initial_cluster;
 use super::ports::free_port;
 use super::scratch::memory_or_disk;
 use super::server::{self, TestServer};
-use super::wait::{PATIENCE, pause_since, until};
+use super::wait::{WAIT_TIMEOUT, pause_since, until};
 use super::{http, judge};
 
 /// A flag with which a busy machine causes no election, for tests that need their leader or term to stay. The timeouts
@@ -118,7 +118,7 @@ pub(crate) trait Ask {
     async fn status(&self) -> Option<pb::StatusResponse> {
         let mut client = self.maintenance();
         let answer = client.status(pb::StatusRequest {});
-        let answer = tokio::time::timeout(PATIENCE, answer).await;
+        let answer = tokio::time::timeout(WAIT_TIMEOUT, answer).await;
         Some(answer.ok()?.ok()?.into_inner())
     }
 
@@ -171,7 +171,7 @@ pub(crate) async fn equal(members: &[Channel]) {
         if hashes.iter().all(|hash| hash.is_some() && *hash == hashes[0]) {
             return;
         }
-        assert!(began.elapsed() < PATIENCE, "the members differ: {hashes:?}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "the members differ: {hashes:?}");
         tokio::time::sleep(pause_since(began)).await;
     }
 }
@@ -339,7 +339,7 @@ impl Cluster {
             if let Some(agreed) = self.agreed_leader().await {
                 return agreed;
             }
-            assert!(began.elapsed() < PATIENCE, "no leader that all agree on");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "no leader that all agree on");
             tokio::time::sleep(pause_since(began)).await;
         }
     }
@@ -375,7 +375,7 @@ impl Cluster {
             let Err(status) = self[leader].maintenance().move_leader(request).await else { return };
             let (_, term_after) = self.leader_and_term().await;
             assert!(term_after != term, "the transfer has failed without an election: {status:?}");
-            assert!(began.elapsed() < PATIENCE, "the leadership does not move: {status:?}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the leadership does not move: {status:?}");
         }
     }
 
@@ -414,7 +414,7 @@ impl Cluster {
             if said.code == Some(0) {
                 return said;
             }
-            assert!(began.elapsed() < PATIENCE, "{arguments:?}: {said:?}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{arguments:?}: {said:?}");
             tokio::time::sleep(pause_since(began)).await;
         }
     }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Once;
 
 use crate::common::scratch::memory_or_disk;
-use crate::common::wait::{PATIENCE, POLL};
+use crate::common::wait::{POLL, WAIT_TIMEOUT};
 
 /// Images go to memory when it has more free space than this.
 const ROOMY_BYTES: u64 = 4 << 30;
@@ -161,7 +161,7 @@ fn unmount(path: &Path) {
         if unmounted.is_ok_and(|unmounted| unmounted.status.success()) {
             return;
         }
-        if began.elapsed() > PATIENCE {
+        if began.elapsed() > WAIT_TIMEOUT {
             let _ = Command::new("umount").arg("--lazy").arg(path).status();
             return;
         }

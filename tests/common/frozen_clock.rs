@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use super::wait::PATIENCE;
+use super::wait::WAIT_TIMEOUT;
 
 /// Waits for `future` while no timer of this runtime fires, unless the future calls `tokio::time::advance`.
 ///
@@ -17,7 +17,7 @@ pub(crate) async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Ou
     let (_running, limit) = freeze();
     let output = tokio::select! {
         biased;
-        _ = limit => panic!("waited {PATIENCE:?} for {what}, with a frozen clock"),
+        _ = limit => panic!("waited {WAIT_TIMEOUT:?} for {what}, with a frozen clock"),
         output = future => output,
     };
     tokio::time::resume();
@@ -38,7 +38,7 @@ impl FrozenClock {
         tokio::spawn(async {
             // A test that waits in vain must still reach its timeout.
             if matches!(limit.await, Ok(Err(RecvTimeoutError::Timeout))) {
-                tokio::time::advance(PATIENCE).await;
+                tokio::time::advance(WAIT_TIMEOUT).await;
             }
         });
         FrozenClock { frozen_at, _running_task: sender }
@@ -56,15 +56,18 @@ impl Drop for FrozenClock {
         tokio::time::resume();
         // After the limit of the blocking task, the test may have passed because of a timer that it has not ended.
         if !std::thread::panicking() {
-            assert!(self.frozen_at.elapsed() < PATIENCE, "waited {PATIENCE:?} with a frozen clock");
+            assert!(
+                self.frozen_at.elapsed() < WAIT_TIMEOUT,
+                "waited {WAIT_TIMEOUT:?} with a frozen clock"
+            );
         }
     }
 }
 
-/// Pauses the clock, and keeps it still until the returned task ends: with the sender, or after [`PATIENCE`].
+/// Pauses the clock, and keeps it still until the returned task ends: with the sender, or after [`WAIT_TIMEOUT`].
 fn freeze() -> (mpsc::Sender<()>, JoinHandle<Result<(), RecvTimeoutError>>) {
     tokio::time::pause();
     // A paused clock jumps to the next timer when the runtime is idle, but not while a blocking task runs.
     let (sender, receiver) = mpsc::channel();
-    (sender, tokio::task::spawn_blocking(move || receiver.recv_timeout(PATIENCE)))
+    (sender, tokio::task::spawn_blocking(move || receiver.recv_timeout(WAIT_TIMEOUT)))
 }

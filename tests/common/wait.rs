@@ -4,7 +4,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 /// How long anything may take. Far more than it takes, also on a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The shortest pause between two checks of a condition.
 pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// The longest one.
@@ -18,9 +18,9 @@ pub(crate) fn pause_since(began: Instant) -> Duration {
 
 /// Waits for `future`.
 pub(crate) async fn soon<F: Future>(what: &str, future: F) -> F::Output {
-    match tokio::time::timeout(PATIENCE, future).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, future).await {
         Ok(output) => output,
-        Err(_) => panic!("waited {PATIENCE:?} for {what}"),
+        Err(_) => panic!("waited {WAIT_TIMEOUT:?} for {what}"),
     }
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn until_blocking<T>(what: &str, mut condition: impl FnMut() -> Optio
         if let Some(value) = condition() {
             return value;
         }
-        assert!(began.elapsed() < PATIENCE, "waited {PATIENCE:?} for {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for {what}");
         std::thread::sleep(pause_since(began));
     }
 }

@@ -11,7 +11,7 @@ use crate::common::cluster::address;
 use crate::common::judge;
 use crate::common::ports::free_port;
 use crate::common::process::Process;
-use crate::common::wait::{PATIENCE, soon, until};
+use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd: just test-etcd"]
@@ -29,7 +29,7 @@ async fn watches_leave_a_proxy_whose_member_hangs() {
     until("the proxy", || async { connect().await.ok()?.get("key").await.ok() }).await;
 
     let client =
-        Client::connect([proxy, address(&cluster, leader)]).timeout(PATIENCE).await.unwrap();
+        Client::connect([proxy, address(&cluster, leader)]).timeout(WAIT_TIMEOUT).await.unwrap();
     let keys = ["a", "b", "c"];
     let watches = keys.map(|key| client.watch(key).start_revision(1).into_future());
     let mut watchers = try_join_all(watches).await.unwrap();

@@ -22,7 +22,7 @@ use crate::common::wait::until;
 /// Long enough to send requests before the members notice a fault, also on a busy machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
 /// Longer than twice the members' timeout for a request. In etcd, a read can wait for the one before it.
-const PATIENCE: Duration = Duration::from_secs(22);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(22);
 /// A request times out after 9 s, and a renewal can sleep for 2 s before it retries. So a request can time out if
 /// the election takes longer than this. Each split vote takes 2 to 4 s.
 const LATE_LEADER: Duration = Duration::from_secs(7);
@@ -116,7 +116,7 @@ const WITH_A_MAJORITY: [&str; 2] = [OK, CHANGED];
 /// A result as clients tell it from others. Whether a timeout names the lost leader depends on the time of the
 /// election.
 async fn result<T>(call: impl Future<Output = Result<T, Status>>) -> String {
-    match timeout(PATIENCE, call).await {
+    match timeout(WAIT_TIMEOUT, call).await {
         Ok(Ok(_)) => OK.to_owned(),
         Ok(Err(status)) if std::error::Error::source(&status).is_some() => DOWN.to_owned(),
         Ok(Err(status)) => {

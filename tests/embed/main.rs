@@ -658,9 +658,9 @@ fn a_start_that_is_dropped_leaves_nothing() {
     for step in 0..40 {
         let config = || Config::for_test(&dir.path().join(step.to_string()));
         alone(|| async {
-            let patience = Duration::from_micros(100 * step);
+            let time_limit = Duration::from_micros(100 * step);
             for config in [config(), Config::in_memory()] {
-                drop(tokio::time::timeout(patience, Server::start(config)).await);
+                drop(tokio::time::timeout(time_limit, Server::start(config)).await);
             }
         });
         if step % 10 == 0 {

@@ -9,14 +9,14 @@ use std::{env, fs, thread};
 
 use kvorum_kubernetes::{ControlPlane, Pool};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// A script that starts a grandchild, and writes its process ID to the file `$0`.
 const WITH_CHILD: &str = r#"sleep 600 & echo $! >"$0.new" && mv "$0.new" "$0" && wait"#;
 
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let began = Instant::now();
     while !condition() {
-        assert!(began.elapsed() < PATIENCE, "timed out until {what}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "timed out until {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }

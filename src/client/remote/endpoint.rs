@@ -142,13 +142,13 @@ impl Endpoint {
         }
     }
 
-    /// Returns when a health check that begins now is overdue. It has `patience`, and more on a slow link.
-    pub(super) async fn overdue(&self, patience: Duration) {
+    /// Returns when a health check that begins now is overdue. It has `overdue_after`, and more on a slow link.
+    pub(super) async fn overdue(&self, overdue_after: Duration) {
         // While bytes arrive, the answer may only be waiting behind them.
         let silent = async {
             let mut before = self.remote.link.received_bytes();
             loop {
-                sleep(patience).await;
+                sleep(overdue_after).await;
                 let now = self.remote.link.received_bytes();
                 if now == before {
                     return;
@@ -158,9 +158,9 @@ impl Endpoint {
         };
         // If a later request on the same connection is answered or fails, the link is not the cause.
         let overtaken = async {
-            sleep(patience).await;
+            sleep(overdue_after).await;
             if self.check(Need::Answer).await {
-                sleep(patience).await;
+                sleep(overdue_after).await;
             }
         };
         tokio::select! {

@@ -25,9 +25,9 @@ use crate::error::Error;
 use crate::invariant::Must as _;
 
 /// Time for the answer to a health check, before the next endpoint is checked too.
-const CHECK_PATIENCE: Duration = Duration::from_millis(500);
-/// A request that has moved gives its next server more time, at most this multiple of [`CHECK_PATIENCE`].
-const PATIENCE_FACTOR_MAX: usize = 20;
+const OVERDUE_AFTER: Duration = Duration::from_millis(500);
+/// A request that has moved gives its next server more time, at most this multiple of [`OVERDUE_AFTER`].
+const OVERDUE_FACTOR_MAX: usize = 20;
 /// An endpoint that has worked within this time needs no health check.
 const TRUSTED_FOR: Duration = Duration::from_millis(100);
 /// Time between two checks of the endpoint of a repeatable request that has no answer.
@@ -36,8 +36,8 @@ const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two checks of the endpoint of a stream.
 const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// [`CHECK_PATIENCE`] for a stream, which is more expensive to move.
-const STREAM_CHECK_PATIENCE: Duration = Duration::from_secs(1);
+/// [`OVERDUE_AFTER`] for a stream, which is more expensive to move.
+const STREAM_OVERDUE_AFTER: Duration = Duration::from_secs(1);
 
 /// The servers of one cluster. They share a token.
 #[derive(Debug)]
@@ -164,7 +164,7 @@ impl Endpoints {
         Box::pin(async move {
             loop {
                 sleep(STREAM_CHECK_INTERVAL).await;
-                if self.replace_if_worse(index, need, STREAM_CHECK_PATIENCE).await {
+                if self.replace_if_worse(index, need, STREAM_OVERDUE_AFTER).await {
                     return;
                 }
             }
@@ -185,8 +185,8 @@ impl Endpoints {
                 // On a slow link, the answer can also wait behind the bytes of the other connections.
                 let shared = self.get(index);
                 tokio::join!(
-                    own.overdue(STREAM_CHECK_PATIENCE),
-                    shared.overdue(STREAM_CHECK_PATIENCE)
+                    own.overdue(STREAM_OVERDUE_AFTER),
+                    shared.overdue(STREAM_OVERDUE_AFTER)
                 );
                 own.note_silence(need);
                 self.search_after(index, need).await
@@ -204,7 +204,7 @@ impl Endpoints {
             tokio::select! {
                 biased;
                 () = own.passed(need) => {}
-                () = own.overdue(STREAM_CHECK_PATIENCE) => {
+                () = own.overdue(STREAM_OVERDUE_AFTER) => {
                     own.redial(Purpose::Watches);
                     return;
                 }
@@ -215,29 +215,29 @@ impl Endpoints {
     /// Returns the index of an endpoint that passes a health check. The one with this index is checked last.
     async fn search_after(&self, index: usize, need: Need) -> usize {
         let first = (index + 1) % self.all.len();
-        Search { endpoints: &self.all, first, need, patience: STREAM_CHECK_PATIENCE }
+        Search { endpoints: &self.all, first, need, overdue_after: STREAM_OVERDUE_AFTER }
             .run(|_| ())
             .await
     }
 
     /// Checks an endpoint that is in use. Returns `true` if another one has passed before it, and is now current.
-    async fn replace_if_worse(&self, index: usize, need: Need, patience: Duration) -> bool {
-        self.search_from(index, need, patience, |_| ()).await != index
+    async fn replace_if_worse(&self, index: usize, need: Need, overdue_after: Duration) -> bool {
+        self.search_from(index, need, overdue_after, |_| ()).await != index
     }
 
     /// Returns the index of an endpoint that has passed a health check, and makes it the current one.
     async fn search(&self, need: Need, skipped: impl FnMut(&Endpoint)) -> usize {
-        self.search_from(self.index(), need, CHECK_PATIENCE, skipped).await
+        self.search_from(self.index(), need, OVERDUE_AFTER, skipped).await
     }
 
     async fn search_from(
         &self,
         first: usize,
         need: Need,
-        patience: Duration,
+        overdue_after: Duration,
         skipped: impl FnMut(&Endpoint),
     ) -> usize {
-        let found = Search { endpoints: &self.all, first, need, patience }.run(skipped).await;
+        let found = Search { endpoints: &self.all, first, need, overdue_after }.run(skipped).await;
         self.switch(first, found);
         found
     }
@@ -346,12 +346,12 @@ impl<'a> Attempts<'a> {
             return Some(answer.await);
         }
         // The request itself may keep each server so busy that its check is overdue.
-        let patience = CHECK_PATIENCE * (1 + self.failures).min(PATIENCE_FACTOR_MAX) as u32;
+        let overdue_after = OVERDUE_AFTER * (1 + self.failures).min(OVERDUE_FACTOR_MAX) as u32;
         let replaced = async {
             loop {
                 sleep(interval).await;
                 if !endpoints.get(index).has_met(need, TRUSTED_FOR)
-                    && Box::pin(endpoints.replace_if_worse(index, need, patience)).await
+                    && Box::pin(endpoints.replace_if_worse(index, need, overdue_after)).await
                 {
                     return;
                 }

@@ -21,7 +21,7 @@ pub(super) struct Search<'a> {
     pub(super) first: usize,
     pub(super) need: Need,
     /// The time after which a check is overdue.
-    pub(super) patience: Duration,
+    pub(super) overdue_after: Duration,
 }
 
 /// What has happened to the check of the endpoint with this index.
@@ -70,7 +70,7 @@ impl<'a> Search<'a> {
 
     fn start(&self, index: usize, checks: &mut Checks<'a>) {
         checks.push(self.check(index, Duration::ZERO));
-        let overdue = self.endpoint(index).overdue(self.patience);
+        let overdue = self.endpoint(index).overdue(self.overdue_after);
         checks.push(Box::pin(async move {
             overdue.await;
             Outcome::Overdue(index)

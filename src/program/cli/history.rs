@@ -28,7 +28,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 /// Limit of the time between two changes. The server may search all revisions meanwhile.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let key = Bytes::copy_from_slice(arguments.only("give one argument: the key")?.as_bytes());
@@ -85,7 +85,7 @@ async fn list(
     };
     let (mut changes, mut has_begun) = (from(first), false);
     loop {
-        let found = tokio::time::timeout(PATIENCE, changes.next()).await;
+        let found = tokio::time::timeout(CHANGE_TIMEOUT, changes.next()).await;
         let found =
             found.map_err(|_| Failure::new("the server does not answer; check that it runs"));
         match found?? {

@@ -38,9 +38,9 @@ pub(crate) use self::output::count_in;
 pub(crate) use self::readable::Style;
 
 /// How long the program waits at exit until its last log lines are written.
-const EXIT_PATIENCE: Duration = Duration::from_secs(2);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a thread that panics waits for its log lines. The process may be about to end.
-const PANIC_PATIENCE: Duration = Duration::from_millis(100);
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// etcd's two formats, and that for a terminal.
 #[derive(Clone, Copy, PartialEq)]
@@ -50,14 +50,14 @@ enum Format {
     Readable,
 }
 
-/// The program's log. Dropping it writes all remaining lines, for at most [`EXIT_PATIENCE`].
+/// The program's log. Dropping it writes all remaining lines, for at most [`EXIT_FLUSH_TIMEOUT`].
 #[must_use = "drop the log last: lines that are logged after that are lost"]
 pub(crate) struct Log(Outputs);
 
 impl Drop for Log {
     fn drop(&mut self) {
         self.0.close();
-        self.0.flush(EXIT_PATIENCE);
+        self.0.flush(EXIT_FLUSH_TIMEOUT);
     }
 }
 
@@ -79,15 +79,15 @@ pub(crate) fn install(config: &Config, style: Style) -> Result<Log, String> {
     let outputs = log.0.clone();
     std::panic::set_hook(Box::new(move |panic| {
         log_panic(panic);
-        outputs.flush(PANIC_PATIENCE);
+        outputs.flush(PANIC_FLUSH_TIMEOUT);
     }));
     Ok(log)
 }
 
 /// Writes to standard error why the program ends, for errors before the log is installed. Waits for
-/// at most [`EXIT_PATIENCE`].
+/// at most [`EXIT_FLUSH_TIMEOUT`].
 pub(crate) fn write_to_stderr(text: &str) {
-    output::write_to_stderr(text, EXIT_PATIENCE);
+    output::write_to_stderr(text, EXIT_FLUSH_TIMEOUT);
 }
 
 fn log_panic(panic: &PanicHookInfo<'_>) {

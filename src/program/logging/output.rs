@@ -99,9 +99,9 @@ impl Outputs {
         outputs.iter().map(open).collect::<Result<_, _>>().map(Outputs)
     }
 
-    /// Waits until all lines logged before this call are written, for at most `patience`.
-    pub(super) fn flush(&self, patience: Duration) {
-        let deadline = Instant::now() + patience;
+    /// Waits until all lines logged before this call are written, for at most `time_limit`.
+    pub(super) fn flush(&self, time_limit: Duration) {
+        let deadline = Instant::now() + time_limit;
         self.0.iter().for_each(|output| output.flush(deadline));
     }
 
@@ -340,12 +340,12 @@ fn unlocked(stream: impl AsFd) -> io::Result<(File, Option<Place>)> {
     stream.as_fd().try_clone_to_owned().map(|stream| (File::from(stream), None))
 }
 
-/// Writes a text to standard error, for at most `patience`. For a program that ends before it has a
+/// Writes a text to standard error, for at most `time_limit`. For a program that ends before it has a
 /// log.
-pub(super) fn write_to_stderr(text: &str, patience: Duration) {
+pub(super) fn write_to_stderr(text: &str, time_limit: Duration) {
     let Ok(outputs) = Outputs::open(&[LogOutput::Stderr], Format::Console, None) else { return };
     let _ = LineWriter { outputs: &outputs, is_error: true }.write_all(text.as_bytes());
-    outputs.flush(patience);
+    outputs.flush(time_limit);
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ fn rig() -> Rig {
     shared.published.role.send_replace(LEADER);
     shared.published.set_confirmed(Some(Duration::ZERO));
     let (sender, mailbox) = mailbox();
-    let proposer = Arc::new(Proposer::for_test(&shared, sender, Arc::new(Nobody)));
+    let proposer = Arc::new(Proposer::for_test(&shared, sender, Arc::new(NoPeers)));
     Rig { shared, proposer, mailbox, boot_micros }
 }
 
@@ -81,9 +81,9 @@ fn checkpoint_of(remaining_ttls: &[(i64, i64)]) -> Request {
 }
 
 /// Fails the test when called: there is no other leader.
-struct Nobody;
+struct NoPeers;
 
-impl Forwarder for Nobody {
+impl Forwarder for NoPeers {
     fn forward(&self, leader: u64, _term: u64, _proposal: Proposal) {
         panic!("sent to {leader}");
     }

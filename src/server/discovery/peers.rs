@@ -102,14 +102,14 @@ pub(in crate::server) async fn ask<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
     linearizable: bool,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<MembersResponse, Vec<String>> {
     let mut errors = Vec::new();
     let mut calls = JoinSet::new();
     for url in peer_urls {
         match connect(url) {
             Ok(channel) => {
-                let call = ask_one(channel, linearizable, patience);
+                let call = ask_one(channel, linearizable, time_limit);
                 let url = url.clone();
                 calls.spawn(async move { call.await.map_err(|error| format!("{url}: {error}")) });
             }
@@ -129,14 +129,14 @@ pub(in crate::server) async fn ask<E: Error>(
 async fn ask_one(
     channel: Channel,
     linearizable: bool,
-    patience: Duration,
+    time_limit: Duration,
 ) -> Result<MembersResponse, String> {
     let mut peer = PeerClient::new(channel);
     let request = MembersRequest { linearizable, ..MembersRequest::default() };
-    let answer = match timeout(patience, peer.members(request)).await {
+    let answer = match timeout(time_limit, peer.members(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) => return Err(refusal::reason(&status)),
-        Err(_) => return Err(format!("no answer within {patience:?}")),
+        Err(_) => return Err(format!("no answer within {time_limit:?}")),
     };
     // The peer is itself about to join and has no member list yet.
     if answer.members.is_empty() {

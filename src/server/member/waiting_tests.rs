@@ -23,9 +23,9 @@ use crate::server::Server;
 use crate::server::corruption_tests::{configs, start};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Holds the lock of a state as a large write does, for at most [`PATIENCE`].
+/// Holds the lock of a state as a large write does, for at most [`WAIT_TIMEOUT`].
 struct LongWrite(mpsc::Sender<()>, JoinHandle<bool>);
 
 impl LongWrite {
@@ -35,7 +35,7 @@ impl LongWrite {
         let thread = thread::spawn(move || {
             let _state = state.write();
             locked.send(()).unwrap();
-            ended.recv_timeout(PATIENCE).is_ok()
+            ended.recv_timeout(WAIT_TIMEOUT).is_ok()
         });
         is_locked.recv().unwrap();
         LongWrite(end, thread)
@@ -88,7 +88,7 @@ async fn tick_until_confirmation_expires(server: &Server, config: &Config) {
     // Each tick publishes the progress, also on a follower.
     let mut progress = server.engine().shared().published.progress.subscribe();
     for _ in 0..ticks {
-        timeout(PATIENCE, progress.changed()).await.expect("raft ticks").unwrap();
+        timeout(WAIT_TIMEOUT, progress.changed()).await.expect("raft ticks").unwrap();
     }
 }
 
@@ -141,7 +141,7 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
             app.status().await.unwrap();
             let engine = server.engine();
             let router =
-                client_router(Arc::new(engine.clone()), engine.metrics().clone(), PATIENCE);
+                client_router(Arc::new(engine.clone()), engine.metrics().clone(), WAIT_TIMEOUT);
             for path in ["/livez", "/readyz", "/health", "/metrics", "/version"] {
                 let request = http::Request::get(path).body(Body::empty()).unwrap();
                 assert_eq!(router.clone().oneshot(request).await.unwrap().status(), 200, "{path}");
@@ -153,13 +153,13 @@ async fn heartbeats_probes_metrics_and_renewals_continue_during_a_long_write() {
     let ticks = members.map(|(server, config)| tick_until_confirmation_expires(server, config));
     let followers = servers.iter().filter(|server| server.engine().member_id() != before.leader);
     let heartbeats = followers.map(|follower| receive_heartbeats(follower, before.leader));
-    let (_, heard) = tokio::join!(join_all(ticks), timeout(PATIENCE, join_all(heartbeats)));
+    let (_, heard) = tokio::join!(join_all(ticks), timeout(WAIT_TIMEOUT, join_all(heartbeats)));
     assert_eq!(heard.expect("heartbeats reach the followers").len(), 2);
     // The first renewal now needs a round of heartbeats.
     renew_and_probe().await;
     assert!(waiting.try_join_next().is_none(), "these calls need the state");
     writes.into_iter().for_each(LongWrite::end);
-    for result in timeout(PATIENCE, waiting.join_all()).await.unwrap() {
+    for result in timeout(WAIT_TIMEOUT, waiting.join_all()).await.unwrap() {
         result.unwrap();
     }
     // All servers must still run: the others notice at once when their leader is dropped.
@@ -215,7 +215,7 @@ async fn a_read_does_not_wait_for_a_whole_series_of_long_writes() {
     });
     for _ in 0..10 {
         sleep(Duration::from_millis(5)).await;
-        timeout(PATIENCE, server.client().get("k")).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, server.client().get("k")).await.unwrap().unwrap();
     }
     drop(is_over);
     writer.join().unwrap();

@@ -28,7 +28,7 @@ use crate::transport::connector::{Dial, connector, connector_with};
 use crate::transport::listener::{self, Listener, ServeOptions, SocketOptions};
 
 /// Longer than any operation in these tests takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CLUSTER: u64 = 0xc1;
 /// The member that listens (A) and the member that sends (B).
@@ -213,12 +213,12 @@ impl Server {
     }
 
     async fn next(&mut self) -> (u64, Bytes) {
-        timeout(PATIENCE, self.received.recv()).await.expect("a message in time").unwrap()
+        timeout(WAIT_TIMEOUT, self.received.recv()).await.expect("a message in time").unwrap()
     }
 
     async fn stop(self) -> Url {
         self.stopping.send(true).unwrap();
-        timeout(PATIENCE, self.task).await.expect("streams end when the server stops").unwrap();
+        timeout(WAIT_TIMEOUT, self.task).await.expect("streams end when the server stops").unwrap();
         self.url
     }
 }
@@ -229,7 +229,10 @@ async fn raised(mut stopped: watch::Receiver<bool>) {
 
 /// A connector that gives up no connection because the machine is busy.
 fn patient_connector(tls: Option<ClientTls>) -> Connector {
-    connector_with(Dial { timeout: PATIENCE, ping_timeout: PATIENCE, ..Dial::default() }, tls)
+    connector_with(
+        Dial { timeout: WAIT_TIMEOUT, ping_timeout: WAIT_TIMEOUT, ..Dial::default() },
+        tls,
+    )
 }
 
 /// The sending member `B`.
@@ -246,7 +249,7 @@ impl Sender {
 
     /// A sender without short timeouts, after which it would drop the queued messages.
     fn with(cluster_id: u64, connector: Connector, urls: &[&str]) -> Sender {
-        Sender::new(cluster_id, connector, Timeouts::of(PATIENCE), urls)
+        Sender::new(cluster_id, connector, Timeouts::of(WAIT_TIMEOUT), urls)
     }
 
     /// For tests that wait for a timeout.
@@ -279,7 +282,7 @@ impl Sender {
     /// The next event, other than that messages or their bytes reach the peer.
     async fn event(&mut self) -> PeerEvent {
         loop {
-            let event = timeout(PATIENCE, self.events.recv()).await.expect("an event in time");
+            let event = timeout(WAIT_TIMEOUT, self.events.recv()).await.expect("an event in time");
             match event.unwrap() {
                 PeerEvent::Connected(_) | PeerEvent::Receiving(_) => {}
                 event => return event,
@@ -310,7 +313,7 @@ impl Sender {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(PATIENCE, reached).await.expect("the peer's state in time");
+        timeout(WAIT_TIMEOUT, reached).await.expect("the peer's state in time");
     }
 }
 
@@ -422,7 +425,7 @@ async fn the_round_trip_is_measured() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, measured).await.expect("the first probe is sent at once");
+    timeout(WAIT_TIMEOUT, measured).await.expect("the first probe is sent at once");
     assert_eq!((metrics.active.get(), metrics.known.get()), (1, 1));
     sender.peers.close();
     assert_eq!((metrics.active.get(), metrics.known.get()), (0, 0));
@@ -473,7 +476,7 @@ async fn calls_leave_a_connection_that_does_not_lead_to_the_peer() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, renewed).await.expect("a call reaches the peer");
+    timeout(WAIT_TIMEOUT, renewed).await.expect("a call reaches the peer");
 }
 
 #[tokio::test]
@@ -736,7 +739,7 @@ async fn small_messages_overtake_a_large_one_only_while_it_makes_progress() {
     let mut sender = sending_a_large_message(&link).await;
     for lane in [Lane::Urgent, Lane::Responses] {
         let overtaken = async { while !overtakes(&sender, &mut server, lane).await {} };
-        timeout(PATIENCE, overtaken).await.expect("a small message in time");
+        timeout(WAIT_TIMEOUT, overtaken).await.expect("a small message in time");
     }
     let mut events = std::iter::from_fn(|| sender.events.try_recv().ok());
     assert!(events.any(|event| event == PeerEvent::Receiving(A)));
@@ -744,7 +747,7 @@ async fn small_messages_overtake_a_large_one_only_while_it_makes_progress() {
 
     link.drops_large_packets.send(true).unwrap();
     let stuck = async { while overtakes(&sender, &mut server, Lane::Urgent).await {} };
-    timeout(PATIENCE, stuck).await.expect("the bypass ends");
+    timeout(WAIT_TIMEOUT, stuck).await.expect("the bypass ends");
 }
 
 #[tokio::test]
@@ -760,7 +763,7 @@ async fn heartbeats_overtake_a_stream_that_gets_nothing_through_while_another_fi
         .update(&[address(A, &[starved.url.as_str()]), address(OTHER, &[busy.url.as_str()])]);
     assert!(sender.peers.send(OTHER, Bytes::from(vec![7; 32 << 20]), Lane::Bulk));
     let overtaken = async { while !overtakes(&sender, &mut server, Lane::Urgent).await {} };
-    timeout(PATIENCE, overtaken).await.expect("a heartbeat in time");
+    timeout(WAIT_TIMEOUT, overtaken).await.expect("a heartbeat in time");
 }
 
 #[tokio::test]
@@ -776,7 +779,7 @@ async fn the_receiver_of_a_snapshot_responds_while_a_chunk_is_on_its_way() {
     let mut client = sender.peers.client(A).unwrap();
     let mut replies = client.snapshot(chunks).await.unwrap().into_inner();
     for _ in 0..3 {
-        let reply = timeout(PATIENCE, replies.message()).await.expect("a reply in time");
+        let reply = timeout(WAIT_TIMEOUT, replies.message()).await.expect("a reply in time");
         assert_eq!(reply.unwrap(), Some(SnapshotProgress { received: 1, done: false }));
     }
 }

@@ -182,7 +182,7 @@ impl World {
         self.ops.insert(tag, Op { tag, asked, began_us: self.now, after, at, unheard });
         let wait = self.random.below(MS);
         self.turn_later(member, Turn::Tasks, wait);
-        let patience = if self.calm || self.nature.focus == Focus::Progress {
+        let time_limit = if self.calm || self.nature.focus == Focus::Progress {
             PATIENT_TIMEOUT
         } else {
             Duration::from_millis(self.random.between(50, 4000))
@@ -190,7 +190,7 @@ impl World {
         let done = Arc::clone(&self.done);
         let Some(life) = &mut self.machines[member].life else { return };
         life.spawn(async move {
-            let ended = tokio::time::timeout(patience, answer).await.unwrap_or(Ended::GaveUp);
+            let ended = tokio::time::timeout(time_limit, answer).await.unwrap_or(Ended::GaveUp);
             done.lock().push((tag, ended));
         });
     }

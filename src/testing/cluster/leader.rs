@@ -9,7 +9,7 @@ use crate::testing::state::State;
 use crate::testing::wait::until;
 
 /// Maximum time to wait for an election. It takes less than a second, but the machine may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Raft gives up a transfer of leadership after one election timeout, which can be too short on a busy machine.
 const TRANSFER_RETRIES_MAX: usize = 2;
 
@@ -48,7 +48,7 @@ impl Cluster {
     pub async fn move_leader(&self, to: usize) -> Result<(), Error> {
         self.note_hidden_errors();
         let target = self.member(to)?;
-        let target_id = target.running().ok_or_else(|| target.unfit())?.id;
+        let target_id = target.running().ok_or_else(|| target.state_error())?.id;
         let leader = self.member(self.leader().await?)?;
         let mut moved = leader.request(Change::MoveLeader(target_id)).await;
         for _ in 0..TRANSFER_RETRIES_MAX {
@@ -83,11 +83,11 @@ impl Cluster {
             }
             None => None,
         };
-        until(PATIENCE, find).await.unwrap_or_else(|| Err(self.none_elected()))
+        until(WAIT_TIMEOUT, find).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 
     pub(crate) fn none_elected(&self) -> Error {
-        Error::NoLeader { waited: PATIENCE, why: self.situation() }
+        Error::NoLeader { waited: WAIT_TIMEOUT, why: self.situation() }
     }
 
     /// Why there can be no leader, and which actions change that.
@@ -168,9 +168,9 @@ impl Cluster {
             Some(_) if !self.has_open_endpoints(index) => None,
             Some(view) if view.leader != 0 || self.is_left_out(index) => Some(Ok(())),
             Some(_) => None,
-            None => Some(Err(member.unfit())),
+            None => Some(Err(member.state_error())),
         };
-        until(PATIENCE, follows).await.unwrap_or_else(|| Err(self.none_elected()))
+        until(WAIT_TIMEOUT, follows).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 
     /// Waits until all members follow the leader and have published their client URLs.
@@ -178,7 +178,7 @@ impl Cluster {
         let is_ready = || {
             let members = self.all();
             if let Some(ended) = members.iter().find(|member| member.state() == State::Down) {
-                return Some(Err(ended.unfit()));
+                return Some(Err(ended.state_error()));
             }
             let leader = self.member(self.followed_leader()?).ok()?;
             let follow = members.iter().all(|member| {
@@ -187,6 +187,6 @@ impl Cluster {
             });
             (follow && leader.knows_client_urls()).then_some(Ok(()))
         };
-        until(PATIENCE, is_ready).await.unwrap_or_else(|| Err(self.none_elected()))
+        until(WAIT_TIMEOUT, is_ready).await.unwrap_or_else(|| Err(self.none_elected()))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use super::Cluster;
-use super::leader::PATIENCE;
+use super::leader::WAIT_TIMEOUT;
 use crate::testing::error::Error;
 use crate::testing::members::{Member, Simulated};
 use crate::testing::state::State;
@@ -133,19 +133,19 @@ impl Cluster {
             return Err(Error::Nobody("a single member always leads; use pause, or more members"));
         }
         self.note_hidden_errors();
-        self.network.change(|rules| rules.silent_until = Some(Instant::now() + PATIENCE));
+        self.network.change(|rules| rules.silent_until = Some(Instant::now() + WAIT_TIMEOUT));
         let is_over = || {
             let mut views = members.iter().filter_map(|member| member.running());
             let is_healed = self.network.rules().silent_until.is_none();
             (is_healed || views.all(|view| view.leader == 0)).then_some(())
         };
-        let waited = until(PATIENCE, is_over).await;
+        let waited = until(WAIT_TIMEOUT, is_over).await;
         let end = Instant::now() + length.min(NO_LEADER_MAX);
         self.network.change(|rules| rules.silent_until = rules.silent_until.map(|_| end));
         waited.ok_or_else(|| Error::Late {
             member: "the leader".to_owned(),
             what: "step down",
-            waited: PATIENCE,
+            waited: WAIT_TIMEOUT,
         })
     }
 
@@ -206,7 +206,7 @@ impl Cluster {
         let member = self.member(member)?;
         let disk = simulated(&*member, "fail the disk", "use kill")?;
         if !matches!(member.state(), State::Running | State::Paused) {
-            return Err(member.unfit());
+            return Err(member.state_error());
         }
         self.note_hidden_errors();
         self.disks.fail(member.index(), disk, true);
@@ -250,10 +250,10 @@ impl Cluster {
             let clock = leader.as_ref().and_then(|leader| leader.simulated());
             clock.is_none_or(|clock| !clock.has_expired_leases()).then_some(())
         };
-        until(PATIENCE, are_revoked).await.ok_or_else(|| Error::Late {
+        until(WAIT_TIMEOUT, are_revoked).await.ok_or_else(|| Error::Late {
             member: "the leader".to_owned(),
             what: "revoke the expired leases",
-            waited: PATIENCE,
+            waited: WAIT_TIMEOUT,
         })
     }
 
@@ -261,7 +261,7 @@ impl Cluster {
     /// clock.
     async fn wait_for_deadlines(&self) -> Result<(), Error> {
         let began = Instant::now();
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < WAIT_TIMEOUT {
             let leader = self.member(self.leader().await?)?;
             if let Some(clock) = leader.simulated()
                 && clock.knows_deadlines().await

@@ -123,7 +123,7 @@ impl Cluster {
         let member = self.member(index)?;
         self.note_hidden_errors();
         let view = member.view().filter(|_| member.state() != State::Removed);
-        let id = view.ok_or_else(|| member.unfit())?.id;
+        let id = view.ok_or_else(|| member.state_error())?.id;
         let mut leader = self.leader().await?;
         if leader == index {
             let members = self.all();

@@ -456,8 +456,8 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
     }
 
     /// The time after which a run of this plan hangs.
-    fn limit(&self, plan: &Plan, patience: Duration) -> Duration {
-        let usual = self.explorer.timeout.unwrap_or(2 * self.length.get() + patience);
+    fn limit(&self, plan: &Plan, margin: Duration) -> Duration {
+        let usual = self.explorer.timeout.unwrap_or(2 * self.length.get() + margin);
         let limit = usual.saturating_add(plan.wait);
         if plan.fault != PlannedFault::RestartCommand {
             return limit;

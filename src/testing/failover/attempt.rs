@@ -14,7 +14,7 @@ use crate::testing::actions::{Action, Target};
 use crate::testing::cluster::Cluster;
 use crate::testing::error::Error;
 use crate::testing::model::{Invariant, Model, ServiceModel};
-use crate::testing::rules::failover::{self as rules, PATIENCE_MAX, ScenarioVerdict};
+use crate::testing::rules::failover::{self as rules, EVIDENCE_WAIT_MAX, ScenarioVerdict};
 use crate::testing::state::State;
 use crate::testing::text::Line;
 use crate::testing::trace::journal::Recording;
@@ -103,7 +103,7 @@ impl<'a, S: Service> Attempt<'a, S> {
                 self.let_lead(member).await?;
             }
             let victim = self.victim(member);
-            if fault == ScenarioFault::CutOff && victim.ttl > PATIENCE_MAX.max(self.settings.within) {
+            if fault == ScenarioFault::CutOff && victim.ttl > EVIDENCE_WAIT_MAX.max(self.settings.within) {
                 let ttl = victim.ttl;
                 return Err(Error::Untested(format!(
                     "a lease of the service has the TTL {ttl:?}, which is too long to wait for; shorten it for this test, or set --within={ttl:?}"

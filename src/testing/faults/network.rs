@@ -291,7 +291,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
     const SILENCE: Duration = Duration::from_millis(50);
 
     /// A connection from member 0 to member 1 in a network.
@@ -320,10 +320,10 @@ mod tests {
         near.write_all(b"2").await.unwrap();
         timeout(SILENCE, far.read_u8()).await.unwrap_err();
         far.write_all(b"3").await.unwrap();
-        assert_eq!(timeout(PATIENCE, near.read_u8()).await.unwrap().unwrap(), b'3');
+        assert_eq!(timeout(WAIT_TIMEOUT, near.read_u8()).await.unwrap().unwrap(), b'3');
 
         network.change(|rules| *rules = Rules::default());
-        assert_eq!(timeout(PATIENCE, far.read_u8()).await.unwrap().unwrap(), b'2');
+        assert_eq!(timeout(WAIT_TIMEOUT, far.read_u8()).await.unwrap().unwrap(), b'2');
     }
 
     #[tokio::test]
@@ -335,7 +335,7 @@ mod tests {
         drop(near);
         timeout(SILENCE, far.read_u8()).await.unwrap_err();
         network.change(|rules| *rules = Rules::default());
-        assert_eq!(timeout(PATIENCE, far.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(timeout(WAIT_TIMEOUT, far.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 
     #[tokio::test]
@@ -358,12 +358,12 @@ mod tests {
         let (network, gate) = (Network::new(), Gate::default());
         let (near, mut far) = connection(&network, &gate).await;
         drop(near);
-        assert_eq!(timeout(PATIENCE, far.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(timeout(WAIT_TIMEOUT, far.read(&mut [0])).await.unwrap().unwrap(), 0);
         let (mut near, far) = connection(&network, &gate).await;
         drop(far);
-        assert_eq!(timeout(PATIENCE, near.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
         let (mut near, _far) = connection(&network, &gate).await;
         gate.set(crate::faults::Passage::Closed);
-        assert_eq!(timeout(PATIENCE, near.read(&mut [0])).await.unwrap().unwrap(), 0);
+        assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -141,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn the_shell_removes_a_directory_with_any_name() {
@@ -205,7 +205,7 @@ mod tests {
         drop(lock(&other).unwrap());
         // A process that another test starts can inherit the lock for a moment.
         let began = Instant::now();
-        while abandoned.exists() && began.elapsed() < PATIENCE {
+        while abandoned.exists() && began.elapsed() < WAIT_TIMEOUT {
             remove_abandoned(parent.path());
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -36,7 +36,7 @@ use crate::transport::listener::Grpc;
 
 /// Time until a member must have noticed that its disk is full, or no longer is. It looks ten times
 /// a second.
-const DISK_PATIENCE: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const ENDED: Error = Error::Nobody("the cluster has ended while the member was starting");
 
@@ -121,7 +121,7 @@ impl InProcess {
                 self.end(state);
                 return Ok(());
             }
-            return Err(self.unfit());
+            return Err(self.state_error());
         };
         if let Some(supervisor) = self.end(state) {
             supervisor.abort();
@@ -212,7 +212,7 @@ impl Member for InProcess {
         match self.state() {
             State::Down => {}
             State::Running => return Ok(()),
-            State::Paused | State::Removed => return Err(self.unfit()),
+            State::Paused | State::Removed => return Err(self.state_error()),
         }
         let gate = Gate::default();
         // The start uses the disk, and can be killed.
@@ -298,9 +298,9 @@ impl Member for InProcess {
     async fn stop(&self) -> Result<(), Error> {
         let mut server = self.server.lock().await;
         if self.state() != State::Running {
-            return Err(self.unfit());
+            return Err(self.state_error());
         }
-        let Some(server) = server.take() else { return Err(self.unfit()) };
+        let Some(server) = server.take() else { return Err(self.state_error()) };
         let ended = server.shutdown().await;
         if let Some(supervisor) = self.end(State::Down) {
             supervisor.abort();
@@ -317,7 +317,7 @@ impl Member for InProcess {
                 State::Paused => return Ok(()),
                 State::Down | State::Removed => {
                     drop(seen);
-                    return Err(self.unfit());
+                    return Err(self.state_error());
                 }
             }
             seen.gate.clone()
@@ -338,7 +338,7 @@ impl Member for InProcess {
             State::Running => return Ok(()),
             State::Down | State::Removed => {
                 drop(seen);
-                return Err(self.unfit());
+                return Err(self.state_error());
             }
         }
         self.common.network.change(|rules| rules.paused.remove(&self.identity.index));
@@ -431,10 +431,10 @@ impl Simulated for InProcess {
             let has_noticed = engine.shared().shortage.is_present() == is_full;
             (has_noticed || self.state() != State::Running).then_some(())
         };
-        until(DISK_PATIENCE, noticed).await.ok_or_else(|| Error::Late {
+        until(DISK_TIMEOUT, noticed).await.ok_or_else(|| Error::Late {
             member: self.identity.name.clone(),
             what: if is_full { "refuse writes" } else { "accept writes" },
-            waited: DISK_PATIENCE,
+            waited: DISK_TIMEOUT,
         })
     }
 

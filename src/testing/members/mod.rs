@@ -144,13 +144,13 @@ pub(crate) trait Member: Send + Sync {
     fn simulated(&self) -> Option<&dyn Simulated>;
 
     /// An error that says what the member does and what to do first.
-    fn unfit(&self) -> Error {
-        unfit(self.name(), self.state())
+    fn state_error(&self) -> Error {
+        state_error(self.name(), self.state())
     }
 }
 
 /// An error that says what a member in this state does and what to do first.
-pub(crate) fn unfit(member: &str, state: State) -> Error {
+pub(crate) fn state_error(member: &str, state: State) -> Error {
     let (is, next) = match state {
         State::Running => ("is running", "stop or kill it first"),
         State::Paused => ("is paused", "resume it first"),

@@ -18,7 +18,7 @@ use crate::rng::Rng;
 /// How long an operation may take until nobody knows what became of it.
 pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a patient client, who outlasts a fault.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Values of this key are sent with [`PADDING`], and recorded without it, which keeps the history small.
 pub const LARGE_KEY: &str = "padded";
@@ -136,7 +136,7 @@ impl Session {
 
     /// The same client as somebody else, who waits longer.
     pub fn patient(&self) -> Session {
-        Session { id: self.recorder.unique(), timeout: PATIENCE, ..self.clone() }
+        Session { id: self.recorder.unique(), timeout: WAIT_TIMEOUT, ..self.clone() }
     }
 
     /// Does an operation and writes it down.

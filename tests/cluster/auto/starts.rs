@@ -67,7 +67,7 @@ fn a_waiting_node_answers_livez_and_lets_other_clients_wait() {
     nodes[0].put();
     let [http1, http2] = waiting.each_mut().map(|stream| {
         let mut start = [0; 12];
-        stream.set_read_timeout(Some(crate::common::wait::PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(crate::common::wait::WAIT_TIMEOUT)).unwrap();
         stream.read_exact(&mut start).unwrap();
         start
     });

@@ -10,7 +10,7 @@ use kvorum::{Client, Config};
 use crate::common::balancer::Balancer;
 use crate::common::cluster::address;
 use crate::common::frozen_clock::with_frozen_clock;
-use crate::common::wait::{PATIENCE, soon, until};
+use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 
 /// A client whose first connections go to these members, and whose later ones go to the leader.
 async fn connect(cluster: &Cluster, first: &[usize], timeout: Duration) -> (Client, Balancer) {
@@ -30,7 +30,7 @@ async fn three() -> (Cluster, usize, usize) {
 #[tokio::test]
 async fn a_watch_and_renewals_leave_a_partitioned_member_while_calls_work() {
     let (cluster, leader, follower) = three().await;
-    let (client, _balancer) = connect(&cluster, &[leader, follower, follower], PATIENCE).await;
+    let (client, _balancer) = connect(&cluster, &[leader, follower, follower], WAIT_TIMEOUT).await;
     let lease = client.lease_grant(600).await.unwrap();
     let mut watcher = client.watch("key").await.unwrap();
     lease.keep_alive().await.unwrap();
@@ -64,7 +64,7 @@ async fn a_watch_leaves_a_member_that_has_a_leader_but_applies_nothing() {
     is_started.store(true, Ordering::Relaxed);
     let behind = cluster.add_member().await.unwrap();
     let (client, _balancer) =
-        connect(&cluster, &[cluster.leader().await.unwrap(), behind], PATIENCE).await;
+        connect(&cluster, &[cluster.leader().await.unwrap(), behind], WAIT_TIMEOUT).await;
     let mut watcher = client.watch("key").await.unwrap();
     cluster.isolate(behind).await.unwrap();
     let put = client.put("key", "").await.unwrap();

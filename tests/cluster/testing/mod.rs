@@ -445,17 +445,17 @@ async fn members_are_added_removed_and_made_leader() {
 async fn a_change_of_the_members_is_completed_although_nobody_waits_for_it() {
     let cluster = steady(2).await;
     // Each round gives up later, until the change is faster.
-    for patience in (0..).map(|round| Duration::from_millis(1 << round)) {
+    for time_limit in (0..).map(|round| Duration::from_millis(1 << round)) {
         let first = cluster.members().len();
-        let is_in_time = timeout(patience, cluster.add_member()).await.is_ok();
+        let is_in_time = timeout(time_limit, cluster.add_member()).await.is_ok();
         // This waits for the change before it.
         let last = cluster.add_member().await.unwrap();
         assert!(cluster.members().iter().all(|member| member.state != State::Down));
         for member in first..=last {
-            let _ = timeout(patience, cluster.remove_member(member)).await;
+            let _ = timeout(time_limit, cluster.remove_member(member)).await;
             match cluster.remove_member(member).await {
                 Ok(()) | Err(Error::State { .. }) => {}
-                Err(error) => panic!("m{} after {patience:?}: {error}", member + 1),
+                Err(error) => panic!("m{} after {time_limit:?}: {error}", member + 1),
             }
         }
         cluster.client(0).put("key", "value").await.unwrap();

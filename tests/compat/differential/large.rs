@@ -12,7 +12,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::common::{judge, server};
-use crate::differential::lockstep::{Mismatch, PATIENCE, Pair, Side, same};
+use crate::differential::lockstep::{Mismatch, Pair, Side, WAIT_TIMEOUT, same};
 
 const MIB: usize = 1 << 20;
 /// The largest message a client sends and a fragment of events has.
@@ -50,7 +50,7 @@ async fn watched(side: &Side, fragment: bool) -> Value {
     let mut sizes = Vec::new();
     let mut faults = Vec::new();
     while sizes.len() < EVENTS {
-        let answer = tokio::time::timeout(PATIENCE, stream.responses.recv()).await;
+        let answer = tokio::time::timeout(WAIT_TIMEOUT, stream.responses.recv()).await;
         let Ok(Some(Ok(answer))) = answer else {
             faults.push(format!("no more: {answer:?}"));
             break;

@@ -24,7 +24,7 @@ use crate::differential::report::readable;
 use crate::differential::watches::Watches;
 
 /// How long one answer may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What both servers are started with: an election takes 100 ms instead of a
 /// second, and the disk is not waited for.
@@ -349,13 +349,13 @@ impl Pair {
     }
 }
 
-/// What was answered within [`PATIENCE`].
+/// What was answered within [`WAIT_TIMEOUT`].
 pub(crate) async fn patient<T>(
     answer: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(PATIENCE, answer).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, answer).await {
         Ok(answer) => answer,
-        Err(_) => Err(Status::unknown(format!("no answer within {PATIENCE:?}"))),
+        Err(_) => Err(Status::unknown(format!("no answer within {WAIT_TIMEOUT:?}"))),
     }
 }
 

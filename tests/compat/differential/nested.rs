@@ -16,7 +16,7 @@ use prost::Message as _;
 use serde_json::{Value, json};
 
 use crate::common::{judge, server};
-use crate::differential::lockstep::{Mismatch, PATIENCE, Pair, Side, same};
+use crate::differential::lockstep::{Mismatch, Pair, Side, WAIT_TIMEOUT, same};
 
 const TXN: &str = "etcdserverpb.KV/Txn";
 /// etcd's default, which is also how deep they can be.
@@ -79,7 +79,7 @@ async fn watched(side: &Side) -> Value {
     stream.requests.send(create.encode_to_vec().into()).await.expect("the stream takes requests");
     let mut events = Vec::new();
     loop {
-        let answer = tokio::time::timeout(PATIENCE, stream.responses.recv()).await;
+        let answer = tokio::time::timeout(WAIT_TIMEOUT, stream.responses.recv()).await;
         let Ok(Some(Ok(answer))) = answer else { return json!({ "no more": events }) };
         for event in WatchResponse::decode(answer).expect("a WatchResponse").events {
             let event = Event::decode(event).expect("an Event");

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::common::grpc::Wire;
 use crate::common::{judge, server};
-use crate::differential::lockstep::{PATIENCE, Side};
+use crate::differential::lockstep::{Side, WAIT_TIMEOUT};
 use crate::differential::watches::shown_response;
 
 const METHOD: &str = "etcdserverpb.Watch/Watch";
@@ -83,9 +83,9 @@ async fn answers(program: &Path) -> Vec<(String, Vec<Value>)> {
         let request = WatchRequest { request_union: Some(request) }.encode_to_vec();
         stream.requests.send(request.into()).await.expect("the stream takes requests");
         let mut answered = Vec::new();
-        let patience = |answered: usize| if answered < count { PATIENCE } else { SILENCE };
+        let time_limit = |answered: usize| if answered < count { WAIT_TIMEOUT } else { SILENCE };
         while answered.len() <= count {
-            let quiet = patience(answered.len());
+            let quiet = time_limit(answered.len());
             if answered.len() == count && count > 0 {
                 break;
             }

@@ -32,7 +32,7 @@ use crate::common::grpc::Wire;
 use crate::common::mask::Identity;
 use crate::differential::generate::Known;
 use crate::differential::half::{Half, METHOD, revision_of};
-use crate::differential::lockstep::{Mismatch, PATIENCE, Side, same};
+use crate::differential::lockstep::{Mismatch, Side, WAIT_TIMEOUT, same};
 use crate::differential::report::readable;
 
 /// Watchers per stream; beyond, none are created.
@@ -361,7 +361,7 @@ impl Stream {
 
     /// Reads from both sides until `done` holds for both, or nothing comes.
     async fn wait(&mut self, done: impl Fn(&Half) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let [left, right] = &mut self.sides;
         tokio::join!(left.wait(&done, deadline), right.wait(&done, deadline));
     }
@@ -400,7 +400,7 @@ impl Stream {
     /// Waits until both sides say that all watchers have everything up to
     /// `revision`.
     async fn barrier(&mut self, revision: i64) -> Result<(), Mismatch> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
         let request = Bytes::from(WatchRequest { request_union: Some(request) }.encode_to_vec());
         let [left, right] = &mut self.sides;

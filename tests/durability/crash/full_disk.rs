@@ -28,7 +28,7 @@ use crate::common::http;
 use crate::common::ports::free_port;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{PATIENCE, POLL, until_blocking};
+use crate::common::wait::{POLL, WAIT_TIMEOUT, until_blocking};
 use crate::crash::history::{Changes, History, PREFIX};
 use crate::crash::layouts::{cache_flag, in_each_layout};
 use crate::crash::load::{Load, Mix};
@@ -113,7 +113,7 @@ impl Rig {
     async fn wait_until_refused(&mut self) -> bool {
         const FILLING_MAX: Duration = Duration::from_secs(300);
         let (began, mut shrank, mut least_free) = (Instant::now(), Instant::now(), u64::MAX);
-        while shrank.elapsed() < PATIENCE && began.elapsed() < FILLING_MAX {
+        while shrank.elapsed() < WAIT_TIMEOUT && began.elapsed() < FILLING_MAX {
             if self.node.exit_status().is_some() {
                 return false;
             }
@@ -143,7 +143,7 @@ impl Rig {
     async fn wait_until_accepted(&mut self) {
         let began = Instant::now();
         while let Err(status) = self.put().await {
-            assert!(began.elapsed() < PATIENCE, "{status}\n{}", self.node.log_tail());
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{status}\n{}", self.node.log_tail());
             tokio::time::sleep(POLL).await;
         }
     }
@@ -234,7 +234,7 @@ async fn what_takes_space_is_refused_until_there_is_some(layout: Layout) {
             if !errors.is_empty() && ready.text().contains("disk_space") && refused == 1.0 {
                 break (errors, ready);
             }
-            assert!(began.elapsed() < PATIENCE, "{errors:?}, {}, {refused}", ready.text());
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{errors:?}, {}, {refused}", ready.text());
             assert!(rig.wait_until_refused().await, "{}", rig.node.log_tail());
         };
         let [error] = &errors[..] else { panic!("not one error: {errors:?}") };
@@ -284,7 +284,7 @@ async fn a_disk_filled_during_defragmentation_loses_nothing(layout: Layout) {
     let load = Load::start(&rig.node.channel(), &rig.history, Mix::Fill(64 << 10), &mut rig.rng);
     let began = Instant::now();
     while rig.db_size().await < DEFRAGMENTED_BYTES {
-        assert!(began.elapsed() < PATIENCE, "{}", rig.node.log_tail());
+        assert!(began.elapsed() < WAIT_TIMEOUT, "{}", rig.node.log_tail());
         tokio::time::sleep(POLL).await;
     }
     load.finish().await;
@@ -300,7 +300,7 @@ async fn a_disk_filled_during_defragmentation_loses_nothing(layout: Layout) {
         tokio::time::sleep(POLL).await;
     }
     let other = rig.fill(0);
-    match tokio::time::timeout(PATIENCE, defragmented).await.expect("an answer").unwrap() {
+    match tokio::time::timeout(WAIT_TIMEOUT, defragmented).await.expect("an answer").unwrap() {
         Ok(_) => println!("done before the disk was full"),
         Err(status) => {
             assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
@@ -360,7 +360,7 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
         async || maintenance.status(StatusRequest {}).await.unwrap().into_inner().db_size;
     let began = Instant::now();
     while size().await < 90 * VALUE_BYTES as i64 {
-        assert!(began.elapsed() < PATIENCE, "the checkpoint is not written");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "the checkpoint is not written");
         tokio::time::sleep(POLL).await;
     }
     // Enough for a small checkpoint, and less than twice the reserve.
@@ -368,7 +368,7 @@ async fn a_compaction_frees_space_on_an_almost_full_disk() {
     kv.compact(CompactionRequest { revision, physical: true }).await.unwrap();
     let began = Instant::now();
     while size().await > 10 * VALUE_BYTES as i64 {
-        assert!(began.elapsed() < PATIENCE, "the space is not freed:\n{}", node.log_tail());
+        assert!(began.elapsed() < WAIT_TIMEOUT, "the space is not freed:\n{}", node.log_tail());
         // The log's truncation frees space too, which would end the shortage.
         let other = File::options().append(true).open(disk.path().join(OTHER)).unwrap();
         grow(&disk.path(), other, 6 << 20);
@@ -621,7 +621,7 @@ async fn a_member_catches_up_if_the_compressed_data_fits_its_disk() {
         let (key, value) = (number.to_string().into(), vec![7; *len].into());
         let (put, began) = (PutRequest { key, value, ..PutRequest::default() }, Instant::now());
         while let Err(error) = KvClient::new(a.channel()).put(put.clone()).await {
-            assert!(began.elapsed() < PATIENCE, "{error}");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "{error}");
             tokio::time::sleep(POLL).await;
         }
     }

@@ -140,7 +140,7 @@ impl History {
     pub(crate) async fn wait_until_seen(&self, revision: i64) {
         let mut seen = self.seen.subscribe();
         let reached = seen.wait_for(|seen| *seen >= revision);
-        let waited = tokio::time::timeout(crate::common::wait::PATIENCE, reached).await;
+        let waited = tokio::time::timeout(crate::common::wait::WAIT_TIMEOUT, reached).await;
         assert!(waited.is_ok(), "the watcher is at {}, not at {revision}", self.seen());
     }
 

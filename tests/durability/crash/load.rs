@@ -22,7 +22,7 @@ use tokio::task::{JoinError, JoinSet};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::common::wait::PATIENCE;
+use crate::common::wait::WAIT_TIMEOUT;
 use crate::crash::history::{Changes, History, PREFIX};
 
 /// Clients that run at once.
@@ -77,7 +77,7 @@ impl Load {
     /// like [`Load::stop`].
     pub(crate) async fn finish(mut self) {
         self.finish.store(true, Ordering::Relaxed);
-        let finished = tokio::time::timeout(PATIENCE, async {
+        let finished = tokio::time::timeout(WAIT_TIMEOUT, async {
             while let Some(client) = self.clients.join_next().await {
                 resume_panic(client);
             }

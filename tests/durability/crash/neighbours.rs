@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::common::disk::{Disk, Frozen};
 use crate::common::scratch::scratch;
-use crate::common::wait::{PATIENCE, soon, until};
+use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 use crate::crash::layouts::{cache_bytes, in_each_layout};
 
 /// More than sled has threads.
@@ -126,7 +126,7 @@ fn a_failed_write_ends_while_another_checkpoint_writes() {
     for bytes in 1..200 {
         let (path, (ended, result)) = (disk.path(), mpsc::channel());
         thread::spawn(move || ended.send(write_until_full(&path, bytes)));
-        let error = result.recv_timeout(PATIENCE).expect("the write ends");
+        let error = result.recv_timeout(WAIT_TIMEOUT).expect("the write ends");
         assert!(error.is_full(), "{bytes} bytes: {error}");
     }
     IS_DONE.store(true, Ordering::Relaxed);

@@ -24,7 +24,7 @@ use crate::common;
 use crate::common::mask::Identity;
 use crate::common::process::Process;
 use crate::common::server::{self, TestServer};
-use crate::common::wait::PATIENCE;
+use crate::common::wait::WAIT_TIMEOUT;
 use crate::common::{http, judge};
 
 /// A command line and what is to be seen of it.
@@ -294,7 +294,7 @@ impl Side {
                 }
             }
         });
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut lines = Vec::new();
         let mut collect = |enough: usize| {
             while lines.len() < enough {

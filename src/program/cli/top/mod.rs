@@ -37,7 +37,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 ];
 
 /// Time for a member's answer. A member that hangs must not delay the others for long.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// Moves the cursor to the top, and clears the screen. Until [`WRAP`], the terminal cuts lines that are too
 /// long, as those with wide characters can be.
@@ -183,8 +183,9 @@ impl Top {
     async fn ask(&self, client: &Client, cluster_id: u64, counting: u64, seen: &mut Seen) {
         let (began, counts) = (Instant::now(), seen.member.id == counting);
         let status = client.send::<_, StatusResponse>(STATUS, StatusRequest {});
-        let patience = if counts { self.client.settings.command_timeout } else { PATIENCE };
-        seen.status = match timeout(patience, status).await {
+        let time_limit =
+            if counts { self.client.settings.command_timeout } else { RESPONSE_TIMEOUT };
+        seen.status = match timeout(time_limit, status).await {
             Err(_) => Err(format!("{} does not answer", client.url())),
             Ok(Err(failure)) => Err(failure.message),
             Ok(Ok(status)) => match status.header.unwrap_or_default() {
@@ -200,19 +201,19 @@ impl Top {
             let (interval_ms, limit) = (self.interval.as_millis() as u64, self.limit as u32);
             let request = UsageRequest { interval_ms, limit, key, range_end };
             let usage = client.send::<_, UsageResponse>("/kvorumpb.Usage/Measure", request);
-            let patience = self.interval + if counts { INTERVAL_MAX } else { PATIENCE };
+            let time_limit = self.interval + if counts { INTERVAL_MAX } else { RESPONSE_TIMEOUT };
             // One answer can miss a member that pauses often.
             let mut asked = None;
             let probes = async {
                 loop {
                     tokio::time::sleep(PROBE_INTERVAL).await;
                     let began = *asked.insert(Instant::now());
-                    let _ = client.reach(patience).await;
+                    let _ = client.reach(time_limit).await;
                     (seen.took, asked) = (seen.took.max(began.elapsed()), None);
                 }
             };
             seen.usage = tokio::select! {
-                usage = timeout(patience, usage) => usage.ok().and_then(Result::ok),
+                usage = timeout(time_limit, usage) => usage.ok().and_then(Result::ok),
                 () = probes => None,
             };
             seen.took = seen.took.max(asked.map_or(Duration::ZERO, |began| began.elapsed()));

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::testing::wait::until;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
     /// The state of a process, such as `T` for a stopped one; `None` if it has ended.
     fn state_of(process: Pid) -> Option<char> {
@@ -203,11 +203,11 @@ mod tests {
     /// Waits until a script has written the ID of a process to this file.
     async fn process_in(file: &Path) -> Pid {
         let read = || fs::read_to_string(file).ok()?.strip_suffix('\n')?.parse().ok();
-        until(PATIENCE, read).await.and_then(Pid::from_raw).unwrap()
+        until(WAIT_TIMEOUT, read).await.and_then(Pid::from_raw).unwrap()
     }
 
     async fn wait_until(what: &str, condition: impl Fn() -> bool) {
-        until(PATIENCE, || condition().then_some(())).await.expect(what);
+        until(WAIT_TIMEOUT, || condition().then_some(())).await.expect(what);
     }
 
     fn run(script: &str) -> Child {

@@ -43,7 +43,7 @@ use self::program::Program;
 use self::proxy::Proxies;
 use super::admin::Admin;
 use super::directory::Ports;
-use super::{Change, Common, Identity, Member, Simulated, View, unfit};
+use super::{Change, Common, Identity, Member, Simulated, View, state_error};
 use crate::client::Client;
 use crate::client::remote::error_of;
 use crate::config::{Config, LogLevel, Url};
@@ -216,7 +216,7 @@ impl Process {
 
     /// Sends a signal and waits until the process has ended.
     async fn end(&self, signal: Signal) -> Result<(), Error> {
-        let run = self.up().ok_or_else(|| self.unfit())?;
+        let run = self.up().ok_or_else(|| self.state_error())?;
         run.is_ended.store(true, Ordering::Relaxed);
         // Named clients must learn of the end no later than the clients of the process itself.
         run.is_stopping.send_replace(true);
@@ -256,7 +256,7 @@ impl Member for Process {
     }
 
     fn failure(&self) -> Option<Error> {
-        Some(self.unfit()).filter(|error| matches!(error, Error::Ended { .. }))
+        Some(self.state_error()).filter(|error| matches!(error, Error::Ended { .. }))
     }
 
     fn knows_client_urls(&self) -> bool {
@@ -278,7 +278,7 @@ impl Member for Process {
             State::Running => return Ok(()),
             State::Paused | State::Removed => {
                 drop(current);
-                return Err(self.unfit());
+                return Err(self.state_error());
             }
         }
         let begun = self.begin(current.run.as_deref()).map_err(|error| Error::Io {
@@ -310,13 +310,13 @@ impl Member for Process {
 
     async fn stop(&self) -> Result<(), Error> {
         if self.state() != State::Running {
-            return Err(self.unfit());
+            return Err(self.state_error());
         }
         self.end(Signal::TERM).await
     }
 
     async fn pause(&self) -> Result<(), Error> {
-        let run = self.up().ok_or_else(|| self.unfit())?;
+        let run = self.up().ok_or_else(|| self.state_error())?;
         {
             let mut is_paused = run.is_paused.lock();
             if !*is_paused {
@@ -333,7 +333,7 @@ impl Member for Process {
     }
 
     async fn resume(&self) -> Result<(), Error> {
-        let run = self.up().ok_or_else(|| self.unfit())?;
+        let run = self.up().ok_or_else(|| self.state_error())?;
         let mut is_paused = run.is_paused.lock();
         run.child.signal(Signal::CONT);
         *is_paused = false;
@@ -383,7 +383,7 @@ impl Member for Process {
         None
     }
 
-    fn unfit(&self) -> Error {
+    fn state_error(&self) -> Error {
         let run = self.current.lock().run.clone();
         let by_itself = run.filter(|run| !run.is_ended.load(Ordering::Relaxed));
         let end = by_itself.and_then(|run| run.child.end());
@@ -391,7 +391,7 @@ impl Member for Process {
             (State::Down, Some(end)) => {
                 Error::Ended { member: self.identity.name.clone(), how: end.how, log: end.log }
             }
-            (state, _) => unfit(&self.identity.name, state),
+            (state, _) => state_error(&self.identity.name, state),
         }
     }
 }

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
     use crate::testing::members::directory::Directory;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
     const SILENCE: Duration = Duration::from_millis(50);
 
     #[tokio::test]
@@ -163,9 +163,9 @@ mod tests {
         };
         let (mut first, mut second) = (connect().await, connect().await);
         first.shutdown().await.unwrap();
-        timeout(PATIENCE, first.read_u8()).await.unwrap().unwrap_err();
+        timeout(WAIT_TIMEOUT, first.read_u8()).await.unwrap().unwrap_err();
         timeout(SILENCE, second.read_u8()).await.unwrap_err();
         proxy.abort();
-        timeout(PATIENCE, second.read_u8()).await.unwrap().unwrap_err();
+        timeout(WAIT_TIMEOUT, second.read_u8()).await.unwrap().unwrap_err();
     }
 }

@@ -18,7 +18,7 @@ mod verdict;
 
 use std::time::Duration;
 
-pub(crate) use self::pass::PATIENCE_MAX;
+pub(crate) use self::pass::EVIDENCE_WAIT_MAX;
 use self::recovery::Recovery;
 pub(crate) use self::verdict::{Cause, Checked, ScenarioVerdict};
 use crate::testing::model::ServiceModel;

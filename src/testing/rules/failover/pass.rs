@@ -13,9 +13,9 @@ use crate::testing::trace::RequestGroup;
 /// A service has recovered when nothing has been wrong for this time.
 const STABLE_TIME: Duration = Duration::from_secs(2);
 /// After the deadline, evidence is awaited for as long as `--within`, but at least for this time.
-const PATIENCE_MIN: Duration = Duration::from_secs(10);
+const EVIDENCE_WAIT_MIN: Duration = Duration::from_secs(10);
 /// Slow probes, rare requests and the renewal of a long lease are awaited for this time.
-pub(crate) const PATIENCE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const EVIDENCE_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// The verdict of a service that nothing has failed so far. It can still fail by recovering too late. `None` while
 /// waiting can change the verdict.
@@ -23,7 +23,7 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
     let Recovery { service, now, start, deadline, .. } = *recovery;
     let missing = missing_evidence(recovery);
     // Wait for the missing evidence.
-    if missing.iter().any(|(_, evidence)| now < deadline + patience_for(service, evidence)) {
+    if missing.iter().any(|(_, evidence)| now < deadline + evidence_wait(service, evidence)) {
         return None;
     }
     let recovered = recovery_time(recovery);
@@ -31,7 +31,7 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
     let is_stable =
         recovery.facts.is_empty() && are_guesses_final && now >= recovered + STABLE_TIME;
     // Wait until nothing has been wrong for a moment.
-    if !is_stable && now < deadline + usual_patience(service) + service.stalled {
+    if !is_stable && now < deadline + usual_evidence_wait(service) + service.stalled {
         return None;
     }
     if !missing.is_empty() {
@@ -56,7 +56,7 @@ pub(super) fn verdict(recovery: &Recovery<'_>) -> Option<ScenarioVerdict> {
 fn is_final(recovery: &Recovery<'_>, guess: &Problem) -> bool {
     // A second read would show that the service polls. That can come later than the deadline.
     if guess.symptom == (Symptom::WatchDropped { has_read: true }) {
-        return recovery.now >= recovery.deadline + usual_patience(recovery.service);
+        return recovery.now >= recovery.deadline + usual_evidence_wait(recovery.service);
     }
     recovery.is_overdue(guess)
 }
@@ -117,25 +117,25 @@ fn has_completed_start(recovery: &Recovery<'_>) -> bool {
 }
 
 /// How long this evidence is awaited after the deadline.
-fn patience_for(service: &ServiceModel, evidence: &MissingEvidence) -> Duration {
+fn evidence_wait(service: &ServiceModel, evidence: &MissingEvidence) -> Duration {
     let interval = longest_interval(service);
     let needed = match evidence {
         // Other instances send the periodic requests. This one may be idle by design. An answer after the
         // deadline would fail the service as late, so the scenario ends as undecided before.
         MissingEvidence::Answer if !interval.is_zero() => return Duration::ZERO,
-        MissingEvidence::Probes => PATIENCE_MAX,
-        MissingEvidence::Turn(_) => PATIENCE_MAX.min(SUCCESSES_MAX * interval),
+        MissingEvidence::Probes => EVIDENCE_WAIT_MAX,
+        MissingEvidence::Turn(_) => EVIDENCE_WAIT_MAX.min(SUCCESSES_MAX * interval),
         // A former holder must leave out two of its writes, whose interval may be unknown.
-        MissingEvidence::StepDown(_) => 2 * interval.max(PATIENCE_MIN),
-        MissingEvidence::Renewal(_, ttl) => PATIENCE_MAX.min(*ttl),
-        _ => return usual_patience(service),
+        MissingEvidence::StepDown(_) => 2 * interval.max(EVIDENCE_WAIT_MIN),
+        MissingEvidence::Renewal(_, ttl) => EVIDENCE_WAIT_MAX.min(*ttl),
+        _ => return usual_evidence_wait(service),
     };
-    needed.max(service.expected.within).max(PATIENCE_MIN)
+    needed.max(service.expected.within).max(EVIDENCE_WAIT_MIN)
 }
 
 /// Enough for two turns of each periodic request.
-fn usual_patience(service: &ServiceModel) -> Duration {
-    (2 * longest_interval(service)).max(service.expected.within).max(PATIENCE_MIN)
+fn usual_evidence_wait(service: &ServiceModel) -> Duration {
+    (2 * longest_interval(service)).max(service.expected.within).max(EVIDENCE_WAIT_MIN)
 }
 
 fn longest_interval(service: &ServiceModel) -> Duration {

@@ -13,7 +13,7 @@ use crate::testing::schedule::{Planned, Time};
 pub(super) const ACTION_MAX: Duration = Duration::from_secs(10);
 
 /// An action at a fixed time waits so long for the others.
-const PATIENCE: Duration = Duration::from_secs(1);
+const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 pub(super) struct Pending {
@@ -35,7 +35,7 @@ impl Pending {
         let is_free = self.is_free(now);
         let due = self.waiting.iter().take_while(|planned| planned.event.at <= now);
         let position = due.enumerate().position(|(index, planned)| match planned.time {
-            Time::Fixed => (index == 0 && is_free) || planned.event.at + PATIENCE <= now,
+            Time::Fixed => (index == 0 && is_free) || planned.event.at + DELAY_MAX <= now,
             Time::Repeated => index == 0 && is_free,
             Time::After { number, delay } => {
                 let ended = self.end_of(number, now);

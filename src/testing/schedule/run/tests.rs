@@ -3,7 +3,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::*;
 use crate::testing::wait::until;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -32,11 +32,13 @@ async fn the_timeline_shows_what_a_leader_failure_does() {
     // The run sends the program's request and its own ones in the same round.
     let some_rounds = async || {
         let enough = count.load(Ordering::Relaxed) + 5;
-        until(PATIENCE, || (count.load(Ordering::Relaxed) >= enough).then_some(())).await.unwrap();
+        until(WAIT_TIMEOUT, || (count.load(Ordering::Relaxed) >= enough).then_some(()))
+            .await
+            .unwrap();
     };
     let trigger_restart = async {
         let down = || cluster.members().iter().position(|member| member.state == State::Down);
-        let killed = until(PATIENCE, down).await.unwrap();
+        let killed = until(WAIT_TIMEOUT, down).await.unwrap();
         let client = cluster.connect(cluster.wait_for_leader_other_than(killed).await.unwrap());
         client.put("elected", "").await.unwrap();
         some_rounds().await;

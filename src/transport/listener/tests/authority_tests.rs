@@ -74,7 +74,7 @@ async fn call(mut io: impl Io, authorities: &[&str], count: u32) {
         let mut is_ok = false;
         loop {
             let mut header = [0; 9];
-            let read = timeout(PATIENCE, io.read_exact(&mut header)).await.unwrap();
+            let read = timeout(WAIT_TIMEOUT, io.read_exact(&mut header)).await.unwrap();
             read.unwrap_or_else(|error| panic!("call {at} with {authority:?}: {error}"));
             let [high, middle, low, kind, flags, on @ ..] = header;
             let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];

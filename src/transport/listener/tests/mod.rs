@@ -33,7 +33,7 @@ use crate::tls::tests::TestCa;
 use crate::tls::{RELOAD_CHECK_INTERVAL, Tls, TlsSettings, common_name};
 
 /// Longer than any operation in these tests takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A listener that runs until this value is dropped or stopped.
 struct Server {
@@ -195,7 +195,7 @@ async fn a_unix_socket_is_served_and_its_file_removed() {
     let stream = UnixStream::connect(&path).await.unwrap();
     assert_eq!(get_h1(stream, "/").await.unwrap(), "HTTP/1.1");
     server.stop();
-    timeout(PATIENCE, &mut server.task).await.unwrap().unwrap();
+    timeout(WAIT_TIMEOUT, &mut server.task).await.unwrap().unwrap();
     assert!(!path.exists(), "the socket's file is left");
 }
 
@@ -322,7 +322,7 @@ async fn tls_on_a_plain_port_is_closed() {
     let ca = TestCa::new();
     let server = Server::start("http://127.0.0.1:0", None, ServeOptions::default());
     let client = tls_client(&ca, None, &[]);
-    timeout(PATIENCE, secure(&server, &client))
+    timeout(WAIT_TIMEOUT, secure(&server, &client))
         .await
         .unwrap()
         .expect_err("nobody speaks TLS there");
@@ -357,7 +357,7 @@ async fn changed_files_are_used_and_broken_ones_are_not() {
 
     // The files are valid again, with another name.
     ca.issue("server", "two");
-    let second = timeout(PATIENCE, async {
+    let second = timeout(WAIT_TIMEOUT, async {
         loop {
             match shown(&server, &client).await {
                 Some(certificate) if certificate != first => break certificate,
@@ -373,7 +373,7 @@ async fn changed_files_are_used_and_broken_ones_are_not() {
 
     // With another CA the client's certificate is no longer valid.
     fs::write(ca.path("ca.pem"), TestCa::new().pem()).unwrap();
-    timeout(PATIENCE, async {
+    timeout(WAIT_TIMEOUT, async {
         loop {
             let stream = secure(&server, &client).await.unwrap();
             if get_h1(stream, "/").await.is_err() {
@@ -400,7 +400,7 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
     );
     // No other test may listen on this port after the server has closed it.
     let port = free_port();
-    let options = ServeOptions { drain_timeout: 2 * PATIENCE, ..ServeOptions::default() };
+    let options = ServeOptions { drain_timeout: 2 * WAIT_TIMEOUT, ..ServeOptions::default() };
     let mut server = Server::serving(router, &format!("http://127.0.0.1:{port}"), None, options);
     let mut client = connect_h2(server.tcp().await).await.unwrap();
     let waiting = task::spawn(client.send_request(request("/wait")));
@@ -408,7 +408,7 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
     server.stop();
     // After the GOAWAY, the client can send no new requests on this connection and cannot open
     // another one.
-    timeout(PATIENCE, async { while client.send_request(request("/")).await.is_ok() {} })
+    timeout(WAIT_TIMEOUT, async { while client.send_request(request("/")).await.is_ok() {} })
         .await
         .unwrap();
     // A process that another test starts keeps the socket open until it calls exec.
@@ -417,13 +417,13 @@ async fn shutdown_lets_requests_finish_and_says_goaway() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, refused).await.expect("the port is closed");
+    timeout(WAIT_TIMEOUT, refused).await.expect("the port is closed");
     assert!(!server.task.is_finished(), "a request is still under way");
 
     release.send(true).unwrap();
-    let response = timeout(PATIENCE, waiting).await.unwrap().unwrap().unwrap();
+    let response = timeout(WAIT_TIMEOUT, waiting).await.unwrap().unwrap().unwrap();
     assert_eq!(body(response).await, "done");
-    timeout(PATIENCE, server.task).await.unwrap().unwrap();
+    timeout(WAIT_TIMEOUT, server.task).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -436,8 +436,8 @@ async fn shutdown_drops_requests_that_do_not_end() {
     client.send_request(request("/")).await.unwrap();
     let stuck = task::spawn(client.send_request(request("/slow")));
     server.stop();
-    timeout(PATIENCE, &mut server.task).await.unwrap().unwrap();
-    timeout(PATIENCE, stuck).await.unwrap().unwrap().expect_err("dropped");
+    timeout(WAIT_TIMEOUT, &mut server.task).await.unwrap().unwrap();
+    timeout(WAIT_TIMEOUT, stuck).await.unwrap().unwrap().expect_err("dropped");
     // Other tests rely on this text: they assert that a server has not logged it.
     assert!(log.text().contains(SHUTDOWN_TIMED_OUT), "{}", log.text());
 }
@@ -456,7 +456,7 @@ async fn connections_beyond_the_limit_wait_for_their_turn() {
     }
     assert!(!waiting.is_finished(), "more connections than allowed");
     drop(first);
-    let answer = timeout(PATIENCE, waiting).await.unwrap().unwrap();
+    let answer = timeout(WAIT_TIMEOUT, waiting).await.unwrap().unwrap();
     assert_eq!(answer.unwrap(), "HTTP/1.1");
 }
 
@@ -478,7 +478,7 @@ async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
     let server = Server { url, stop: None, task };
 
     let only = server.tcp().await;
-    timeout(PATIENCE, logged("connection limit reached")).await.unwrap();
+    timeout(WAIT_TIMEOUT, logged("connection limit reached")).await.unwrap();
     drop(only);
     // Each `accept` fails from here on.
     socket.shutdown(Shutdown::Both).unwrap();
@@ -511,7 +511,7 @@ async fn a_client_that_says_nothing_is_closed() {
         let mut stream = server.tcp().await;
         stream.write_all(sent).await.unwrap();
         let mut rest = Vec::new();
-        let closed = timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+        let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut rest)).await;
         closed.expect("the server closes it").unwrap();
     }
 }
@@ -604,7 +604,7 @@ async fn large_replies_arrive_whole() {
     let server = Server::serving(router, "http://127.0.0.1:0", None, ServeOptions::default());
     let mut client = connect_h2(server.tcp().await).await.unwrap();
     let response = client.send_request(request("/")).await.unwrap();
-    let body = timeout(PATIENCE, response.into_body().collect()).await.unwrap().unwrap();
+    let body = timeout(WAIT_TIMEOUT, response.into_body().collect()).await.unwrap().unwrap();
     assert_eq!(body.to_bytes(), large);
 }
 
@@ -623,7 +623,7 @@ async fn a_client_that_closes_its_side_is_answered() {
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut answer = Vec::new();
-        timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap().unwrap();
         answer
     };
     for version in ["1.0", "1.1"] {
@@ -730,7 +730,7 @@ async fn a_client_that_pings_too_often_is_told_so() {
         ping_pong.ping(h2::Ping::opaque()).await.unwrap();
     }
     ping_pong.ping(h2::Ping::opaque()).await.expect_err("too many");
-    let error = timeout(PATIENCE, connection).await.unwrap().unwrap().unwrap_err();
+    let error = timeout(WAIT_TIMEOUT, connection).await.unwrap().unwrap().unwrap_err();
     assert!(error.is_go_away() && error.is_remote(), "{error:?}");
     assert_eq!(error.reason(), Some(h2::Reason::ENHANCE_YOUR_CALM));
     assert!(format!("{error:?}").contains("too_many_pings"), "{error:?}");

@@ -18,7 +18,7 @@ use super::rules::{Checker, Rule};
 use crate::common::process::strings;
 use crate::common::scratch::scratch;
 use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{PATIENCE, pause_since, soon, until, until_blocking};
+use crate::common::wait::{WAIT_TIMEOUT, pause_since, soon, until, until_blocking};
 use crate::crash::interrupted::LIBRARY;
 
 /// A member with these flags writes a checkpoint after every few entries, and truncates its log.
@@ -156,7 +156,7 @@ impl Rig {
         let before = self.applied(Rule::CheckpointBeforeTruncation);
         let began = Instant::now();
         while self.applied(Rule::CheckpointBeforeTruncation) == before {
-            assert!(began.elapsed() < PATIENCE, "the log is not truncated");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the log is not truncated");
             self.put("key").await;
             tokio::time::sleep(pause_since(began)).await;
         }

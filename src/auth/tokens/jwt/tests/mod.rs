@@ -17,7 +17,7 @@ use super::*;
 
 const NOW: u64 = 1_800_000_000;
 /// How long a test waits for what must happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const METHODS: [&str; 13] = [
     "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256",
     "ES384", "ES512", "EdDSA",
@@ -283,7 +283,7 @@ fn changed_key_files_are_read_again() {
     // The check needs no request, so the first one after a quiet time already finds the new key.
     let replaced = tokens.keys.current();
     replace();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while Arc::ptr_eq(&replaced, &tokens.keys.current()) {
         assert!(Instant::now() < deadline, "the changed key is not in use");
         thread::sleep(Duration::from_millis(10));
@@ -314,5 +314,5 @@ fn a_file_system_that_hangs_delays_nobody() {
     let _writer = fs::File::options().write(true).open(&path).unwrap();
     let (answer, answers) = std::sync::mpsc::channel();
     thread::spawn(move || answer.send(tokens.verify(&old).is_some()));
-    assert_eq!(answers.recv_timeout(PATIENCE), Ok(true));
+    assert_eq!(answers.recv_timeout(WAIT_TIMEOUT), Ok(true));
 }
