@@ -71,7 +71,8 @@
 //! - Servers are independent. One process can run several; each has its own state, threads
 //!   (named `kvorum-…` and, with a log on disk, `log-spares`), sockets and metrics. Only one server
 //!   at a time can use a data directory. Servers in one process share some internals of sled, the
-//!   database that stores the checkpoints. This affects only speed.
+//!   database that stores the checkpoints. So in rare cases, a hung disk of one server delays the
+//!   checkpoints, the start and the stop of the others; `docs/embedding.md` lists these cases.
 //! - Call [`Server::start`] within a tokio runtime of either flavor, with I/O and time enabled. The
 //!   server's tasks run on that runtime, and end with it. Only the traffic between members has threads of
 //!   its own, so that a busy program causes no election.
@@ -87,12 +88,8 @@
 //!
 //! # Features
 //!
-//! All features are enabled by default. A program that needs few of them compiles faster without the
-//! others:
-//!
-//! ```toml
-//! kvorum = { version = "0.1", default-features = false, features = ["tls"] }
-//! ```
+//! All features are enabled by default. A program that needs few of them compiles faster with
+//! `default-features = false`, and a list of those that it needs.
 //!
 //! | Feature | Gives |
 //! |---|---|
@@ -136,7 +133,6 @@
 
 #![forbid(unsafe_code)]
 
-// Each item below has `cfg(unix)`. Otherwise hundreds of other errors would follow this one.
 #[cfg(not(unix))]
 compile_error!(
     "kvorum needs Linux, macOS or another Unix, and does not support Windows. List it under \
@@ -145,126 +141,84 @@ compile_error!(
 );
 
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod client;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod config;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod engine;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod error;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod pb;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod saved_state;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod server;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod testing;
 #[warn(missing_debug_implementations)]
-#[cfg(unix)]
 pub mod version;
 
-#[cfg(unix)]
 mod advice;
-#[cfg(unix)]
 mod faults;
-#[cfg(unix)]
 mod invariant;
-#[cfg(unix)]
 mod lease;
-#[cfg(unix)]
 mod runtime;
 #[cfg(test)]
-#[cfg(unix)]
 mod simulation;
-#[cfg(unix)]
 mod trace;
 
 // Public only for this repository's binary, tests and tools, which use single modules. Programs
 // must not use them: they may change in any release.
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod api;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod auth;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod backoff;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod etcd_files;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod log;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod metrics;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod mvcc;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod os;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod peer;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod raft;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod random;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod shell;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod snapshot;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod startup;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod state;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod storage;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod tls;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod transport;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod usage;
 #[doc(hidden)]
-#[cfg(unix)]
 pub mod values;
 
 /// The type of keys and values, from the crate `bytes`.
-#[cfg(unix)]
 #[doc(no_inline)]
 pub use bytes::Bytes;
-#[cfg(unix)]
 pub use client::Client;
-#[cfg(unix)]
 pub use config::Config;
-#[cfg(unix)]
 pub use engine::Engine;
-#[cfg(unix)]
 pub use error::Error;
-#[cfg(unix)]
 pub use server::{Fatal, Server, StartError};
 
 /// Compiles and runs the examples in README.md.
