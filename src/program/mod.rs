@@ -1,10 +1,12 @@
-//! Code of the `kvorum` program that the library does not need: commands, log format and outputs,
-//! signals, and settings of the operating system.
+//! Code of the `kvorum` program that the library does not need: commands, test clusters, the control plane,
+//! log format and outputs, signals, and settings of the operating system.
 
 mod cli;
 pub(crate) mod commands;
 mod etcdctl;
 mod failure;
+mod json;
+mod kubernetes;
 pub(crate) mod logging;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(crate) mod memory;

@@ -9,8 +9,8 @@ use super::Failure;
 use super::arguments::{Arguments, Flag, items, list, string, switch, uint};
 use super::test_cluster::{flag_words, members};
 use crate::program::failure::EXIT_ERROR;
+use crate::program::kubernetes::{self, Kubernetes, NODES_MAX, Name};
 use crate::program::terminal::warn;
-use crate::program::test_cluster::kubernetes::{self, Kubernetes, NODES_MAX, Name};
 
 /// The port on which controller-runtime serves webhooks.
 const WEBHOOK_PORT: u16 = 9443;

@@ -55,7 +55,7 @@ pub(super) const HOSTS: [&str; 2] = ["127.0.0.1", "localhost"];
 pub(super) const FAILED: &str = "kvorum-failed";
 
 /// The API while it listens. Dropping it closes the port.
-pub(super) struct Control {
+pub(crate) struct Control {
     pub(super) url: String,
     pub(super) told: Arc<Told>,
     _task: JoinSet<()>,
@@ -172,7 +172,7 @@ impl Control {
 }
 
 /// The addresses of a cluster and its members.
-pub(super) fn overview(cluster: &Cluster, control: &str) -> Value {
+pub(crate) fn overview(cluster: &Cluster, control: &str) -> Value {
     let mut overview = json!({
         "endpoints": cluster.endpoints(),
         "control": control,

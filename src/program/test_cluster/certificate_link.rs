@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 /// The name of the link, and of its target.
-pub(super) const NAME: &str = "k8s-webhook-server";
+pub(crate) const NAME: &str = "k8s-webhook-server";
 const LOCK_FILE: &str = "kvorum.lock";
 
 /// Dropping it removes the link.
-pub(super) struct Link {
+pub(crate) struct Link {
     target: PathBuf,
     _lock: File,
 }
 
 impl Link {
-    pub(super) fn create(target: &Path) -> io::Result<Link> {
+    pub(crate) fn create(target: &Path) -> io::Result<Link> {
         let lock = File::create(target.join(LOCK_FILE))?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
         symlink(target, path())?;
@@ -35,7 +35,7 @@ impl Drop for Link {
     }
 }
 
-pub(super) fn path() -> PathBuf {
+pub(crate) fn path() -> PathBuf {
     std::env::temp_dir().join(NAME)
 }
 
@@ -48,7 +48,7 @@ pub(super) fn remove_link_into(directory: &Path) {
 }
 
 /// Removes the link of a killed run. Nobody could create the directory while it exists.
-pub(super) fn remove_abandoned() {
+pub(crate) fn remove_abandoned() {
     let Ok(target) = path().read_link() else { return };
     let is_unlocked = |file: File| flock(file, FlockOperation::NonBlockingLockExclusive).is_ok();
     let is_gone = path().try_exists().is_ok_and(|exists| !exists);

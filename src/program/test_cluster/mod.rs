@@ -7,18 +7,15 @@
 //!
 //! With `--program`, each member is a process too, which ends with this one (`kvorum::testing`).
 //! `run` runs a program on the cluster, also for `explore`, below `supervisor`. `single` gives an ordinary
-//! server the HTTP API, and `balanced` several members. `kubernetes` runs a control plane on a `store`.
+//! server the HTTP API, and `balanced` several members. `store` is the cluster below `program::kubernetes`.
 //!
 //! The cluster is for one run of a test. It ends when the process that started it ends, and leaves no
 //! process and no file.
 
-mod api;
+pub(crate) mod api;
 mod balanced;
-mod certificate_link;
-mod json;
-pub(crate) mod kubernetes;
-mod process;
-
+pub(crate) mod certificate_link;
+pub(crate) mod process;
 mod report;
 pub(crate) mod request;
 mod run;
@@ -92,7 +89,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 /// Prepares the process for members with this level of their log, and does the work.
-fn block_on<T>(
+pub(crate) fn block_on<T>(
     log_level: LogLevel,
     work: impl AsyncFnOnce(&mut Signals) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
@@ -115,7 +112,7 @@ fn block_on<T>(
     ended
 }
 
-fn no_thread(error: std::io::Error) -> Failure {
+pub(crate) fn no_thread(error: std::io::Error) -> Failure {
     Failure::new(format!("cannot start a thread: {error}; check the limit on processes"))
 }
 
@@ -165,7 +162,7 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
 }
 
 /// The cluster would log these warnings at its end, but the usual level of its log hides them.
-fn warn_of_unmet_faults(cluster: &Cluster) {
+pub(crate) fn warn_of_unmet_faults(cluster: &Cluster) {
     for warning in cluster.take_warnings() {
         warn(&warning);
     }
@@ -176,7 +173,7 @@ fn show(lines: &[Line]) {
     write_line(terminal::shown(lines, std::io::stdout()).trim_end());
 }
 
-fn write_line(line: &str) {
+pub(crate) fn write_line(line: &str) {
     use std::io::Write as _;
     // Standard output may be a closed pipe. Then nobody waits for the text.
     let _ = writeln!(std::io::stdout(), "{line}");

@@ -25,12 +25,12 @@ const SHOWN_LINES_MAX: usize = 30;
 /// Time for the rest of the output after the end of the processes.
 const REST_MAX: Duration = Duration::from_secs(1);
 /// The time between two looks at a process. It is shorter for one that has just begun.
-pub(super) const INTERVAL: Duration = Duration::from_millis(10);
+pub(crate) const INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// Where the output of a run's processes goes. Clones are the same.
 #[derive(Clone)]
-pub(super) struct Output {
+pub(crate) struct Output {
     /// Whether it goes to the output of this process.
     pub(super) is_shown: bool,
     /// `None` if the processes write there themselves, so that they see a terminal.
@@ -42,7 +42,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub(super) fn new(is_shown: bool, is_kept: bool) -> Output {
+    pub(crate) fn new(is_shown: bool, is_kept: bool) -> Output {
         Output {
             is_shown,
             kept: (is_kept || !is_shown).then(Arc::default),
@@ -57,12 +57,12 @@ impl Output {
     }
 
     /// The same output, which also goes to this file.
-    pub(super) fn copied_to(self, file: Option<File>) -> Output {
+    pub(crate) fn copied_to(self, file: Option<File>) -> Output {
         Output { file: file.map(Arc::new), ..self }
     }
 
     /// The last lines. Call this after the end of the processes.
-    pub(super) async fn end(&self) -> String {
+    pub(crate) async fn end(&self) -> String {
         let all = self.all().await;
         let text = String::from_utf8_lossy(
             all.as_bytes().split_at(all.len().saturating_sub(SHOWN_BYTES_MAX)).1,
@@ -72,7 +72,7 @@ impl Output {
     }
 
     /// All that is kept. Call this after the end of the processes.
-    pub(super) async fn all(&self) -> String {
+    pub(crate) async fn all(&self) -> String {
         let Some(kept) = &self.kept else { return String::new() };
         let began = Instant::now();
         // Each thread that reads has a reference.
@@ -111,14 +111,14 @@ impl Output {
 }
 
 /// Dropping it lets the supervisor kill the process, and all that it has started.
-pub(super) struct Process(Child);
+pub(crate) struct Process(Child);
 
 /// Variables to set, and without a value to remove.
-pub(super) type Variables = Vec<(String, Option<OsString>)>;
+pub(crate) type Variables = Vec<(String, Option<OsString>)>;
 
 impl Process {
     /// Only a process that `has_input` gets the standard input.
-    pub(super) fn start(
+    pub(crate) fn start(
         words: &[OsString],
         variables: &Variables,
         output: &Output,
@@ -139,7 +139,7 @@ impl Process {
     }
 
     /// Starts a shell command.
-    pub(super) fn shell(
+    pub(crate) fn shell(
         script: &str,
         variables: &Variables,
         output: &Output,
@@ -148,7 +148,7 @@ impl Process {
     }
 
     /// Runs a shell command.
-    pub(super) async fn passes(script: &str, variables: &Variables) -> Result<(), Exit> {
+    pub(crate) async fn passes(script: &str, variables: &Variables) -> Result<(), Exit> {
         let output = Output::new(false, true);
         let started = Process::shell(script, variables, &output);
         let code =
@@ -161,7 +161,7 @@ impl Process {
     }
 
     /// Starts a process that can use the terminal, which must be the standard input.
-    pub(super) fn start_on_terminal(
+    pub(crate) fn start_on_terminal(
         words: &[OsString],
         variables: &Variables,
     ) -> io::Result<Process> {
@@ -169,14 +169,14 @@ impl Process {
     }
 
     /// Its exit code, if it has ended.
-    pub(super) fn code(&mut self) -> Option<u8> {
+    pub(crate) fn code(&mut self) -> Option<u8> {
         let code = self.0.try_wait().transpose()?.ok().and_then(|status| {
             status.code().or(Some(EXIT_SIGNAL + status.signal().unwrap_or_default()))
         });
         Some(code.and_then(|code| code.try_into().ok()).unwrap_or(EXIT_TROUBLE))
     }
 
-    pub(super) async fn ended(&mut self) -> u8 {
+    pub(crate) async fn ended(&mut self) -> u8 {
         let began = Instant::now();
         loop {
             match self.code() {
@@ -186,7 +186,7 @@ impl Process {
         }
     }
 
-    pub(super) fn signal(&mut self, signal: Signal) {
+    pub(crate) fn signal(&mut self, signal: Signal) {
         // Until `code` has seen its end, the ID is its own.
         if self.code().is_none() {
             let _ = kill_process(Pid::from_child(&self.0), signal);

@@ -12,8 +12,8 @@ use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 
 use super::api::FAILED;
-use super::json::{field, items, text};
 use super::{Report, show};
+use crate::program::json::{field, items, text};
 use crate::program::terminal;
 
 /// The variable with the address of the cluster.

@@ -15,20 +15,20 @@ const CLIENT: &str = "api-server";
 
 /// The variable that always has the endpoints of `run`, and that of its directory.
 pub(super) const ENDPOINTS: &str = "KVORUM_TEST_ENDPOINTS";
-pub(super) const DIRECTORY: &str = "KVORUM_TEST_DIRECTORY";
+pub(crate) const DIRECTORY: &str = "KVORUM_TEST_DIRECTORY";
 /// The variable with the name of a process in `--clients`, and its value without that flag.
-pub(super) const INSTANCE: &str = "KVORUM_TEST_CLIENT";
+pub(crate) const INSTANCE: &str = "KVORUM_TEST_CLIENT";
 pub(crate) const DEFAULT_INSTANCE: &str = "command";
 
 /// The variables with the CA, the certificate and the key for clients.
-pub(super) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
+pub(crate) const CERTIFICATES: [&str; 3] = ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"];
 /// With this variable, `failover --supervised` tells `kvorum kubernetes` to restart its command, and not the API server.
-pub(super) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
+pub(crate) const SUPERVISED: &str = "KVORUM_TEST_SUPERVISED";
 /// A file in the directory of `run`. It sets the variables that lead `--ready`, `--probe` and `--check` to the control plane.
-pub(super) const FOR_SCRIPTS: &str = "kubernetes.env";
+pub(crate) const FOR_SCRIPTS: &str = "kubernetes.env";
 
 /// Like [`FOR_SCRIPTS`], for the control plane of one instance. That file leads to the one that was ready last.
-pub(super) fn for_scripts_of(instance: &str) -> String {
+pub(crate) fn for_scripts_of(instance: &str) -> String {
     format!("kubernetes-{instance}.env")
 }
 
@@ -38,7 +38,7 @@ pub(super) fn cut_off_marker_of(instance: &str) -> String {
 }
 
 /// Whether `failover` has cut off the instance to which this process belongs.
-pub(super) fn is_cut_off() -> bool {
+pub(crate) fn is_cut_off() -> bool {
     let Some(directory) = std::env::var_os(DIRECTORY) else { return false };
     let Ok(instance) = std::env::var(INSTANCE) else { return false };
     PathBuf::from(directory).join(cut_off_marker_of(&instance)).exists()
@@ -50,21 +50,21 @@ pub(crate) fn refuse_web_pages(member: &mut Config) {
     member.host_whitelist = HOSTS.map(str::to_owned).into();
 }
 
-pub(super) struct Store {
+pub(crate) struct Store {
     /// For the API server.
-    pub(super) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     /// For tools. Their requests meet no faults of clients, unless the cluster is that of `run`.
-    pub(super) own_endpoints: Vec<String>,
+    pub(crate) own_endpoints: Vec<String>,
     /// The URL of the HTTP API.
-    pub(super) control: String,
+    pub(crate) control: String,
     /// It is removed with the cluster.
-    pub(super) directory: PathBuf,
-    pub(super) own: Option<(Control, Arc<Cluster>)>,
+    pub(crate) directory: PathBuf,
+    pub(crate) own: Option<(Control, Arc<Cluster>)>,
 }
 
 impl Store {
     /// `port` is that of a new HTTP API. The faults of `run` wait for [`Store::ready`].
-    pub(super) async fn start(builder: Builder, port: u16) -> Result<Store, String> {
+    pub(crate) async fn start(builder: Builder, port: u16) -> Result<Store, String> {
         if let Some(OuterRun { endpoints, control, directory }) = OuterRun::from_environment() {
             tell(&control, "starting")?;
             let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
@@ -80,7 +80,7 @@ impl Store {
     }
 
     /// Starts a new cluster, also inside `run`.
-    pub(super) async fn start_own(builder: Builder, port: u16) -> Result<Store, String> {
+    pub(crate) async fn start_own(builder: Builder, port: u16) -> Result<Store, String> {
         let text = |error: kvorum::testing::Error| error.to_string();
         let cluster =
             Arc::new(builder.etcd_errors().fail_without_majority().start().await.map_err(text)?);
@@ -95,7 +95,7 @@ impl Store {
     }
 
     /// The files of [`CERTIFICATES`], if the store has TLS.
-    pub(super) fn certificates(&self) -> Option<[OsString; 3]> {
+    pub(crate) fn certificates(&self) -> Option<[OsString; 3]> {
         match &self.own {
             Some((_, cluster)) => cluster
                 .certificates()
@@ -110,7 +110,7 @@ impl Store {
     }
 
     /// Lets the faults of `run` begin.
-    pub(super) fn ready(&self) -> Result<(), String> {
+    pub(crate) fn ready(&self) -> Result<(), String> {
         if self.own.is_some() { Ok(()) } else { tell(&self.control, "ready") }
     }
 }
@@ -134,7 +134,7 @@ impl OuterRun {
 }
 
 /// Runs a download. Inside `run` or `failover`, its time does not count against their timeouts.
-pub(super) fn announce_download<T>(
+pub(crate) fn announce_download<T>(
     download: impl FnOnce() -> Result<T, String>,
 ) -> Result<T, String> {
     let Some(run) = OuterRun::from_environment() else { return download() };
@@ -146,7 +146,7 @@ pub(super) fn announce_download<T>(
 }
 
 /// Tells `failover --supervised` that the command of this control plane has exited.
-pub(super) fn report_exit(control: &str, code: u8) -> Result<(), String> {
+pub(crate) fn report_exit(control: &str, code: u8) -> Result<(), String> {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.append_pair("code", &code.to_string());
     if let Ok(name) = std::env::var(INSTANCE)

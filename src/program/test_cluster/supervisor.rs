@@ -32,24 +32,24 @@ pub(super) const KILL: Signal = Signal::USR1;
 const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
 
 /// The exit code if nothing was tested, or if kvorum itself had trouble, as in timeout(1) and `git bisect run`.
-pub(super) const EXIT_TROUBLE: u8 = 125;
+pub(crate) const EXIT_TROUBLE: u8 = 125;
 /// The exit code after a signal is this plus its number, as in a shell.
-pub(super) const EXIT_SIGNAL: i32 = 128;
+pub(crate) const EXIT_SIGNAL: i32 = 128;
 /// The exit code if the command does not start, as in a shell.
 const EXIT_NOT_FOUND: u8 = 127;
 /// The time between two looks at its parent.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     /// Listens for [`SIGNALS`] and these.
-    pub(super) fn listen(more: &[Signal]) -> io::Result<Signals> {
+    pub(crate) fn listen(more: &[Signal]) -> io::Result<Signals> {
         let stream = |one: &Signal| Ok((*one, unix::signal(SignalKind::from_raw(one.as_raw()))?));
         SIGNALS.iter().chain(more).map(stream).collect::<io::Result<_>>().map(Signals)
     }
 
-    pub(super) async fn next(&mut self) -> Signal {
+    pub(crate) async fn next(&mut self) -> Signal {
         select_all(self.0.iter_mut().map(|(one, stream)| Box::pin(stream.recv().map(|_| *one))))
             .await
             .0

@@ -17,8 +17,8 @@ use kvorum::transport::connector::{Dial, send_http1};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::super::json::{items, text};
-use super::super::warn;
+use crate::program::json::{items, text};
+use crate::program::terminal::warn;
 
 /// The delay before a watch is restarted.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::objects::now;
 use super::{addresses, features};
-use crate::program::test_cluster::json::{field, items, text};
-use crate::program::test_cluster::kubernetes::client::{Client, Error};
+use crate::program::json::{field, items, text};
+use crate::program::kubernetes::client::{Client, Error};
 
 /// Nodes are in this many zones, in turn.
 const ZONES: usize = 3;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::super::json::{field, items, text};
 use super::client::{Client, Error};
+use crate::program::json::{field, items, text};
 
 /// Nearly each pod refers to it, and a controller creates it in each namespace.
 const ROOT_CA: (&str, &str) = ("ConfigMap", "kube-root-ca.crt");

@@ -8,7 +8,7 @@ use serde_json::{Deserializer, Value, json};
 use super::super::kubectl::Kubectl;
 use super::super::unwritable;
 use super::sources::Sources;
-use crate::program::test_cluster::json::text;
+use crate::program::json::text;
 
 /// One kubectl reads so many files, because a command line has a limit.
 const FILES_MAX: usize = 200;

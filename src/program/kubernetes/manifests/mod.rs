@@ -19,8 +19,8 @@ use self::definition::{Definition, file_flag};
 use super::client::Client;
 use super::kubectl::Kubectl;
 use super::unwritable;
+use crate::program::json::{field, text};
 use crate::program::terminal::warn;
-use crate::program::test_cluster::json::{field, text};
 
 /// kubectl stores a copy of an object in an annotation. Annotations can have 256 KiB, with the name of that one.
 const ANNOTATION_BYTES_MAX: usize = 255 << 10;

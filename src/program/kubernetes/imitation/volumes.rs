@@ -17,9 +17,9 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::objects::is_deleted;
-use crate::program::test_cluster::json::{field, items, text};
-use crate::program::test_cluster::kubernetes::client::{Client, Error};
-use crate::program::test_cluster::kubernetes::warnings::{GRACE, LONG_GRACE, Warnings};
+use crate::program::json::{field, items, text};
+use crate::program::kubernetes::client::{Client, Error};
+use crate::program::kubernetes::warnings::{GRACE, LONG_GRACE, Warnings};
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 /// The name of the provisioner and of its driver.

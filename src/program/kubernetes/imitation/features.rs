@@ -3,9 +3,9 @@
 
 use serde_json::Value;
 
+use crate::program::json::text;
+use crate::program::kubernetes::client::Client;
 use crate::program::terminal::warn;
-use crate::program::test_cluster::json::text;
-use crate::program::test_cluster::kubernetes::client::Client;
 
 /// The beginning of the metric of a feature gate, up to its name.
 const GATE_SERIES: &str = "kubernetes_feature_enabled{name=\"";

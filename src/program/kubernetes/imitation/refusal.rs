@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::image;
-use crate::program::test_cluster::json::{field, items, text};
+use crate::program::json::{field, items, text};
 
 /// No runtime can create a container with less memory.
 const MEMORY_BYTES_MIN: f64 = 1_000_000.0;

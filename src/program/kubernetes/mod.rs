@@ -23,12 +23,12 @@ mod variables;
 mod warnings;
 mod webhooks;
 
+use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{env, fs};
 
 use kvorum::config::{Config, LogLevel};
 use kvorum::os::atomic_file::{self, SHARED, Syncs};
@@ -47,16 +47,16 @@ use self::programs::Programs;
 pub(crate) use self::programs::WantedVersion;
 use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
 use self::webhooks::{Ports, Webhooks};
-use super::process::{Output, Process, Variables};
-use super::store::{
-    FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, is_cut_off, refuse_web_pages,
-    report_exit,
-};
-use super::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use super::{api, block_on, no_thread, warn_of_unmet_faults, write_line};
 use crate::program::failure::Failure;
 use crate::program::parent;
 use crate::program::terminal::{say, warn};
+use crate::program::test_cluster::process::{Output, Process, Variables};
+use crate::program::test_cluster::store::{
+    FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, is_cut_off, refuse_web_pages,
+    report_exit,
+};
+use crate::program::test_cluster::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
+use crate::program::test_cluster::{api, block_on, no_thread, warn_of_unmet_faults, write_line};
 
 /// Time for the command to end after a signal. A second signal kills it at once.
 const STOP_MAX: Duration = Duration::from_secs(10);

@@ -18,11 +18,11 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
-use super::super::json::{field, items, text};
 use super::client::Client;
 use super::imitation::addresses;
 use super::variables;
 use super::webhooks::{Ports, port_of};
+use crate::program::json::{field, items, text};
 
 /// The longest head of a request to connect.
 const HEAD_BYTES_MAX: u64 = 8 << 10;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::program::test_cluster::json::{field, items, text};
+use crate::program::json::{field, items, text};
 
 /// The fields that another API server has set, which the output of `kubectl get` has.
 const SERVER_FIELDS: [&str; 5] =

@@ -9,8 +9,6 @@ use std::{env, fs, io};
 
 use tokio::time::{sleep, timeout};
 
-use super::super::process::{Output, Process};
-use super::super::store::Store;
 use super::client::{Client, Error};
 use super::credentials::Credentials;
 use super::egress::Egress;
@@ -18,6 +16,8 @@ use super::flags::{Flags, flag};
 use super::kubectl::{INTERVAL, Kubectl, START_MAX};
 use super::programs::Programs;
 use super::{Kubernetes, unwritable, variables};
+use crate::program::test_cluster::process::{Output, Process};
+use crate::program::test_cluster::store::Store;
 
 /// The API server cannot choose a free port itself, and another program may take the one that it gets.
 const PORTS_MAX: usize = 3;

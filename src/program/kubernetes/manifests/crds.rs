@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::super::client::{Client, failed_condition};
 use super::super::kubectl::{INTERVAL, Kubectl, START_MAX};
-use crate::program::test_cluster::json::{field, items, text};
+use crate::program::json::{field, items, text};
 
 /// Waits until clients find those of the CRDs that exist.
 pub(super) async fn wait_for(

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::super::json::{field, items, text};
-use super::super::warn;
 use super::client::{Client, Error, failed_condition};
 use super::references;
 use super::webhooks::{Ports, port_of};
+use crate::program::json::{field, items, text};
+use crate::program::terminal::warn;
 
 /// Time for an object that is created together with the pod that needs it.
 pub(super) const GRACE: Duration = Duration::from_secs(2);

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::super::client::{Client, Error};
 use super::definition::Definition;
+use crate::program::json::{field, items, text};
 use crate::program::terminal::warn;
-use crate::program::test_cluster::json::{field, items, text};
 
 /// A definition, with what the API server knows about its kind.
 struct Candidate<'a> {

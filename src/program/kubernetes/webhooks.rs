@@ -13,12 +13,12 @@ use kvorum::testing::Certificates;
 use kvorum::tls::has_certificate;
 use serde_json::Value;
 
-use super::super::certificate_link::{self, Link};
-use super::super::json::{field, items, text};
-use super::super::store::Store;
-use super::super::warn;
 use super::Name;
 use super::client::{Client, Error};
+use crate::program::json::{field, items, text};
+use crate::program::terminal::warn;
+use crate::program::test_cluster::certificate_link::{self, Link};
+use crate::program::test_cluster::store::Store;
 
 /// The resources that name a Service and its CA.
 const CONFIGURATIONS: [&str; 3] = [

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::addresses;
 use super::objects::{is_deleted, set_status};
-use crate::program::test_cluster::json::{field, items, text};
-use crate::program::test_cluster::kubernetes::client::Client;
+use crate::program::json::{field, items, text};
+use crate::program::kubernetes::client::Client;
 
 pub(super) async fn balance(client: &Client) -> Infallible {
     let count = Cell::new(0);

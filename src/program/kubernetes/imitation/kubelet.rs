@@ -21,9 +21,9 @@ use super::nodes::{Nodes, Readiness};
 use super::objects::{is_deleted, now, path, set_status, version};
 use super::pod_status::{self, Activity};
 use super::{addresses, refusal};
-use crate::program::test_cluster::json::{field, items, text};
-use crate::program::test_cluster::kubernetes::client::{Client, Error};
-use crate::program::test_cluster::kubernetes::warnings::{GRACE, Warnings};
+use crate::program::json::{field, items, text};
+use crate::program::kubernetes::client::{Client, Error};
+use crate::program::kubernetes::warnings::{GRACE, Warnings};
 
 const PODS: &str = "/api/v1/pods";
 /// The annotation of a pod or a namespace that keeps pods from succeeding by themselves.

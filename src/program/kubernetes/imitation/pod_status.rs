@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 
 use super::refusal::{self, Refusal};
-use crate::program::test_cluster::json::{field, items, text};
+use crate::program::json::{field, items, text};
 
 /// The IDs of imitated containers begin with this. A status without it was written by a test.
 const RUNTIME: &str = "kvorum://";

@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use super::super::process::Variables;
-use super::super::request;
-use super::super::store::{CERTIFICATES, Store};
 use crate::program::terminal::command_line;
+use crate::program::test_cluster::process::Variables;
+use crate::program::test_cluster::request;
+use crate::program::test_cluster::store::{CERTIFICATES, Store};
 
 /// The name of the kubeconfig with all rights.
 pub(super) const OF_ADMINISTRATOR: &str = "kubeconfig";

@@ -4,8 +4,8 @@ use http::Method;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
-use crate::program::test_cluster::json::{field, text};
-use crate::program::test_cluster::kubernetes::client::{Client, Error};
+use crate::program::json::{field, text};
+use crate::program::kubernetes::client::{Client, Error};
 
 /// The path of an object of the core API that has a namespace.
 pub(super) fn path(object: &Value, resource: &str) -> String {

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::super::process::{Output, Process, Variables};
+use crate::program::test_cluster::process::{Output, Process, Variables};
 
 /// Time for a program or a CRD to get ready, and the pause between two looks.
 pub(super) const START_MAX: Duration = Duration::from_secs(120);
