@@ -147,11 +147,15 @@ fn ask(
     timeout: Option<Duration>,
 ) -> Result<Response<String>, String> {
     let address = address(control)?;
-    let response = exchange(&address, request, timeout).map_err(|error| {
-        let error = error.into_io();
-        format!(
-            "cannot reach the test cluster at {address}: {error}; is `kvorum test-cluster` running?"
-        )
+    let response = exchange(&address, request, timeout).map_err(|error| match error {
+        ureq::Error::Http(error) => format!(
+            "cannot make a request for {address}: {error}; remove spaces and characters such as < \
+             and > from the address and from names"
+        ),
+        _ => format!(
+            "cannot reach the test cluster at {address}: {}; is `kvorum test-cluster` running?",
+            error.into_io()
+        ),
     })?;
     if response.status() == StatusCode::OK {
         return Ok(response);
@@ -177,7 +181,7 @@ fn address(control: &str) -> Result<String, String> {
         ));
     }
     if let Some(rest) = control.strip_prefix("http://") {
-        return Ok(rest.trim_end_matches('/').to_owned());
+        return host_and_port(rest);
     }
     let content = std::fs::read_to_string(Path::new(control)).map_err(|error| {
         format!(
@@ -188,9 +192,23 @@ fn address(control: &str) -> Result<String, String> {
     let content: Value = serde_json::from_str(&content).unwrap_or_default();
     let url = content.get("control").and_then(Value::as_str);
     let address = url.and_then(|url| url.strip_prefix("http://"));
-    address.map(str::to_owned).ok_or_else(|| {
+    host_and_port(address.ok_or_else(|| {
         format!("the file {control:?} has no \"control\"; give the file of `kvorum test-cluster --output`")
-    })
+    })?)
+}
+
+/// Requires a valid port, because ureq would otherwise send the request to port 80.
+fn host_and_port(address: &str) -> Result<String, String> {
+    let address = address.trim_end_matches('/');
+    match address.rsplit_once(':') {
+        Some((host, port)) if !host.contains(['/', '?', '#']) && port.parse::<u16>().is_ok() => {
+            Ok(address.to_owned())
+        }
+        _ => Err(format!(
+            "{address:?} is not a host with a port; give the URL that `kvorum test-cluster` writes as \
+             \"control\", such as http://127.0.0.1:40100"
+        )),
+    }
 }
 
 /// Sends a request without a proxy, because the API is local.
@@ -230,6 +248,14 @@ mod tests {
         let error = send(&url, "members").unwrap_err();
         assert!(error.contains("404 Not Found") && error.contains("\"control\""), "{error}");
         server.join().unwrap();
+    }
+
+    #[test]
+    fn an_address_without_a_valid_port_is_refused() {
+        for rest in ["", ":", ":401000", ":4010x", ":7#x", ":7/members", "/a:7"] {
+            let error = address(&format!("http://127.0.0.1{rest}")).unwrap_err();
+            assert!(error.contains("is not a host with a port"), "{rest}: {error}");
+        }
     }
 
     #[test]
