@@ -1,10 +1,15 @@
 //! The transitions of [`Store`], without a thread.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
+
 use super::Store;
 use super::tests::FullDisk;
 use crate::storage::{
     FaultyDisk, Generations, Layout, MemoryGenerations, MemoryStorage, Storage, StorageError,
 };
+use crate::values::KvFile;
 
 /// Reopens an empty checkpoint, or reports damage.
 enum Reopening {
@@ -70,6 +75,15 @@ fn only_a_replacement_ends_damage_that_reopening_has_found() {
     store.try_reopen(&mut Reopening::Succeeds);
     assert!(matches!(store, Store::Damaged { .. }));
     store.replace(Box::new(MemoryStorage::new()));
-    store.close_if_unusable();
     assert!(store.is_open());
+}
+
+#[test]
+fn a_closed_store_keeps_its_version_file_until_it_is_replaced() {
+    let file = Arc::new(KvFile::simulated(Bytes::new()));
+    let mut store = Store::ClosedWhileFull { file: Some(Arc::clone(&file)) };
+    store.try_reopen(&mut FullDisk);
+    store.try_reopen(&mut Reopening::FindsDamage);
+    let retired = store.replace(Box::new(MemoryStorage::new())).unwrap();
+    assert!(Arc::ptr_eq(&retired, &file));
 }
