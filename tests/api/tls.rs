@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 
 use crate::common;
 use crate::common::ca::Ca;
-use crate::common::cluster::PATIENT;
+use crate::common::cluster::LONG_TIMEOUTS;
 use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
 use crate::common::server::kvorum;
@@ -154,7 +154,7 @@ fn snapshots_are_saved_under_mutual_tls() {
     };
     let shown = ["--cert=client.pem", "--key=client.key"];
     for trust in ["--cacert=ca.pem", "--insecure-skip-tls-verify"] {
-        let saved = save(&[&[trust][..], &shown, &PATIENT].concat());
+        let saved = save(&[&[trust][..], &shown, &LONG_TIMEOUTS].concat());
         assert!(saved.status.success(), "{trust}: {saved:?}");
         assert!(text(&saved).starts_with("Snapshot saved at db\n"), "{saved:?}");
     }
@@ -362,7 +362,7 @@ fn without_a_ca_file_the_cas_of_the_system_count() {
         command.args(arguments).args(timeouts).envs(trusted.iter().copied());
         command.current_dir(home.directory.path()).output().unwrap().status.success()
     };
-    assert!(save(&trusted, &PATIENT));
+    assert!(save(&trusted, &LONG_TIMEOUTS));
     assert!(!save(&[], &["--command-timeout=2s"]));
 }
 
@@ -495,7 +495,7 @@ fn check_separate_ports(etcdctls: &[PathBuf]) {
             let endpoint = format!("127.0.0.1:{port}");
             home.run(etcdctl, &[timeouts, &["--endpoints", &endpoint, "put", "k", "v"]].concat())
         };
-        assert_eq!(text(&put(home.port, &PATIENT)), "OK\n");
+        assert_eq!(text(&put(home.port, &LONG_TIMEOUTS)), "OK\n");
         assert_eq!(text(&put(port, &["--command-timeout=2s"])), "");
     }
 }

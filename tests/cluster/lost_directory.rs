@@ -6,7 +6,7 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, PATIENT, STEADY, get};
+use crate::common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, STEADY, get};
 use crate::common::server;
 use crate::common::wait::until;
 use crate::joining::{grown_to, grown_with};
@@ -208,7 +208,7 @@ async fn an_earlier_member_does_not_stop_a_restored_cluster() {
     let file = cluster.directory.path().join("backup.db");
     let mut save = Command::new(server::kvorum());
     save.args(["snapshot", "save", "--endpoints", &cluster[0].client_url()])
-        .args(PATIENT)
+        .args(LONG_TIMEOUTS)
         .arg(&file);
     assert!(save.output().unwrap().status.success());
     begin_again(&mut cluster, &["--initial-snapshot", file.to_str().unwrap()]).await;
@@ -222,7 +222,7 @@ async fn a_caller_without_a_certificate_does_not_stop_a_member_with_authenticati
     begin_again(&mut cluster, &[]).await;
     for command in ["user add root:word", "user grant-role root root", "auth enable"] {
         let mut etcdctl = Command::new(server::kvorum());
-        etcdctl.args(["etcdctl", "--endpoints", &cluster[0].client_url()]).args(PATIENT);
+        etcdctl.args(["etcdctl", "--endpoints", &cluster[0].client_url()]).args(LONG_TIMEOUTS);
         let output = etcdctl.args(command.split(' ')).output().unwrap();
         assert!(output.status.success(), "{command}: {output:?}");
     }

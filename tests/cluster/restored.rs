@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvorum::pb::etcdserverpb as pb;
 
-use crate::common::cluster::{Ask as _, Cluster, PATIENT, get, put};
+use crate::common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, get, put};
 use crate::common::process::strings;
 use crate::common::server::{self, TestServer};
 use crate::common::wait::until;
@@ -25,7 +25,7 @@ async fn snapshot(cluster: &Cluster, arguments: Vec<String>) {
 /// Saves a snapshot of the first member in the cluster's directory.
 async fn save(cluster: &Cluster, file: &str) {
     let mut arguments = strings(&["save", file, "--endpoints", &cluster[0].client_url()]);
-    arguments.extend(strings(&PATIENT));
+    arguments.extend(strings(&LONG_TIMEOUTS));
     snapshot(cluster, arguments).await;
 }
 

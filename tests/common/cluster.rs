@@ -46,7 +46,7 @@ pub(crate) const QUICK_RECONFIG: &str = "--strict-reconfig-check=false";
 
 /// Flags of etcdctl and `kvorum snapshot save` for a call that must succeed. The defaults are too short for a busy
 /// machine.
-pub(crate) const PATIENT: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
+pub(crate) const LONG_TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
 /// What etcdctl said.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fs::{File, OpenOptions};
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::cluster::PATIENT;
+use crate::common::cluster::LONG_TIMEOUTS;
 use crate::common::http;
 use crate::common::ports::free_port;
 use crate::common::process::Process;
@@ -177,7 +177,7 @@ fn a_store_that_was_never_compacted_warns_once_at_half_of_its_quota() {
         let mut command = Command::new(kvorum());
         let output = command
             .args(["etcdctl", "--endpoints", &server.client_url()])
-            .args(PATIENT)
+            .args(LONG_TIMEOUTS)
             .args(words)
             .output()
             .unwrap();

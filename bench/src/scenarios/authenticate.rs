@@ -158,7 +158,7 @@ impl Clients {
             };
             latencies.borrow_mut().count(since, result);
             let first = *first.get_or_insert_with(|| begun.elapsed());
-            // A random time of up to two pauses, so that clients are not synchronized.
+            // A random time of up to two intervals, so that clients are not synchronized.
             let per_mille = random.next() % 2_000;
             tokio::time::sleep(LOGIN_INTERVAL * per_mille as u32 / 1_000).await;
             if begun.elapsed() >= self.duration {

@@ -151,8 +151,8 @@ func (p *Plane) Reset(t T) {
 // reset repeats the reset until the controllers have seen it and have written nothing in response.
 func (p *Plane) reset(t T) error {
 	t.Helper()
-	patience := cmp.Or(p.ReconcileTimeout, 2*time.Second)
-	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*patience+2*p.Settle)
+	reconcileTimeout := cmp.Or(p.ReconcileTimeout, 2*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*reconcileTimeout+2*p.Settle)
 	defer cancel()
 	flags := []string{"--write-out=json"}
 	if p.Settle > 0 {
@@ -174,14 +174,14 @@ func (p *Plane) reset(t T) error {
 		}
 		// The next pass only confirms this one.
 		flags = flags[:1]
-		if len(keys) > 0 && time.Since(began) > timeout/2+patience+p.Settle {
+		if len(keys) > 0 && time.Since(began) > timeout/2+reconcileTimeout+p.Settle {
 			return fmt.Errorf("a controller keeps changing %v; call Save after it has started, or use Exclude", keys)
 		}
 		if lists, err = p.catchUp(ctx); err != nil {
 			return err
 		}
-		if !waitForWorkers(patience) {
-			t.Logf("a reconcile still runs after %v, and may change the state of this test; raise ReconcileTimeout", patience)
+		if !waitForWorkers(reconcileTimeout) {
+			t.Logf("a reconcile still runs after %v, and may change the state of this test; raise ReconcileTimeout", reconcileTimeout)
 		}
 	}
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::common::cluster::PATIENT;
+use crate::common::cluster::LONG_TIMEOUTS;
 use crate::common::http;
 use crate::common::ports::free_port;
 use crate::common::process::Process;
@@ -163,7 +163,10 @@ impl Node {
 
     pub(super) fn etcdctl(&self, arguments: &[&str]) -> std::process::Output {
         let mut etcdctl = Command::new(kvorum());
-        etcdctl.args(["etcdctl", "--endpoints", self.address(2379)]).args(PATIENT).args(arguments);
+        etcdctl
+            .args(["etcdctl", "--endpoints", self.address(2379)])
+            .args(LONG_TIMEOUTS)
+            .args(arguments);
         etcdctl.output().unwrap()
     }
 

@@ -34,7 +34,7 @@ use kvorum::random::Rng;
 use kvorum::storage::Layout;
 use tonic::transport::Channel;
 
-use crate::common::cluster::PATIENT;
+use crate::common::cluster::LONG_TIMEOUTS;
 use crate::common::judge::{self, Judges};
 use crate::common::process::Process;
 use crate::common::server::{TestServer, kvorum};
@@ -210,7 +210,7 @@ impl Rig {
     /// Saves, and looks at what comes of it.
     fn save(&mut self, file: &str) {
         let began = Instant::now();
-        let output = self.saving(file).args(PATIENT).output().unwrap();
+        let output = self.saving(file).args(LONG_TIMEOUTS).output().unwrap();
         self.took.save = began.elapsed();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         self.assert_whole(file);

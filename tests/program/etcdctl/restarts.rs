@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::common::cluster::PATIENT;
+use super::common::cluster::LONG_TIMEOUTS;
 use super::common::judge;
 use super::common::ports::free_port;
 use super::common::process::{Process, strings};
@@ -12,7 +12,7 @@ use super::common::server::{TestServer, kvorum};
 use super::common::wait::until_blocking;
 
 fn start(etcdctl: &Path, server: &TestServer, line: &str) -> Process {
-    let line = format!("--endpoints={} {} {line}", server.client_url(), PATIENT.join(" "));
+    let line = format!("--endpoints={} {} {line}", server.client_url(), LONG_TIMEOUTS.join(" "));
     Process::start(etcdctl, server.directory(), &strings(&line.split(' ').collect::<Vec<_>>()))
 }
 
@@ -128,7 +128,7 @@ fn a_script_may_omit_the_host_and_pipe_the_password(judges: Option<judge::Judges
     // Without a terminal, also if the test has one.
     let script = "echo secret | setsid --wait \"$0\" --endpoints=:$1 --user=root $2 $3 put k v";
     let mut put = Command::new("sh");
-    put.args(["-c", script]).arg(etcdctl).arg(server.client_port.to_string()).args(PATIENT);
+    put.args(["-c", script]).arg(etcdctl).arg(server.client_port.to_string()).args(LONG_TIMEOUTS);
     let put = put.output().unwrap();
     assert!(put.stdout.ends_with(b"OK\n"), "{put:?}");
 }

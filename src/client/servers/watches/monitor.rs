@@ -22,7 +22,7 @@ use crate::pb::etcdserverpb::{MemberListResponse, StatusResponse};
 /// A stream is first examined after this time. Most of those for locks and commands end before.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// Pause before the server is asked for its version again, after a failure.
-const VERSION_RETRY_PAUSE: Duration = Duration::from_secs(5);
+const VERSION_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// See the module documentation.
 pub(super) struct Monitor {
@@ -84,7 +84,7 @@ impl Monitor {
                 self.reports_progress.store(is_trusted, Ordering::Relaxed);
                 return std::future::pending().await;
             }
-            sleep(VERSION_RETRY_PAUSE).await;
+            sleep(VERSION_RETRY_BACKOFF).await;
         }
     }
 }

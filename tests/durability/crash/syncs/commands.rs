@@ -9,7 +9,7 @@ use prost::encoding::{bytes, message, uint64};
 
 use super::journal::Kind;
 use super::rig::Rig;
-use crate::common::cluster::PATIENT;
+use crate::common::cluster::LONG_TIMEOUTS;
 use crate::crash::layouts::{cache_flag, is_in};
 use crate::data_dir::rig::copy_dir;
 
@@ -31,7 +31,7 @@ impl Snapshot {
         source.put("key").await;
         let path = directory.path("snapshot").display().to_string();
         let save = ["snapshot", "save", &path, "--endpoints", &source.node.client_url()];
-        directory.command(&[&save[..], &PATIENT].concat());
+        directory.command(&[&save[..], &LONG_TIMEOUTS].concat());
         directory.wait_for(Kind::Rename, "/snapshot");
         Snapshot { path, member: source.status().await.header.unwrap(), _directory: directory }
     }
@@ -145,6 +145,6 @@ async fn a_saved_state_is_synced() {
     server.put("key").await;
     let path = text(rig.path("state"));
     let save = ["state", "save", &path, "--endpoints", &server.node.client_url()];
-    rig.command(&[&save[..], &PATIENT].concat());
+    rig.command(&[&save[..], &LONG_TIMEOUTS].concat());
     rig.wait_for(Kind::Rename, "/state");
 }
