@@ -43,7 +43,7 @@ async fn call(
     tokio::spawn(connection);
     let mut request = http::Request::post(format!("{url}/{path}")).header("te", "trailers");
     for (name, value) in headers {
-        request = request.header(*name, *value);
+        request = request.header(*name, value.as_bytes());
     }
     let (response, mut requests) = client.send_request(request.body(()).unwrap(), false).unwrap();
     for part in body.chunks(REQUEST_FRAME_BYTES) {

@@ -16,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::uri::PathAndQuery;
 use http::{Method, StatusCode, Uri};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tower::Service as _;
 
 /// Wraps `http`, so that it gets only normalized paths.
@@ -62,10 +63,12 @@ pub(in crate::api) fn redirect(method: &Method, uri: &Uri, path: &str) -> Respon
     if let Some(query) = uri.query() {
         location = format!("{location}?{query}");
     }
+    // A header has only ASCII.
+    let location = utf8_percent_encode(&location, CONTROLS).to_string();
     let html = [(CONTENT_TYPE, "text/html; charset=utf-8")];
     let link = match *method {
         Method::GET => {
-            let url = location.replace('&', "&amp;").replace('\'', "&#39;");
+            let url = location.replace('&', "&amp;").replace('\'', "&#39;").replace('"', "&#34;");
             (html, format!("<a href=\"{url}\">Temporary Redirect</a>.\n\n")).into_response()
         }
         Method::HEAD => (html, Body::empty()).into_response(),
@@ -114,6 +117,13 @@ mod tests {
         let (status, location) = (response.status().as_u16(), header(LOCATION));
         let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, location, String::from_utf8(body.to_vec()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_redirect_escapes_what_a_header_or_a_link_cannot_have() {
+        let (status, location, body) = ask(Method::GET, "//ü\"").await;
+        assert_eq!((status, location.as_str()), (307, "/%C3%BC\""));
+        assert!(body.starts_with("<a href=\"/%C3%BC&#34;\">"), "{body}");
     }
 
     #[tokio::test]

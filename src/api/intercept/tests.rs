@@ -492,7 +492,7 @@ async fn the_deadline_ends_calls_and_running_streams() {
 fn deadlines_are_read_as_grpc_writes_them() {
     let read = |value: &str| {
         let mut headers = HeaderMap::new();
-        headers.insert("grpc-timeout", value.parse().unwrap());
+        headers.insert("grpc-timeout", value.as_bytes().try_into().unwrap());
         deadline(&headers)
     };
     for (value, duration) in [
