@@ -82,6 +82,8 @@ impl<'pool> ControlPlane<'pool> {
         let mut command = kvorum::command();
         command.args(["test-cluster", "supervise", &process::id().to_string(), "--"]).arg(program);
         self.server().set_environment(&mut command);
+        // A SIGKILL for the process group of the tests must not reach the supervisor, which has to clean up.
+        command.process_group(0);
         command
     }
 
@@ -103,11 +105,8 @@ impl<'pool> ControlPlane<'pool> {
         configure: impl FnOnce(&mut Command) -> &mut Command,
     ) -> Program<'_> {
         let program = program.as_ref();
-        let mut command = self.command(program);
-        // A SIGKILL for the process group of the tests must not reach the supervisor, which has to clean up.
-        command.process_group(0);
-        match configure(&mut command).spawn() {
-            Ok(supervisor) => Program::new(supervisor),
+        match configure(&mut self.command(program)).spawn() {
+            Ok(supervisor) => Program::new(supervisor, program),
             Err(error) => panic!("cannot start {}: {error}", program.display()),
         }
     }

@@ -31,7 +31,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// Takes the flags that `kvorum kubernetes --help` lists, one argument in each string. Paths are relative to the
+    /// Takes the flags that `kvorum kubernetes --help` lists, one flag in each string. Paths are relative to the
     /// working directory, which cargo sets to the directory of the package.
     #[must_use]
     pub const fn new(flags: &'static [&'static str]) -> Pool {

@@ -42,8 +42,19 @@ struct Settle {
 }
 
 #[derive(Deserialize)]
-struct Member {
+struct Leader {
     client_url: String,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+struct Members {
+    members: Vec<Member>,
+}
+
+#[derive(Deserialize, PartialEq)]
+struct Member {
+    name: String,
+    state: String,
 }
 
 #[derive(Debug)]
@@ -64,6 +75,7 @@ pub(crate) struct Server {
     timeout: Duration,
     /// The paths and contents of the kubeconfigs and webhook certificates.
     saved_files: Vec<(PathBuf, Vec<u8>)>,
+    saved_members: Members,
 }
 
 impl Server {
@@ -80,7 +92,7 @@ impl Server {
         // the process group, so that Ctrl-C also ends a download.
         let child = kvorum::command()
             .args(["kubernetes", "--write-out=json"])
-            .args(flags)
+            .args(flags.iter().flat_map(|flag| arguments(flag)))
             .stdout(OwnedFd::from(theirs))
             .spawn();
         let process = Process(child.map_err(kvorum::cannot_run)?);
@@ -89,7 +101,14 @@ impl Server {
             return Err("kvorum has named no kubeconfig; check that $KVORUM is kvorum".to_owned());
         };
         let kubeconfig = PathBuf::from(kubeconfig);
-        let mut server = Server { process, ready, kubeconfig, timeout, saved_files: Vec::new() };
+        let mut server = Server {
+            process,
+            ready,
+            kubeconfig,
+            timeout,
+            saved_files: Vec::new(),
+            saved_members: Members::default(),
+        };
         server.save()?;
         Ok(server)
     }
@@ -116,10 +135,17 @@ impl Server {
     pub(crate) fn send(&self, action: &str) -> Result<Vec<u8>, String> {
         let mut command = kvorum::command();
         command.args(["test-cluster", "--control", &self.ready.store.control]);
+        let action = action.replace(['"', '\''], "");
         kvorum::run(command.args(action.split_whitespace()))
     }
 
+    fn members(&self) -> Result<Members, String> {
+        serde_json::from_slice(&self.send("members")?)
+            .map_err(|error| format!("kvorum has named no members: {error}"))
+    }
+
     fn save(&mut self) -> Result<(), String> {
+        self.saved_members = self.members()?;
         self.run_state("save", &self.ready.settle.save)?;
         self.saved_files = self.read_files().map_err(|error| {
             format!("cannot read the files beside {}: {error}", self.kubeconfig.display())
@@ -144,6 +170,9 @@ impl Server {
             return Err(format!("kvorum has ended ({status})"));
         }
         self.send("quiet")?;
+        if self.members()? != self.saved_members {
+            return Err("the last test has changed the members of the store".to_owned());
+        }
         self.run_state("reset", &self.ready.settle.reset)?;
         for (path, content) in &self.saved_files {
             fs::write(path, content)
@@ -158,7 +187,7 @@ impl Server {
 
     /// Runs a command of `kvorum state` on the leader of the store.
     fn run_state(&self, name: &str, settle: &str) -> Result<(), String> {
-        let leader: Member = serde_json::from_slice(&self.send("leader")?)
+        let leader: Leader = serde_json::from_slice(&self.send("leader")?)
             .map_err(|error| format!("kvorum has named no leader: {error}"))?;
         let mut command = kvorum::command();
         // The user's variables belong to another store.
@@ -180,6 +209,16 @@ impl Server {
             Ok(_) => Ok(()),
             Err(error) => Err(format!("kvorum state {name} has failed: {error}")),
         }
+    }
+}
+
+/// Splits `--apply crd.yaml` into two arguments. Spaces in a value stay.
+fn arguments(flag: &str) -> Vec<&str> {
+    match flag.split_once(' ') {
+        Some((name, value)) if name.starts_with("--") && !name.contains('=') => {
+            vec![name, value.trim_start()]
+        }
+        _ => vec![flag],
     }
 }
 

@@ -52,7 +52,7 @@ fn child_test_command() -> Command {
 #[test]
 fn nothing_is_left_of_a_test_that_has_panicked() {
     let pool = Pool::new(&[
-        "--apply=tests/settings.yaml",
+        "--apply tests/settings.yaml",
         "--members=3",
         "--tls",
         "--webhook=shop/hook",
@@ -95,6 +95,35 @@ fn nothing_is_left_of_a_test_that_has_panicked() {
     drop(plane);
     drop(pool);
     assert!(!kubeconfig.exists(), "the control plane has outlived its pool");
+}
+
+#[test]
+fn the_next_test_gets_the_members_of_the_start() {
+    let pool = Pool::new(&["--members=3"]).limit(1);
+    pool.take().fault("remove-member 'm3'");
+    let members = output(pool.take().command("kvorum").args(["test-cluster", "members"]));
+    assert_eq!(members.matches("\"running\"").count(), 3, "{members}");
+}
+
+#[test]
+fn a_crash_fails_the_test_unless_the_test_has_seen_it() {
+    let pool = Pool::new(&[]);
+    let plane = pool.take();
+    let run_to_end = |program: &str, script: &str| {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let running = plane.spawn(program, |command| command.args(["-c", script]).stdout(writer));
+        // The supervisor keeps its output open until it ends.
+        std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
+        running
+    };
+    let error = text_of_panic(|| drop(run_to_end("sh", "exit 101")));
+    assert!(error.contains("sh has crashed"), "{error}");
+    let error = text_of_panic(|| drop(run_to_end("./missing", "")));
+    assert!(error.contains("./missing could not start"), "{error}");
+
+    drop(run_to_end("sh", "exit 1"));
+    let mut expected = run_to_end("sh", "exit 101");
+    wait_until("the program ends", || expected.try_wait().unwrap().is_some());
 }
 
 #[test]
