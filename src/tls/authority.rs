@@ -7,6 +7,8 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, PKCS_RSA_SHA256, RsaKeySize,
 };
 
+use super::generated_key::generate_key;
+
 /// A new CA.
 #[derive(Debug)]
 pub struct Authority {
@@ -44,7 +46,7 @@ impl Authority {
     /// # Errors
     /// The system has no random numbers.
     pub fn new(name: &str) -> io::Result<Authority> {
-        let key = KeyPair::generate().map_err(io::Error::other)?;
+        let key = generate_key().map_err(io::Error::other)?;
         let mut params = params(name, &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
@@ -58,7 +60,7 @@ impl Authority {
     /// # Errors
     /// A host name is invalid, or the system has no random numbers.
     pub fn issue(&self, subject: Subject<'_>) -> io::Result<PemPair> {
-        self.sign(subject, &KeyPair::generate().map_err(io::Error::other)?)
+        self.sign(subject, &generate_key().map_err(io::Error::other)?)
     }
 
     /// Like [`Authority::issue`], with an RSA key. Generating it can take a few tenths of a second.

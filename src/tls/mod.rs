@@ -26,6 +26,7 @@ pub mod client;
 #[doc(hidden)]
 pub mod download;
 mod files;
+mod generated_key;
 mod lookup;
 mod pem;
 mod reload;

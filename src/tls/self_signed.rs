@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
+use super::generated_key::generate_key;
 use super::x509::{Certificate, LEAF};
 use super::{AutoTls, Side, TlsError, files};
 use crate::os::atomic_file::{self, Syncs};
@@ -62,7 +63,7 @@ pub(super) fn self_signed(side: Side, auto: &AutoTls) -> Result<(PathBuf, PathBu
     let now = SystemTime::now();
     params.not_before = now.into();
     params.not_after = (now + Duration::from_secs(u64::from(days) * 24 * 60 * 60)).into();
-    let (cert, key) = rcgen::KeyPair::generate()
+    let (cert, key) = generate_key()
         .and_then(|key| Ok((params.self_signed(&key)?, key)))
         .map_err(|error| fail(error.to_string()))?;
 

@@ -4,8 +4,10 @@ use std::io;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyUsagePurpose,
 };
+
+use super::generated_key::generate_key;
 
 /// Returns the CA, a certificate for servers and clients on this machine, and its key, in PEM. The
 /// certificate has no common name, so it stands for no user.
@@ -18,7 +20,7 @@ pub(crate) fn test_certificates(more_hosts: &[String]) -> io::Result<[String; 3]
         Ok::<_, rcgen::Error>(params)
     };
     let generate = || {
-        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let (ca_key, key) = (generate_key()?, generate_key()?);
         let mut ca = params("kvorum test CA", &[])?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];

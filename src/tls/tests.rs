@@ -173,6 +173,26 @@ fn a_certificate_made_once_is_found_again() {
     assert!(text.contains("--self-signed-cert-validity"), "{text}");
 }
 
+#[test]
+fn generated_keys_are_on_the_curve_p256() {
+    let dir = tempfile::tempdir().unwrap();
+    let auto = AutoTls { dir: dir.path().to_owned(), hosts: Vec::new(), validity_years: 1 };
+    let (_, self_signed_key) = self_signed(Side::Client, &auto).unwrap();
+    let [_, _, test_cluster_key] = test_certificates(&[]).unwrap();
+    let ca = authority::Authority::new("CA").unwrap();
+    let issued = ca.issue(authority::Subject::Server(&["localhost"])).unwrap();
+    let keys = [
+        ("--auto-tls", fs::read_to_string(self_signed_key).unwrap()),
+        ("a test cluster", test_cluster_key),
+        ("a CA", ca.own.key),
+        ("a certificate of that CA", issued.key),
+    ];
+    for (owner, key) in keys {
+        let algorithm = KeyPair::from_pem(&key).unwrap().algorithm();
+        assert_eq!(algorithm, &rcgen::PKCS_ECDSA_P256_SHA256, "the key of {owner}");
+    }
+}
+
 /// etcd generates keys on the curve P-521.
 #[test]
 fn a_pair_that_etcd_made_is_used_again() {
