@@ -47,6 +47,8 @@ impl LeaseDuty {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut next_checkpoint = Duration::ZERO;
         let mut role_changes = self.shared.published.role.subscribe();
+        // The member may lead already. Even the first tick does not come while a test has stopped the clock.
+        role_changes.mark_changed();
         loop {
             tokio::select! {
                 biased;

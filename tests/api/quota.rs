@@ -21,6 +21,7 @@ use kvorum::{Config, Server, config};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::common::frozen_clock::FrozenClock;
 use crate::common::scrape::Scrape;
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
@@ -485,11 +486,7 @@ async fn history_older_than_its_period_is_compacted() {
 /// This mode looks every five minutes, so time is turned forward.
 #[tokio::test]
 async fn history_of_more_revisions_than_wanted_is_compacted() {
-    // The clock stands still while a blocking task runs; then only `advance` moves it.
-    tokio::time::pause();
-    let (hold, held) = std::sync::mpsc::channel::<()>();
-    let standstill = tokio::task::spawn_blocking(move || held.recv());
-
+    let clock = FrozenClock::new();
     let config = Config {
         auto_compaction_mode: config::AutoCompactionMode::Revision,
         auto_compaction_retention: "10".to_owned(),
@@ -503,7 +500,7 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
         tokio::task::yield_now().await;
     }
     engine.range(RangeRequest { revision: 2, ..get("k") }).await.unwrap();
-    tokio::time::advance(Duration::from_secs(301)).await;
+    clock.advance(Duration::from_secs(301)).await;
     let began = Instant::now();
     let refusal = loop {
         match engine.range(RangeRequest { revision: 40, ..get("k") }).await {
@@ -517,8 +514,6 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
     };
     assert_eq!(refusal, kvorum::Error::Compacted);
     engine.range(RangeRequest { revision: 41, ..get("k") }).await.unwrap();
-    drop(hold);
-    standstill.await.unwrap().unwrap_err();
-    tokio::time::resume();
+    drop(clock);
     server.shutdown().await.unwrap();
 }

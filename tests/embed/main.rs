@@ -830,6 +830,18 @@ fn an_advanced_clock_ends_the_first_lease_of_a_new_server() {
 }
 
 #[test]
+fn a_server_starts_while_the_clock_stands_still() {
+    // The election races with the start of the member's tasks.
+    const ROUNDS: usize = 100;
+    alone_on_one_thread(|| async {
+        for _ in 0..ROUNDS {
+            let starting = start(Config::in_memory().without_sockets());
+            stop(with_frozen_clock("the start", starting).await).await;
+        }
+    });
+}
+
+#[test]
 fn the_panic_hook_stays_the_programs() {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     let panic_once = || {

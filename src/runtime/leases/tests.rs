@@ -648,6 +648,20 @@ async fn more_leases_than_one_step_takes_all_get_a_deadline() {
     assert_eq!(without_deadline.count(), 0);
 }
 
+/// An embedded server's start waits for the deadlines, also in a test that has stopped the clock.
+#[tokio::test(start_paused = true)]
+async fn a_member_that_leads_before_its_lease_task_begins_takes_over_without_a_timer() {
+    // tokio rounds each deadline up to the next millisecond, so no timer fires from now on.
+    tokio::time::advance(Duration::from_micros(500)).await;
+    let rig = rig();
+    let duty = task::spawn(rig.duty().run());
+    settle().await;
+    rig.confirm(2);
+    settle().await;
+    assert!(rig.shared.leases.remaining(LONG).is_some());
+    duty.abort();
+}
+
 /// The task sees only the latest role, so it can miss the time in which this member did not lead.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_returns_before_its_lease_task_has_run_takes_over_again() {
