@@ -175,6 +175,9 @@ impl Engine {
     }
 
     /// Waits until each lease has its deadline, if this member leads.
+    ///
+    /// A test may advance its clock as soon as its server is ready. A lease that got its deadline afterwards would miss
+    /// that time.
     pub(crate) async fn wait_for_lease_deadlines(&self) {
         // A member that does not lead has no deadlines to wait for.
         let _ = self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await;

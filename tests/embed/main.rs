@@ -805,8 +805,15 @@ fn a_paused_clock_does_not_pass_requests_and_lets_leases_expire() {
 fn an_advanced_clock_ends_the_first_lease_of_a_new_server() {
     // The first grant races with the task that sets the deadlines of a new leader.
     const ROUNDS: usize = 100;
-    async fn key_stays() -> bool {
-        let server = start(Config::in_memory().without_sockets()).await;
+    async fn key_stays(starts_early: bool) -> bool {
+        let config = Config::in_memory().without_sockets();
+        let server = if starts_early {
+            let server = Server::start_early(config).await.unwrap();
+            server.ready().await.unwrap();
+            server
+        } else {
+            start(config).await
+        };
         let client = server.client();
         let lease = client.lease_grant(10).await.unwrap();
         client.put("key", "value").lease(lease.id()).await.unwrap();
@@ -820,9 +827,12 @@ fn an_advanced_clock_ends_the_first_lease_of_a_new_server() {
     alone(|| async {
         let paused = std::thread::spawn(|| {
             for round in 0..ROUNDS {
-                let mut builder = tokio::runtime::Builder::new_current_thread();
-                let runtime = builder.enable_all().start_paused(true).build().unwrap();
-                assert!(!runtime.block_on(key_stays()), "round {round}");
+                for starts_early in [false, true] {
+                    let mut builder = tokio::runtime::Builder::new_current_thread();
+                    let runtime = builder.enable_all().start_paused(true).build().unwrap();
+                    let stays = runtime.block_on(key_stays(starts_early));
+                    assert!(!stays, "round {round}, starts early: {starts_early}");
+                }
             }
         });
         paused.join().unwrap();

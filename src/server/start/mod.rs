@@ -86,7 +86,6 @@ pub(super) async fn server(
         }
     };
     if awaits_lease_deadlines {
-        // A test may advance its clock at once. A lease that got its deadline afterwards would miss that time.
         member.engine.wait_for_lease_deadlines().await;
     }
     let Member { engine, fatal, stop, .. } = member;

@@ -110,9 +110,17 @@ impl Serving<'_> {
         let (sender, is_ready) = watch::channel(false);
         let (readiness, stopped) = (member.readiness(), member.stop.stopped());
         let (config, timing, began) = (self.config.clone(), self.timing, self.began);
+        let engine = member.engine.clone();
         member.stop.tasks.push(task::spawn(async move {
+            let ready = async {
+                readiness.reached(&config, advertised).await?;
+                if timing == Timing::ReturnsEarly {
+                    engine.wait_for_lease_deadlines().await;
+                }
+                Ok::<(), StartError>(())
+            };
             tokio::select! {
-                reached = readiness.reached(&config, advertised) => {
+                reached = ready => {
                     sender.send_replace(reached.is_ok());
                     if reached.is_ok() && timing == Timing::ReturnsEarly {
                         events::ready(began);
