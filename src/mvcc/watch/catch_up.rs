@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::fan_out::Receivers;
 use super::index::{Index, Slot};
 use super::large::{LARGE_PREV_BYTES, Unbuilt};
 use super::{Compacted, HAS_STREAM, History, Outbox, Page, StreamId, Watchers, header};
@@ -151,8 +152,9 @@ impl<O: Outbox> Watchers<O> {
                 return true;
             }
         };
-        let refused = self.fan_out(Some(&index), &page.changes, Some(self.position), &large);
-        let refused: BTreeSet<Slot> = refused.into_iter().collect();
+        let receivers =
+            Receivers::Behind { index: &index, through: page.through, large_events: &large };
+        let refused: BTreeSet<Slot> = self.fan_out(receivers, &page.changes).into_iter().collect();
 
         for &(was, slot) in &group {
             let watcher = self.slab.get_mut(slot);

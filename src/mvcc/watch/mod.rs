@@ -29,9 +29,9 @@
 //! * The responses contain exactly the changes in its range that pass its filters, from its start
 //!   revision on, in order, each once. A revision is never split over two responses, unless the
 //!   watcher asked for `fragment`.
-//! * `header.revision` of a response with events is the revision of the last event or, if the
-//!   events were read from history, the position, as in etcd. A response without events and with
-//!   revision R follows all events up to R.
+//! * A watcher that keeps up gets one revision in each response, and the header has that revision.
+//! * After a response with events or progress and the revision R in its header, no event up to R
+//!   follows, except in further fragments.
 //! * `created` is the first response, and nothing follows `canceled`.
 //! * `prev_kv` is set for every change above the revision that was compacted when the watcher was
 //!   created, and for no change up to it. Kubernetes relies on both.
@@ -53,7 +53,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use self::fan_out::Batch;
+use self::fan_out::{Batch, Receivers};
 pub(crate) use self::history::{Compacted, History, Page, change_bytes};
 use self::index::{Index, Slot};
 use self::slab::Slab;
@@ -148,6 +148,8 @@ struct Watcher<O> {
     next: i64,
     /// The `start_revision` from its create request. No response reports an earlier revision.
     start: i64,
+    /// The store's revision when the watcher was created.
+    created_at: i64,
     /// The compact revision when the watcher was created. etcd looks up `prev_kv` at the revision
     /// before the change, which is compacted for changes up to this revision.
     compacted: i64,
@@ -298,6 +300,7 @@ impl<O: Outbox> Watchers<O> {
             range: range.clone(),
             next,
             start: request.start_revision,
+            created_at: revision,
             compacted: compact_revision,
             behind,
             no_put: filters(FilterType::Noput),
@@ -409,7 +412,7 @@ impl<O: Outbox> Watchers<O> {
         changes: impl IntoIterator<Item = &'a Change> + Clone,
         through: i64,
     ) {
-        let refused = self.fan_out(None, changes, None, &[]);
+        let refused = self.fan_out(Receivers::Live, changes);
         self.position = self.position.max(through);
         for slot in refused {
             self.fall_behind(slot);

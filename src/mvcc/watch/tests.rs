@@ -12,6 +12,7 @@ use std::rc::Rc;
 use prost::Message;
 
 use super::catch_up::READ_CHANGES;
+use super::fan_out::MERGED_LAG_MIN;
 use super::*;
 use crate::mvcc::{Revision, Store};
 use crate::pb::mvccpb::event::EventType;
@@ -268,9 +269,9 @@ impl Client {
                 events.into_iter().map(|e| Event::decode(e).unwrap()).collect();
             let last = events.last().unwrap().kv.as_ref().unwrap().mod_revision;
             assert!(revision >= last, "the header is not behind its events");
-            // All changes up to the last revision, so there is no gap, no duplicate and no partial
-            // revision.
-            let mut expected = watch.expected(&past.all, last);
+            // All changes up to the header's revision, so there is no gap, no duplicate and no partial
+            // revision, and a client can resume after it.
+            let mut expected = watch.expected(&past.all, revision);
             for (event, expected) in events.iter().zip(&mut expected) {
                 let revision = expected.kv.as_ref().unwrap().mod_revision;
                 if event.prev_kv.is_none() && revision <= watch.compacted.1 {
@@ -896,7 +897,7 @@ fn a_gap_over_a_compaction_ends_only_those_it_concerns() {
     assert_eq!((canceled.len(), canceled[0].watch_id, canceled[0].compact_revision), (1, 0, 5));
     assert_eq!(
         events.iter().map(|r| (r.watch_id, revisions(r))).collect::<Vec<_>>(),
-        [(1, vec![5, 6])]
+        [(1, vec![5]), (1, vec![6])]
     );
 }
 
@@ -919,9 +920,59 @@ fn a_watcher_that_misses_a_previous_value_loses_none_of_the_events_before_it() {
     // After the first of these, a live watcher gets no more previous values.
     let changes = [(); 2].map(|()| bench.past.write(&[("a", Some(b""))])).concat();
     bench.watchers.deliver(&changes, bench.past.revision);
-    assert_eq!(bench.mailbox.take_all(), []);
+    assert_eq!(bench.watchers.behind, 1);
     while bench.watchers.catch_up(&bench.past) {}
     assert_eq!(bench.mailbox.take_all().iter().flat_map(revisions).collect::<Vec<_>>(), [3, 4]);
+}
+
+/// The revision in the header of each response, and those of its events.
+fn shapes(responses: &[WatchResponse]) -> Vec<(i64, Vec<i64>)> {
+    responses.iter().map(|one| (one.header.unwrap().revision, revisions(one))).collect()
+}
+
+#[test]
+fn revisions_that_were_applied_together_have_a_response_each_in_their_order() {
+    let mut bench = Bench::new();
+    bench.create(watch("a", 0));
+    bench.create(WatchCreateRequest { range_end: "\0".into(), ..watch("", 0) });
+    let put = |key| (key, Some(&b""[..]));
+    let writes: [&[_]; 3] = [&[put("a")], &[put("b"), put("c")], &[put("b")]];
+    let changes = writes.map(|write| bench.past.write(write)).concat();
+    bench.watchers.deliver(&changes, bench.past.revision);
+    let expected = [(2, vec![2]), (2, vec![2]), (3, vec![3, 3]), (4, vec![4])];
+    assert_eq!(shapes(&bench.mailbox.take_all()), expected);
+}
+
+#[test]
+fn revisions_are_merged_only_for_a_watcher_that_is_far_behind() {
+    for (lag, responses) in [(MERGED_LAG_MIN - 1, MERGED_LAG_MIN), (MERGED_LAG_MIN, 1)] {
+        let mut bench = Bench::new();
+        bench.create(watch("a", 0));
+        // The first 100 fill the outbox.
+        (0..101 + lag).for_each(|_| bench.put("a", b""));
+        assert_eq!(bench.mailbox.take_all().len(), 100);
+        let mut got = Vec::new();
+        while bench.mailbox.unblock() {
+            bench.watchers.room(STREAM);
+            while bench.watchers.catch_up(&bench.past) {}
+            got.extend(bench.mailbox.take_all());
+        }
+        assert_eq!(got.len() as i64, responses);
+        assert!(got.iter().flat_map(revisions).eq(102..=bench.past.revision));
+    }
+}
+
+#[test]
+fn the_header_of_a_page_of_history_is_not_ahead_of_the_next_page() {
+    let mut bench = Bench::new();
+    let page = READ_CHANGES as i64;
+    for revision in 2..=2 * page + 10 {
+        bench.put(if revision % page == 2 { "a" } else { "b" }, b"");
+    }
+    let responses = bench.create(watch("a", 2));
+    let expected =
+        [(page + 1, vec![2]), (2 * page + 1, vec![page + 2]), (2 * page + 10, vec![2 * page + 2])];
+    assert_eq!(shapes(&responses[1..]), expected);
 }
 
 #[test]

@@ -100,9 +100,10 @@ pub(crate) const STREAM_RESPONSES: usize = 4096;
 /// behind. The last response may exceed it.
 pub(crate) const STREAM_BYTES: usize = 2 << 20;
 
-/// A remote client's queue also counts as full when responses for this many revisions were queued since its last
-/// read. Queueing more for a stalled client would only cost memory and time. etcd queues 128 responses.
-pub(crate) const UNREAD_REVISIONS: usize = 128;
+/// A remote client's queue also counts as full when responses for this many batches of writes were queued since its
+/// last read. Queueing more for a stalled client would only cost memory and time. etcd queues 128 responses. One batch
+/// can have more revisions than that, and no client can read between them.
+pub(crate) const UNREAD_BATCHES: usize = 128;
 
 /// Approximate size of a queued response in addition to its events, in bytes.
 const RESPONSE_OVERHEAD_BYTES: usize = 256;
@@ -279,7 +280,7 @@ impl HubHandle {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
             responses: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            revision: AtomicI64::new(0),
+            published: AtomicI64::new(0),
             unread: AtomicUsize::new(0),
             unread_max: AtomicUsize::new(usize::MAX),
             blocked: AtomicBool::new(false),
@@ -349,9 +350,9 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// Enables the limit [`UNREAD_REVISIONS`], for a remote client, whose connection has buffers of its own.
+    /// Enables the limit [`UNREAD_BATCHES`], for a remote client, whose connection has buffers of its own.
     pub(crate) fn set_remote(&self) {
-        self.gate.unread_max.store(UNREAD_REVISIONS, Ordering::SeqCst);
+        self.gate.unread_max.store(UNREAD_BATCHES, Ordering::SeqCst);
     }
 
     /// The next response; `None` when the hub was closed. Cancel-safe.
@@ -403,9 +404,9 @@ struct Gate {
     stream: StreamId,
     responses: AtomicUsize,
     bytes: AtomicUsize,
-    /// The revision of the last response.
-    revision: AtomicI64,
-    /// How often `revision` has changed since the reader last took a response.
+    /// The latest published revision when the last response was queued. It changes once for each batch of writes.
+    published: AtomicI64,
+    /// The batches for which responses were queued since the reader last took a response.
     unread: AtomicUsize,
     unread_max: AtomicUsize,
     /// The hub found the queue full and waits for space.
@@ -417,7 +418,7 @@ struct Gate {
 }
 
 impl Gate {
-    /// Whether the queue is below `1 / divisor` of its count and size limits, and fewer than `unread_max` revisions
+    /// Whether the queue is below `1 / divisor` of its count and size limits, and fewer than `unread_max` batches
     /// were queued since the reader last took a response.
     fn is_below(&self, divisor: usize) -> bool {
         let Limits { responses, bytes } = self.shared.limits;
@@ -491,9 +492,12 @@ impl Outbox for StreamOutbox {
         gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
         gate.responses.fetch_add(1, Ordering::SeqCst);
         gate.bytes.fetch_add(bytes, Ordering::SeqCst);
-        // `unread` counts the revisions queued since the reader last took a response. It is incremented before the
-        // send, so that the read of this response resets it.
-        if gate.revision.swap(revision, Ordering::Relaxed) != revision {
+        // `unread` is incremented before the send, so that the read of this response resets it.
+        let published = gate.shared.latest.load(Ordering::Relaxed);
+        if gate.published.load(Ordering::Relaxed) != published
+            || gate.unread.load(Ordering::SeqCst) == 0
+        {
+            gate.published.store(published, Ordering::Relaxed);
             gate.unread.fetch_add(1, Ordering::SeqCst);
         }
         if let Err(unsent) = self.queue.send(Queued { response, bytes }) {

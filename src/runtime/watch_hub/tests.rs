@@ -257,13 +257,27 @@ async fn a_remote_client_that_stops_reading_gets_a_short_queue_and_loses_nothing
     let member = Member::start(1);
     let mut stream = member.watch(watch("a", 0)).await;
     stream.responses.set_remote();
-    for _ in 0..3 * UNREAD_REVISIONS {
+    for _ in 0..3 * UNREAD_BATCHES {
         member.put("a", b"");
         idle().await;
     }
-    assert_eq!(member.hub.stats().pending_events.load(Ordering::Relaxed), UNREAD_REVISIONS);
+    assert_eq!(member.hub.stats().pending_events.load(Ordering::Relaxed), UNREAD_BATCHES);
     let last = member.revision();
     assert_eq!(read_through(&mut stream, last).await, Vec::from_iter(2..=last));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_batch_of_writes_does_not_make_a_remote_client_fall_behind() {
+    let member = Member::start(1);
+    let mut stream = member.watch(watch("a", 0)).await;
+    stream.responses.set_remote();
+    let previous = member.revision();
+    let write = |_| member.past.lock().write(&[("a", Some(b""))]);
+    let changes: Vec<Change> = (0..4 * UNREAD_BATCHES).flat_map(write).collect();
+    member.feed.publish(previous, member.revision(), changes.into());
+    for revision in previous + 1..=member.revision() {
+        assert_eq!(revisions(&stream.responses.recv().await.unwrap()), [revision]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
