@@ -1,5 +1,5 @@
 //! Converts a response from protobuf to JSON. A large one is converted field by field, while it
-//! arrives, so that it is never in memory as a whole.
+//! arrives, so that it is never decoded as a whole.
 //!
 //! This relies on two properties of the server's messages: the elements of a list follow each other,
 //! and no field has a fixed width.

@@ -16,7 +16,7 @@
 //! streaming call accepts any number of consecutive objects and processes them as they arrive.
 //!
 //! Limits: an object in a request can have twice `max_message_bytes`, because
-//! JSON is longer. A large response is converted and sent in parts.
+//! JSON is longer. A large response of a unary call is converted and sent in parts.
 //!
 //! Not supported: URL parameters.
 

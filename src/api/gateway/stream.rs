@@ -12,6 +12,7 @@
 use super::convert::{Converter, IN_PARTS_BYTES};
 use super::*;
 use crate::api::intercept::PREFIX_BYTES;
+use crate::os::memory::{LARGE_BYTES, Reservation};
 use http_body::Frame;
 
 /// Limit of bytes that are read and discarded after the first object of a body or after an error.
@@ -20,6 +21,10 @@ const DISCARDED_BYTES: usize = 1 << 30;
 
 /// A frame of a reply is converted in steps of this many bytes, which limits the size of each part of the JSON.
 const STEP_BYTES: usize = 64 << 10;
+
+/// Memory that a line needs for each byte of its message. Values grow by a third in base64, and a WebSocket copies the
+/// line. Deletes of short keys grow by about as much through the names of their fields.
+const JSON_GROWTH: usize = 3;
 
 /// Splits a body into JSON objects.
 pub(super) struct JsonObjects {
@@ -205,8 +210,10 @@ impl http_body::Body for Requests {
     }
 }
 
-/// The JSON of a gRPC response. That of a streaming call has one line per message. A frame has a whole
-/// message, or a part of a large one.
+/// The JSON of a gRPC response. A large response of a unary call is sent in parts.
+///
+/// A streaming call has one line per message, and each line is one frame, whatever its size. A frame becomes an HTTP
+/// chunk or a WebSocket frame, and many clients parse each of those by itself.
 pub(super) struct Replies {
     reply: Body,
     /// The rest of the last frame, which follows `input`.
@@ -217,6 +224,8 @@ pub(super) struct Replies {
     converter: Option<Converter>,
     /// JSON that is not returned yet.
     json: Vec<u8>,
+    /// The memory for `json`, if that is a large line.
+    reservation: Option<Reservation>,
     /// Whether a part of this message was returned.
     is_within_message: bool,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -237,6 +246,7 @@ impl Replies {
             call,
             converter: None,
             json: Vec::new(),
+            reservation: None,
             is_within_message: false,
             deadline,
             first: None,
@@ -274,9 +284,15 @@ impl Replies {
         {
             return Poll::Ready(Err(deadline_exceeded()));
         }
+        let converted_before = self.json.len();
         loop {
             if let Some(json) = self.convert()? {
                 return Poll::Ready(Ok(Some(json)));
+            }
+            if self.json.len() >= converted_before + IN_PARTS_BYTES {
+                // A large line must not delay the other tasks of this thread.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
             }
             if !self.unread.is_empty() {
                 let step = self.unread.split_to(self.unread.len().min(STEP_BYTES));
@@ -312,6 +328,9 @@ impl Replies {
                 let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
                 self.input.advance(PREFIX_BYTES);
                 if is_line {
+                    if length >= LARGE_BYTES {
+                        self.reservation = Some(reserve_line(length)?);
+                    }
                     self.json.extend_from_slice(b"{\"result\":");
                 }
                 self.converter.insert(Converter::new(self.call.output.clone(), length))
@@ -322,12 +341,25 @@ impl Replies {
             if is_line {
                 self.json.extend_from_slice(b"}\n");
             }
-        } else if self.json.len() < IN_PARTS_BYTES {
+        } else if is_line || self.json.len() < IN_PARTS_BYTES {
             return Ok(None);
         }
         self.is_within_message = self.converter.is_some();
-        Ok(Some(std::mem::take(&mut self.json).into()))
+        let json = std::mem::take(&mut self.json);
+        Ok(Some(match self.reservation.take() {
+            Some(reservation) => reservation.hold(json),
+            None => json.into(),
+        }))
     }
+}
+
+/// Reserves the memory for the JSON of a message with `length` bytes.
+fn reserve_line(length: usize) -> Result<Reservation, Status> {
+    Reservation::new(length.saturating_mul(JSON_GROWTH)).map_err(|error| {
+        Status::resource_exhausted(format!(
+            "kvorum: {error}. Watch with fragment, or without prev_kv, or use gRPC"
+        ))
+    })
 }
 
 impl http_body::Body for Replies {

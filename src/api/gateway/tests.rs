@@ -623,27 +623,45 @@ async fn grpc_and_json_and_probes_are_served_on_one_port() {
     task.abort();
 }
 
-#[tokio::test]
-async fn a_large_frame_is_converted_in_steps() {
+/// The parts of the JSON of a reply with two messages if it is a stream, and otherwise one. Each has over a MiB.
+async fn parts_of_large_reply(server_streaming: bool) -> Vec<Bytes> {
     let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
     let output = pool.get_message_by_name("etcdserverpb.RangeResponse").unwrap();
-    let kvs = vec![record(b"key", &[7; 1000]); 1000];
+    let kvs = vec![record(b"key", &[7; 1100]); 1000];
     let message = pb::RangeResponse { kvs, ..Default::default() }.encode_to_vec();
-    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+    let reply = frame(&message).repeat(if server_streaming { 2 } else { 1 });
     let call = Call {
         path: String::new(),
         input: output.clone(),
         output,
         client_streaming: false,
         is_endless: false,
-        server_streaming: false,
+        server_streaming,
     };
-    let mut replies = Replies::new(Body::from(frame), Arc::new(call), None);
-    let mut json = Vec::new();
+    let mut replies = Replies::new(Body::from(reply), Arc::new(call), None);
+    let mut parts = Vec::new();
     while let Some(part) = replies.next().await.unwrap() {
-        assert!(part.len() < 2 * convert::IN_PARTS_BYTES, "{}", part.len());
-        json.extend_from_slice(&part);
+        parts.push(part);
     }
-    let json: Value = serde_json::from_slice(&json).unwrap();
+    parts
+}
+
+#[tokio::test]
+async fn a_large_frame_is_converted_in_steps() {
+    let parts = parts_of_large_reply(false).await;
+    for part in &parts {
+        assert!(part.len() < 2 * convert::IN_PARTS_BYTES, "{}", part.len());
+    }
+    let json: Value = serde_json::from_slice(&parts.concat()).unwrap();
     assert_eq!(json["kvs"].as_array().unwrap().len(), 1000);
+}
+
+#[tokio::test]
+async fn each_large_message_of_a_stream_is_one_frame() {
+    let parts = parts_of_large_reply(true).await;
+    assert_eq!(parts.len(), 2);
+    for part in parts {
+        let json: Value = serde_json::from_slice(&part).unwrap();
+        assert_eq!(json["result"]["kvs"].as_array().unwrap().len(), 1000);
+    }
 }

@@ -98,6 +98,12 @@ impl Reservation {
         Ok(taken)
     }
 
+    /// Keeps this reservation until the last slice of `bytes` is dropped.
+    #[cfg(feature = "gateway")]
+    pub(crate) fn hold(self, bytes: Vec<u8>) -> Bytes {
+        Buffer { bytes, _reservation: self }.freeze()
+    }
+
     /// Allocates the reserved memory.
     pub(crate) fn into_buffer(self, len: usize) -> Buffer {
         Buffer { bytes: vec![0; len], _reservation: self }

@@ -154,6 +154,16 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     // of the response would exceed the limit.
     assert!(grown < FREE_BYTES, "the server has grown by {grown} bytes");
 
+    // A message of a JSON stream is in memory as a whole, so it needs more than with gRPC.
+    let create = serde_json::json!({ "create_request": {
+        "key": "AA==", "range_end": "AA==", "start_revision": revision, "prev_kv": true,
+    }});
+    let (address, body) = (server.client_address(), create.to_string());
+    let lines = common::http::request(&address, "POST", "/v3/watch", &[], body.as_bytes()).unwrap();
+    let end: serde_json::Value =
+        serde_json::from_str(lines.text().lines().nth(1).unwrap()).unwrap();
+    assert_eq!(end["error"]["code"], Code::ResourceExhausted as i32, "{end}");
+
     // Only the watcher whose events do not fit is cancelled.
     let _unread = unread(&server, RangeRequest { revision: revision - 1, ..first(FITTING) }).await;
     let mut wide = watch(server.channel(), VALUES, revision).await;
