@@ -99,19 +99,25 @@ impl Renewals {
 
     /// Answers the request that precedes `ids`.
     async fn answer(&mut self, id: i64) -> Answer {
-        if let Some(answer) = self.round.recent_answer(id).await {
-            return answer;
+        loop {
+            if let Some(answer) = self.round.answer(id).await {
+                return answer;
+            }
+            if self.ids.is_empty() {
+                return self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await;
+            }
+            // A leader usually answers at once, and needs no tasks.
+            let mut first = self.renewal(id);
+            if let Some(answer) = first.as_mut().now_or_never() {
+                return answer;
+            }
+            self.round.collect()?;
+            self.round.start(id, first);
+            self.start_next_renewals();
         }
-        if self.ids.is_empty() {
-            return self.engine.lease_keep_alive_after(id, self.read_at.elapsed()).await;
-        }
-        // A leader usually answers at once, and needs no tasks.
-        let mut first = self.renewal(id);
-        if let Some(answer) = first.as_mut().now_or_never() {
-            return answer;
-        }
-        self.round.forget_old_answers()?;
-        self.round.start(id, first);
+    }
+
+    fn start_next_renewals(&mut self) {
         for &id in &self.ids {
             if self.round.is_full() {
                 break;
@@ -120,7 +126,6 @@ impl Renewals {
                 self.round.start(id, self.renewal(id));
             }
         }
-        self.round.answer(id).await
     }
 
     fn renewal(&self, id: i64) -> Renewal {

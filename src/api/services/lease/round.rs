@@ -3,7 +3,6 @@
 //! Each runs in a task. A renewal can hold a lock, so it must continue while its client reads no responses.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::task::{JoinError, JoinSet};
@@ -16,9 +15,6 @@ use crate::pb::etcdserverpb::LeaseKeepAliveResponse;
 
 /// Maximum number of leases that one stream renews concurrently.
 const LEASES_MAX: usize = 256;
-/// Maximum time for which an answer may wait behind those of other leases. Go's client counts a TTL from the arrival
-/// of its answer, so an older one would promise time that the lease does not have.
-const ANSWER_AGE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) type Answer = Result<LeaseKeepAliveResponse, Error>;
 pub(super) type Renewal = BoxFuture<'static, Answer>;
@@ -38,8 +34,19 @@ struct Ended {
 }
 
 impl Ended {
-    fn is_old(&self) -> bool {
-        self.at.elapsed() > ANSWER_AGE_MAX
+    /// The answer with the TTL that is left, to the nearest second. It may have waited behind others, and Go's client
+    /// counts a TTL from its arrival. `None` if no time is left, because a TTL of 0 means that the lease is gone.
+    fn current_answer(&self) -> Option<Answer> {
+        let mut answer = self.answer.clone();
+        if let Ok(response) = &mut answer
+            && response.ttl > 0
+        {
+            response.ttl -= self.at.elapsed().as_secs_f64().round() as i64;
+            if response.ttl <= 0 {
+                return None;
+            }
+        }
+        Some(answer)
     }
 }
 
@@ -60,16 +67,17 @@ impl Round {
         }
     }
 
-    /// Forgets the answers that are too old, so that their leases can be renewed again.
-    pub(super) fn forget_old_answers(&mut self) -> Result<(), Error> {
+    /// Records the renewals that have ended, which makes room for others, and forgets the answers without time left.
+    pub(super) fn collect(&mut self) -> Result<(), Error> {
         while let Some(joined) = self.tasks.try_join_next() {
             self.record(joined)?;
         }
-        self.results.retain(|_, ended| !ended.as_ref().is_some_and(Ended::is_old));
+        self.results
+            .retain(|_, ended| ended.as_ref().is_none_or(|ended| ended.current_answer().is_some()));
         Ok(())
     }
 
-    /// Starts the renewal of a lease that the round does not have yet.
+    /// Starts the renewal of a lease for which none runs.
     pub(super) fn start(&mut self, id: i64, renewal: Renewal) {
         self.results.insert(id, None);
         self.tasks.spawn(task::boxed(async move {
@@ -78,19 +86,14 @@ impl Round {
         }));
     }
 
-    /// Waits for the answer for a lease of the round.
-    pub(super) async fn answer(&mut self, id: i64) -> Answer {
-        self.ended(id).await?.answer.clone()
-    }
-
-    /// Like [`Round::answer`]. Returns `None` if the round does not have the lease, or if its answer is too old.
-    pub(super) async fn recent_answer(&mut self, id: i64) -> Option<Answer> {
+    /// Waits for the answer for a lease. `None` if the lease needs a renewal: the round does not have it, or its whole
+    /// TTL has passed since the last one.
+    pub(super) async fn answer(&mut self, id: i64) -> Option<Answer> {
         if !self.has(id) {
             return None;
         }
         match self.ended(id).await {
-            Ok(ended) if ended.is_old() => None,
-            Ok(ended) => Some(ended.answer.clone()),
+            Ok(ended) => ended.current_answer(),
             Err(error) => Some(Err(error)),
         }
     }
@@ -117,6 +120,8 @@ impl Round {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn renewal(id: i64, takes_ms: u64) -> Renewal {
@@ -132,23 +137,30 @@ mod tests {
         round.start(1, renewal(1, 900));
         round.start(2, renewal(2, 800));
         for id in [1, 2, 1, 2] {
-            assert_eq!(round.recent_answer(id).await.unwrap().unwrap().id, id);
+            assert_eq!(round.answer(id).await.unwrap().unwrap().id, id);
         }
         assert_eq!(began.elapsed(), Duration::from_millis(900));
-        assert!(round.recent_answer(3).await.is_none());
+        assert!(round.answer(3).await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_that_has_waited_behind_a_slow_one_is_not_used() {
+    async fn an_answer_that_has_waited_behind_a_slow_one_has_the_ttl_that_is_left() {
+        let mut round = Round::default();
+        for (id, takes_ms) in [(1, 3_000), (2, 100), (3, 2_600), (4, 10_000)] {
+            round.start(id, renewal(id, takes_ms));
+        }
+        for (id, ttl) in [(1, 10), (2, 7), (3, 10), (4, 10), (1, 3)] {
+            assert_eq!(round.answer(id).await.unwrap().unwrap().ttl, ttl, "lease {id}");
+        }
+        assert!(round.answer(2).await.is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_answer_for_a_missing_lease_stays_valid() {
         let mut round = Round::default();
         round.start(1, renewal(1, 3_000));
-        round.start(2, renewal(2, 100));
-        round.start(3, renewal(3, 2_900));
-        round.start(4, renewal(4, 5_000));
-        assert_eq!(round.answer(1).await.unwrap().id, 1);
-        assert!(round.recent_answer(2).await.is_none());
-        round.forget_old_answers().unwrap();
-        assert_eq!([2, 3, 4].map(|id| round.has(id)), [false, true, true]);
-        assert_eq!(round.recent_answer(4).await.unwrap().unwrap().id, 4);
+        round.start(2, Box::pin(async { Ok(LeaseKeepAliveResponse::default()) }));
+        round.answer(1).await;
+        assert_eq!(round.answer(2).await.unwrap().unwrap().ttl, 0);
     }
 }
