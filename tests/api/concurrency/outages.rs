@@ -11,6 +11,7 @@ use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum::testing::Cluster;
 use serde_json::json;
 use tokio::task::JoinHandle;
+use tonic::Code;
 
 use super::{Locking, done};
 use crate::common::cluster::{Ask as _, address, get_page};
@@ -101,35 +102,46 @@ enum Release {
     UnlockByJson,
 }
 
-/// Releases the lock of the lease 10. Aborting the task abandons the call.
-fn release(cluster: &Cluster, member: usize, how: Release, rev: i64) -> JoinHandle<()> {
+/// Releases the lock of the lease 10, and returns the code of the call. Aborting the task abandons the call.
+fn release(cluster: &Cluster, member: usize, how: Release, rev: i64) -> JoinHandle<Code> {
     let (channel, address) = (cluster.channel(member), address(cluster, member));
     tokio::spawn(async move {
         let key = "jobs/a".into();
-        match how {
-            Release::Unlock => {
-                drop(LockClient::new(channel).unlock(UnlockRequest { key }).await.unwrap())
-            }
+        let error = match how {
+            Release::Unlock => LockClient::new(channel).unlock(UnlockRequest { key }).await.err(),
             Release::Resign => {
                 let leader = Some(LeaderKey { key, rev, ..LeaderKey::default() });
-                ElectionClient::new(channel).resign(ResignRequest { leader }).await.unwrap();
+                ElectionClient::new(channel).resign(ResignRequest { leader }).await.err()
             }
             Release::UnlockByJson => {
                 let call =
                     JsonCall::send(&address, "lock/unlock", &json!({ "key": "am9icy9h" })).await;
-                assert!(call.response().await.starts_with("HTTP/1.1 200 "));
+                let response = call.response().await;
+                let (_, body) = response.split_once("\r\n\r\n").unwrap();
+                let body: serde_json::Value = serde_json::from_str(body).unwrap();
+                return Code::from(body["code"].as_i64().unwrap_or(0) as i32);
             }
-        }
+        };
+        error.map_or(Code::Ok, |status| status.code())
     })
 }
 
+const RELEASES: [Release; 3] = [Release::Unlock, Release::Resign, Release::UnlockByJson];
+
+async fn grant_lease_10(cluster: &Cluster, member: usize) {
+    let grant = LeaseGrantRequest { id: 10, ttl: TTL_SECS };
+    cluster.channel(member).leases().lease_grant(grant).await.unwrap();
+}
+
+/// A member does not notice that a client has given up if it is partitioned from that client too.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_release_spares_the_next_lock_unless_its_client_still_waits_for_it() {
+async fn a_late_release_spares_the_next_lock_whether_or_not_its_client_seems_to_wait() {
+    /// A member retries a delete only within this time.
+    const RETRY_WINDOW: Duration = Duration::from_millis(500);
     let (cluster, leader, follower) = steady_cluster().await;
     let client = cluster.client(leader);
-    let grant = LeaseGrantRequest { id: 10, ttl: TTL_SECS };
-    cluster.channel(leader).leases().lease_grant(grant).await.unwrap();
-    for how in [Release::Unlock, Release::Resign, Release::UnlockByJson] {
+    grant_lease_10(&cluster, leader).await;
+    for how in RELEASES {
         for is_abandoned in [true, false] {
             done(lock(&cluster, leader, 10)).await.unwrap();
             let rev = queue(&cluster, follower, 1).await[0].create_revision;
@@ -139,17 +151,43 @@ async fn a_late_release_spares_the_next_lock_unless_its_client_still_waits_for_i
             if is_abandoned {
                 call.abort();
                 until_no_call_is_active(&cluster, follower).await;
+            } else {
+                tokio::time::sleep(RETRY_WINDOW).await;
             }
             let held = done(lock(&cluster, leader, 10)).await.unwrap();
             cluster.heal().await.unwrap();
             if !is_abandoned {
-                soon("the release", call).await.unwrap();
+                assert_eq!(soon("the release", call).await.unwrap(), Code::Unavailable, "{how:?}");
             }
             until_pending(&cluster, follower, 0).await;
-            let key = cluster.client(follower).get(&held.key).await.unwrap();
-            assert_eq!(key.is_some(), is_abandoned, "{how:?}");
-            client.delete(&held.key).await.unwrap();
+            assert!(cluster.client(follower).get(&held.key).await.unwrap().is_some(), "{how:?}");
+            // A client that does wait repeats its call.
+            assert_eq!(release(&cluster, follower, how, rev).await.unwrap(), Code::Ok, "{how:?}");
+            assert_eq!(client.get(&held.key).await.unwrap(), None, "{how:?}");
         }
+    }
+    cluster.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_at_a_member_that_has_not_seen_the_lock_yet_deletes_its_key() {
+    // The retry window is five heartbeat intervals, and must outlast the stalls of a busy machine.
+    let builder = Cluster::builder().members(3).kvorum_errors().config(|config| {
+        (config.heartbeat_interval, config.election_timeout) = (2000, LONG_ELECTION_TIMEOUT_MS);
+    });
+    let cluster = builder.start().await.unwrap();
+    let leader = cluster.leader().await.unwrap();
+    let follower = (leader + 1) % 3;
+    grant_lease_10(&cluster, leader).await;
+    for how in RELEASES {
+        cluster.isolate(follower).await.unwrap();
+        let held = done(lock(&cluster, leader, 10)).await.unwrap();
+        let rev = queue(&cluster, leader, 1).await[0].create_revision;
+        let call = release(&cluster, follower, how, rev);
+        until_pending(&cluster, follower, 1).await;
+        cluster.heal().await.unwrap();
+        assert_eq!(soon("the release", call).await.unwrap(), Code::Ok, "{how:?}");
+        assert_eq!(cluster.client(leader).get(&held.key).await.unwrap(), None, "{how:?}");
     }
     cluster.shutdown().await.unwrap();
 }

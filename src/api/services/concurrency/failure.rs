@@ -18,6 +18,12 @@ pub(crate) enum Failure {
     NoLeader,
     #[error("\"leader\" field must be provided")]
     MissingLeaderKey,
+    /// See [`release`](super::release()). etcd has no such error.
+    #[error(
+        "kvorum: the key was not deleted, because it has changed while this member was behind or \
+         partitioned; repeat the call"
+    )]
+    LateRelease,
     /// No client receives this error.
     #[error("the client has abandoned the call")]
     Abandoned,
@@ -33,6 +39,7 @@ impl From<Failure> for Status {
     fn from(failure: Failure) -> Status {
         match failure {
             Failure::Engine(error) => lock_status(error),
+            Failure::LateRelease => Status::unavailable(failure.to_string()),
             other => Status::unknown(other.to_string()),
         }
     }
