@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::task::coop::consume_budget;
-use tokio::time::timeout;
 
 use super::commit::response;
 use super::{Engine, spans};
@@ -147,26 +147,31 @@ impl Engine {
         };
         // The header keeps the leader's revision, at which the lease had these keys.
         self.fill_header(&mut response.header);
-        // The client may read at that revision next.
-        let revision = response.header.map_or(0, |header| header.revision);
-        if self.revision() < revision {
-            let caught_up = self
-                .wait_for(&self.parts.shared.published.applied, |_| self.revision() >= revision);
-            timeout(self.request_timeout(), caught_up).await.map_err(|_| Error::Timeout)??;
-        }
-        if identity.is_some() && !response.keys.is_empty() {
-            // The leader may know more keys, users and roles than this member did.
+        // A member that is behind may not know of a new permission. Only then does it wait until it has caught up.
+        if self.authorize_keys(identity.as_ref(), &response.keys).await.is_err() {
             self.linearizable_barrier().await?;
-            let allowed = self.parts.shared.read(|state| {
-                let may = |access| state.authorize(identity.as_ref(), access);
-                // Root may read all keys, so only other users need a check of each key.
-                may(Access::Root).or_else(|_| {
-                    response.keys.iter().try_for_each(|key| may(Access::Read(key, b"")))
-                })
-            });
-            allowed.await.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
+            let allowed = self.authorize_keys(identity.as_ref(), &response.keys).await;
+            allowed.inspect_err(|error| self.log_denied(error, identity.as_ref()))?;
         }
         Ok(response)
+    }
+
+    /// Checks that the client may read the keys that the leader has found. These can be more than this member knows.
+    async fn authorize_keys(
+        &self,
+        identity: Option<&Identity>,
+        keys: &[Bytes],
+    ) -> Result<(), Error> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let allowed = self.parts.shared.read(|state| {
+            let may = |access| state.authorize(identity, access);
+            // Root may read all keys, so only other users need a check of each key.
+            may(Access::Root)
+                .or_else(|_| keys.iter().try_for_each(|key| may(Access::Read(key, b""))))
+        });
+        allowed.await
     }
 
     /// The access that a client needs for a `LeaseTimeToLive` request.

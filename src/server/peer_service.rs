@@ -295,8 +295,10 @@ impl Receiver for PeerService {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
         let access = Engine::time_to_live_access(request);
+        // The check follows the read barrier of the answer, so it knows of each revoked permission.
+        let response = self.engine.time_to_live_here(request).await?;
         self.engine.authorize_forwarded(call.client.as_ref(), access).await?;
-        self.engine.time_to_live_here(request).await
+        Ok(response)
     }
 
     async fn member_promote(

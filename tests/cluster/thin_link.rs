@@ -1,6 +1,8 @@
 //! Clusters in which a large write takes longer than an election timeout to reach the members, or never arrives.
 
-use crate::common::cluster::{Ask as _, Cluster, STEADY};
+use kvorum::pb::etcdserverpb as pb;
+
+use crate::common::cluster::{Ask as _, Cluster, STEADY, put};
 use crate::common::scrape::Scrape;
 use crate::common::server;
 use crate::common::slow_link::SlowLink;
@@ -13,12 +15,20 @@ const FLAGS: [&str; 2] = [STEADY, "--max-request-bytes=8000000"];
 
 /// Three members that reach each other through `link`.
 async fn three_behind(link: &mut SlowLink, flags: &[&str]) -> Cluster {
+    three_with_first_behind(3, link, flags).await
+}
+
+/// Three members, of which the first `count` are reached through `link`.
+async fn three_with_first_behind(count: usize, link: &mut SlowLink, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(&server::kvorum(), 3, flags, false);
     let mut initial = Vec::new();
-    for member in &mut cluster.members {
-        let proxy = link.towards(member.peer_url().replace("http://", "")).await;
-        member.flags.push(format!("--initial-advertise-peer-urls=http://{proxy}"));
-        initial.push(format!("{}=http://{proxy}", member.name));
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        let mut address = member.peer_url().replace("http://", "");
+        if index < count {
+            address = link.towards(address).await;
+        }
+        member.flags.push(format!("--initial-advertise-peer-urls=http://{address}"));
+        initial.push(format!("{}=http://{address}", member.name));
     }
     for member in &mut cluster.members {
         member.flags.push(format!("--initial-cluster={}", initial.join(",")));
@@ -89,6 +99,23 @@ async fn acknowledgements_do_not_wait_for_a_large_forwarded_write() {
     cluster[leader].put("small", "w").await.unwrap();
     assert_eq!(cluster[leader].status().await.unwrap().raft_term, term);
     assert_no_disconnects(&cluster);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_behind_tells_the_remaining_time_and_the_keys_of_a_lease() {
+    let mut link = SlowLink::new(BYTES_PER_SECOND);
+    let mut cluster = three_with_first_behind(1, &mut link, &FLAGS).await;
+    cluster.move_leader(1).await;
+    cluster[1].leases().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+    cluster[1].put("large", &"x".repeat(VALUE_BYTES)).await.unwrap();
+    cluster[1].kv().put(pb::PutRequest { lease: 7, ..put("key", "") }).await.unwrap();
+    for keys in [false, true] {
+        let request = pb::LeaseTimeToLiveRequest { id: 7, keys };
+        let answer = cluster[0].leases().lease_time_to_live(request).await.unwrap().into_inner();
+        assert_eq!((answer.granted_ttl, answer.keys.len()), (600, usize::from(keys)));
+    }
+    let revision = cluster[0].status().await.unwrap().header.unwrap().revision;
+    assert_eq!(revision, 1, "the follower is not behind");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
