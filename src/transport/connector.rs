@@ -29,6 +29,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use url::{Host, Url};
 
 use super::counted::ReceivedBytes;
+use super::http2::windows::CONNECTION_WINDOW_BYTES;
 use super::keepalive::{self, LATE_PING_FACTOR};
 use super::listener::{Io, unix_path};
 use super::shared_task::SharedTask;
@@ -265,6 +266,7 @@ fn channel(target: Target, dial: Dial, wire: Option<(Wire, String)>) -> Channel 
         .http2_keep_alive_interval(dial.ping_interval)
         .keep_alive_timeout(dial.ping_timeout * factor)
         .keep_alive_while_idle(dial.pings_while_idle)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_local_error_reset_streams(CLIENT_ERROR_RESETS_MAX)
         .connect_with_connector_lazy(connect)
 }

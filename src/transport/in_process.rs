@@ -10,16 +10,13 @@ use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use super::http2::windows::CONNECTION_WINDOW_BYTES;
 use super::listener;
 use crate::faults::{Gate, Gated};
 use crate::os::task;
 
 /// Buffer size of an in-process connection in each direction, in bytes.
 const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
-
-/// The HTTP/2 window of a connection. It is many times that of a call, so that a call that is not read, such as a
-/// snapshot that waits for the disk, does not block the others.
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// Limit of cancelled streams per connection that the server has not processed yet. With the
 /// default of 20, the server closes the connection of a client that cancels many watches at once.
@@ -40,6 +37,7 @@ pub(crate) fn in_process_channel(router: axum::Router) -> Channel {
 // This name is never resolved, because the connectors ignore it.
 fn endpoint() -> Endpoint {
     Endpoint::from_static("http://in-process.kvorum.invalid")
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_max_local_error_reset_streams(super::connector::CLIENT_ERROR_RESETS_MAX)
 }
 

@@ -24,7 +24,7 @@ const REQUEST_FRAME_BYTES: usize = 7;
 /// How long a call that must send nothing is observed.
 const SILENCE: Duration = Duration::from_millis(300);
 
-fn framed(message: &impl Message) -> Vec<u8> {
+pub(crate) fn framed(message: &impl Message) -> Vec<u8> {
     let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
     [&[0][..], &length, &message.encode_to_vec()].concat()
 }

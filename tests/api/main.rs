@@ -13,6 +13,7 @@
 mod common;
 
 mod auth;
+mod bursts;
 mod certificates;
 mod client;
 mod cluster;

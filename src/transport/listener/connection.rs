@@ -38,6 +38,7 @@ use super::{Connection, NextProtocol, ServeOptions};
 use crate::tls::{self, Outcome, Refusal};
 use crate::transport::http2::frames::Frames;
 use crate::transport::http2::pings::Pings;
+use crate::transport::http2::windows::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -72,11 +73,6 @@ const HTTP1_HEAD_BYTES_MAX: usize = (1 << 20) + 4096;
 /// Limit of the number of headers in HTTP/1.1. Go has no such limit. Here every request reserves 64
 /// bytes of memory for each possible header.
 const HTTP1_HEADERS_MAX: usize = 4096;
-/// HTTP/2 flow control window of a request stream, in bytes: enough for the largest request.
-/// etcd's window grows from 64 KiB to 16 MiB without TLS, and is 1 MiB with TLS.
-const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// HTTP/2 flow control window of a connection, in bytes.
-const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// Bytes of a response that are buffered per stream before its producer must wait. Lists can have
 /// tens of megabytes, and a larger buffer causes fewer wake-ups.
 const SEND_BUFFER_BYTES: usize = 1024 * 1024;
