@@ -8,7 +8,7 @@ echo "Python: ruff and mypy"
 python3 -m venv target/lint
 target/lint/bin/pip install --quiet --disable-pip-version-check ruff==0.17.8 mypy==2.5.0 pytest==9.2.0
 packages=(clients/python packaging/clients.py packaging/set_repository.py tests/manual.py)
-target/lint/bin/ruff check --no-cache examples/bugs tests/mutants "${packages[@]}"
+target/lint/bin/ruff check --no-cache examples/bugs tests/compat/etcd3gw tests/mutants "${packages[@]}"
 (cd examples/python && ../../target/lint/bin/ruff check --no-cache)
 target/lint/bin/ruff format --no-cache --check --config clients/python/pyproject.toml "${packages[@]}"
 target/lint/bin/mypy --cache-dir target/lint/strict --strict "${packages[@]}"

@@ -9,6 +9,7 @@
 mod common;
 
 mod differential;
+mod etcd3gw;
 mod examples;
 mod grpc_proxy;
 mod locks;

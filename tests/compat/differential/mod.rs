@@ -24,6 +24,7 @@ mod large;
 mod locks;
 mod lockstep;
 mod nested;
+mod observed;
 mod refused;
 mod report;
 mod streams;

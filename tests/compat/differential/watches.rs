@@ -1,7 +1,7 @@
 //! Watchers on both servers.
 //!
-//! The distribution of events over responses depends on timing, so events are collected for each
-//! watcher and compared as sequences. `created` and `canceled` are compared directly. A watcher of
+//! Here the distribution of events over responses depends on timing, so events are collected for each
+//! watcher and compared as sequences; `observed` compares that distribution. `created` and `canceled` are compared directly. A watcher of
 //! all keys is the reference: its events show how many events every other watcher must get, and so
 //! when the comparison can start.
 //!

@@ -89,7 +89,7 @@ fn without_reaction(text: &str) -> String {
 }
 
 /// The standard output of a command that must succeed.
-fn printed(command: &mut Command) -> String {
+pub(crate) fn printed(command: &mut Command) -> String {
     let output =
         command.output().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
     assert!(output.status.success(), "{command:?}: {output:?}");
