@@ -408,7 +408,7 @@ impl World {
         World {
             random: Rng::new(seed),
             past: Past::new(),
-            watchers: Watchers::new(1, FRAGMENT_BYTES),
+            watchers: Watchers::new(1, FRAGMENT_BYTES, usize::MAX),
             streams: BTreeMap::new(),
             next_stream: 0,
             seen: Seen::default(),
@@ -576,7 +576,7 @@ fn the_store_is_a_history_to_watch() {
         println!("seed {seed}");
         let mut random = Rng::new(seed);
         let (mut store, mut past) = (Store::new(), Past::new());
-        let mut watchers = Watchers::new(1, FRAGMENT_BYTES);
+        let mut watchers = Watchers::new(1, FRAGMENT_BYTES, usize::MAX);
         let mailbox = Mailbox::with_capacity(8);
         let mut client = Client::default();
         watchers.open(STREAM, mailbox.clone());
@@ -659,7 +659,7 @@ const STREAM: StreamId = StreamId(1);
 
 impl Bench {
     fn new() -> Bench {
-        let mut watchers = Watchers::new(1, 2 << 20);
+        let mut watchers = Watchers::new(1, 2 << 20, usize::MAX);
         let mailbox = Mailbox::with_capacity(100);
         watchers.open(STREAM, mailbox.clone());
         Bench { past: Past::new(), watchers, mailbox }

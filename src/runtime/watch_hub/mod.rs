@@ -65,7 +65,7 @@ use self::early_progress::EarlyProgress;
 use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
 use crate::mvcc::watch::{Compacted, History, Outbox, Page, StreamId, Watchers, change_bytes};
-use crate::os::task;
+use crate::os::{memory, task};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::random::Rng;
@@ -111,6 +111,9 @@ const RESPONSE_OVERHEAD_BYTES: usize = 256;
 /// A response is split when it exceeds the largest request by more than this, in bytes, if the
 /// client allows that; as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
+
+/// The memory of a system that does not tell it.
+const ASSUMED_MEMORY_BYTES: u64 = 8 << 30;
 
 /// Minimum interval of periodic progress notifications; as in etcd.
 pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -608,7 +611,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let shared = Arc::new(HubState { limits, ..HubState::default() });
         let fragment_bytes = config.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES);
         let hub = WatchHub {
-            watchers: Watchers::new(history.revision(), fragment_bytes),
+            watchers: Watchers::new(history.revision(), fragment_bytes, watchers_bytes_max()),
             random: Rng::new(config.seed),
             history,
             header,
@@ -906,6 +909,12 @@ impl<H: History + Send + 'static> WatchHub<H> {
             }
         }
     }
+}
+
+/// The memory that all watchers may use: half of what the process may use.
+fn watchers_bytes_max() -> usize {
+    let limit_bytes = memory::limit_bytes().unwrap_or(ASSUMED_MEMORY_BYTES);
+    usize::try_from(limit_bytes / 2).unwrap_or(usize::MAX)
 }
 
 /// The interval until the next progress notifications, with a jitter of ±10%.
