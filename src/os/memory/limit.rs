@@ -3,20 +3,51 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-/// The memory of the machine, or the lowest limit of the process's cgroup and its parents, in bytes.
-/// `None` if the operating system does not tell.
+use rustix::process::{Resource, getrlimit};
+
+/// The lowest of the machine's memory, the limits of the process's cgroup and its parents, `ulimit -v` and `ulimit -d`,
+/// in bytes. `None` if the operating system does not tell.
 pub(crate) fn limit_bytes() -> Option<u64> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let group = group_bytes(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
-    group.into_iter().chain(machine_bytes(&read("/proc/meminfo"))).min()
+    let machine = machine_bytes(&read("/proc/meminfo"));
+    let [address_space, data] = [Resource::As, Resource::Data].map(|of| getrlimit(of).current);
+    [group, machine, address_space, data].into_iter().flatten().min()
 }
 
-/// The resident memory of this process without mapped files, in bytes.
-pub(super) fn used_bytes() -> Option<u64> {
-    let pages = fs::read_to_string("/proc/self/statm").ok()?;
-    let mut pages = pages.split(' ').skip(1).map(|pages| pages.parse::<u64>().ok());
-    let (resident, of_files) = (pages.next()??, pages.next()??);
-    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+/// The memory that this process uses, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// Without mapped files.
+    pub(super) resident_bytes: u64,
+    address_space_bytes: u64,
+    data_bytes: u64,
+}
+
+impl Usage {
+    pub(super) fn read() -> Option<Usage> {
+        let pages = fs::read_to_string("/proc/self/statm").ok()?;
+        let pages: Vec<u64> =
+            pages.split_whitespace().map_while(|text| text.parse().ok()).collect();
+        let &[all, resident, of_files, _, _, data, ..] = pages.as_slice() else { return None };
+        let page_bytes = rustix::param::page_size() as u64;
+        Some(Usage {
+            resident_bytes: resident.saturating_sub(of_files) * page_bytes,
+            address_space_bytes: all * page_bytes,
+            data_bytes: data * page_bytes,
+        })
+    }
+
+    /// The resident size at which an allocation fails because of `ulimit -v` or `ulimit -d`. These also count memory
+    /// that is mapped and not used, such as the stacks of threads.
+    pub(super) fn resident_bytes_max(self) -> u64 {
+        let free_bytes = |resource, used_bytes| {
+            getrlimit(resource).current.map_or(u64::MAX, |limit| limit.saturating_sub(used_bytes))
+        };
+        let address_space = free_bytes(Resource::As, self.address_space_bytes);
+        let data = free_bytes(Resource::Data, self.data_bytes);
+        self.resident_bytes.saturating_add(address_space.min(data))
+    }
 }
 
 /// Reads the total memory from `/proc/meminfo`.
@@ -94,7 +125,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn this_process_uses_a_part_of_its_limit() {
-        let (used, limit) = (used_bytes().unwrap(), limit_bytes().unwrap());
+        let (used, limit) = (Usage::read().unwrap().resident_bytes, limit_bytes().unwrap());
         assert!(0 < used && used < limit, "{used} of {limit}");
     }
 }

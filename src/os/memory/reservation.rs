@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::limit::{limit_bytes, used_bytes};
+use super::limit::{Usage, limit_bytes};
 
 /// Responses of this size or more need a reservation, in bytes.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
@@ -75,10 +75,10 @@ impl Reservation {
     /// Reserves memory for a response of this size.
     pub(crate) fn new(bytes: usize) -> Result<Reservation, TooLarge> {
         if bytes > 0 {
-            let used_bytes = used_bytes().unwrap_or(0);
+            let usage = Usage::read().unwrap_or_default();
             let mut budget = BUDGET.lock();
-            let limit_bytes = budget.limit_bytes();
-            budget.admit(bytes as u64, used_bytes, limit_bytes)?;
+            let limit_bytes = budget.limit_bytes().min(usage.resident_bytes_max());
+            budget.admit(bytes as u64, usage.resident_bytes, limit_bytes)?;
         }
         Ok(Reservation { bytes: bytes as u64 })
     }
