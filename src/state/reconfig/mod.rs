@@ -26,6 +26,10 @@ use super::members::Members;
 use crate::error::Error;
 use crate::pb::kvorumpb::MemberRecord;
 
+/// Limits of the peer URLs of a member. Each member stores them, logs them, and connects to them.
+const PEER_URLS_MAX: usize = 64;
+const PEER_URL_BYTES_MAX: usize = 4096;
+
 /// A peer counts as connected if the connection has lasted longer than this; etcd's value.
 pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// A learner can be promoted if it has at least this percentage of the leader's log; etcd's value.
@@ -141,8 +145,11 @@ pub(crate) fn is_in_sync(matched: u64, leader_matched: u64) -> bool {
 /// `http(s)://host:port` without a path, or `unix(s)://…`.
 ///
 /// # Errors
-/// [`Error::MemberBadUrls`].
+/// [`Error::MemberBadUrls`]; [`Error::RequestTooLarge`] if there are too many, or one is too long.
 pub(crate) fn peer_urls(given: &[String]) -> Result<Vec<String>, Error> {
+    if given.len() > PEER_URLS_MAX || given.iter().any(|url| url.len() > PEER_URL_BYTES_MAX) {
+        return Err(Error::RequestTooLarge);
+    }
     let urls: Vec<String> = given.iter().map(|url| url.trim().to_owned()).collect();
     let are_good = !urls.is_empty() && urls.iter().all(|url| is_peer_url(url));
     if are_good { Ok(urls) } else { Err(Error::MemberBadUrls) }
