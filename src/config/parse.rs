@@ -17,6 +17,7 @@ use super::environment::{Environment, beside_file};
 use super::flag::Config;
 use super::report::{ConfigErrors, Notice, Origin, Problem};
 use super::{default_host, help};
+use crate::os::input::{SETTINGS_BYTES_MAX, read_file};
 use crate::version;
 
 /// The result of parsing a command line.
@@ -55,7 +56,7 @@ where
     parse_with(
         args.into_iter().map(Into::into),
         env,
-        |path| std::fs::read(path),
+        |path| read_file(path, SETTINGS_BYTES_MAX),
         Path::exists,
         default_host::find,
     )

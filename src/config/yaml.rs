@@ -16,11 +16,16 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
 
 use super::flag;
 use super::tidy::is_blank;
+use crate::os::input::SETTINGS_BYTES_MAX;
 
 /// Limit of nested sections. A deeper file is refused.
 const DEPTH_MAX: usize = 20;
 /// Limit of keys and values. Values of aliases count for each use. A larger file is refused.
 const NODES_MAX: usize = 10_000;
+/// Limit of the text that all uses of aliases add, in bytes.
+const ALIASED_BYTES_MAX: usize = SETTINGS_BYTES_MAX as usize;
+/// Limit of a key, in bytes. Each leaf has a copy of the keys above it.
+const KEY_BYTES_MAX: usize = 256;
 
 /// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
@@ -95,6 +100,7 @@ fn read_plainly(text: &str) -> Result<File, String> {
         parser: Parser::new_from_str(text),
         anchors: BTreeMap::new(),
         nodes: 0,
+        aliased_bytes: 0,
         unused: Vec::new(),
     };
     let root = reader.first_document()?;
@@ -134,6 +140,7 @@ struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
     anchors: BTreeMap<usize, Yaml>,
     nodes: usize,
+    aliased_bytes: usize,
     unused: Vec<String>,
 }
 
@@ -152,6 +159,16 @@ impl<'a> Reader<'a> {
         if depth > DEPTH_MAX || self.nodes > NODES_MAX {
             return Err(format!(
                 "line {line}: the file has more than {NODES_MAX} values or {DEPTH_MAX} levels"
+            ));
+        }
+        Ok(())
+    }
+
+    fn count_alias(&mut self, value: &Yaml, line: usize) -> Result<(), String> {
+        self.aliased_bytes += text_bytes(value);
+        if self.aliased_bytes > ALIASED_BYTES_MAX {
+            return Err(format!(
+                "line {line}: the aliases of the file stand for more than {ALIASED_BYTES_MAX} bytes"
             ));
         }
         Ok(())
@@ -192,6 +209,7 @@ impl<'a> Reader<'a> {
                 let value = value.ok_or_else(|| format!("line {line}: undefined alias"))?;
                 let (nodes, levels) = size(&value);
                 self.count(nodes, depth + levels, line)?;
+                self.count_alias(&value, line)?;
                 (0, value)
             }
             Event::SequenceStart(anchor, _) => {
@@ -225,6 +243,9 @@ impl<'a> Reader<'a> {
             let Yaml::Scalar(key) = self.node(event, &span, depth + 1)? else {
                 return Err(format!("line {line}: a key is not a text"));
             };
+            if key.text.len() > KEY_BYTES_MAX {
+                return Err(format!("line {line}: a key has more than {KEY_BYTES_MAX} bytes"));
+            }
             let (event, span) = self.next()?;
             let value = self.node(event, &span, depth + 1)?;
             if key.is_plain && key.text == "<<" {
@@ -290,6 +311,17 @@ fn size(value: &Yaml) -> (usize, usize) {
     };
     let levels = below.iter().map(|(_, levels)| levels + 1).max().unwrap_or(0);
     (1 + below.iter().map(|(nodes, _)| nodes).sum::<usize>(), levels)
+}
+
+/// The size of all keys and values. `DEPTH_MAX` limits the recursion.
+fn text_bytes(value: &Yaml) -> usize {
+    match value {
+        Yaml::Scalar(scalar) => scalar.text.len(),
+        Yaml::List(items) => items.iter().map(text_bytes).sum(),
+        Yaml::Section(entries) => {
+            entries.iter().map(|(key, _, value)| key.len() + text_bytes(value)).sum()
+        }
+    }
 }
 
 /// Returns whether the key is a section with flags below it.

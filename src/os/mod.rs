@@ -6,6 +6,7 @@ pub(crate) mod disk_space;
 pub(crate) mod dns;
 pub(crate) mod file_lock;
 pub(crate) mod files;
+pub mod input;
 pub(crate) mod large_file;
 pub(crate) mod listening;
 pub(crate) mod localhost;

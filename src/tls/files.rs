@@ -1,6 +1,5 @@
 //! Loads certificates, keys and revocation lists from files. Errors name the flag and the file.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,6 +11,7 @@ use super::pem::{self, Block};
 use super::revoked::Revoked;
 use super::x509::Certificate;
 use super::{Side, TlsError};
+use crate::os::input::{DATA_BYTES_MAX, read_file};
 
 pub(super) fn content(flag: &str, path: &Path, reason: impl Into<String>) -> TlsError {
     TlsError::Content { flag: flag.to_owned(), path: path.to_owned(), reason: reason.into() }
@@ -22,7 +22,7 @@ fn read(flag: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
         let reason = "the value is a key, not a path. Save it in a file, and give the path";
         return Err(content(flag, Path::new("(hidden)"), reason));
     }
-    fs::read(path).map_err(|source| TlsError::Read {
+    read_file(path, DATA_BYTES_MAX).map_err(|source| TlsError::Read {
         flag: flag.to_owned(),
         path: path.to_owned(),
         source,

@@ -11,6 +11,8 @@ mod common;
 mod completion;
 mod config_cli;
 mod etcdctl;
+#[cfg(target_os = "linux")]
+mod limits;
 mod log_output;
 mod log_rotation;
 mod memory_lock;

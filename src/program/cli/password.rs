@@ -5,6 +5,7 @@
 
 use std::io::{self, BufRead, IsTerminal as _, Write as _};
 
+use kvorum::os::input;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use super::Failure;
@@ -73,9 +74,8 @@ fn piped() -> Result<Option<String>, Failure> {
 }
 
 /// The first line, without a byte-order mark and a line end. `None` if it is empty.
-fn first_line(mut input: impl BufRead) -> io::Result<Option<String>> {
-    let mut line = String::new();
-    input.read_line(&mut line)?;
+fn first_line(lines: impl BufRead) -> io::Result<Option<String>> {
+    let line = input::read_line(lines, input::SETTINGS_BYTES_MAX)?;
     let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     Ok((!line.is_empty()).then(|| line.to_owned()))
 }

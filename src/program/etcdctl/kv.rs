@@ -1,7 +1,7 @@
 //! `get`, `put`, `del` and `compaction`.
 
 use std::ffi::OsString;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::thread::sleep;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::client::prefix_range;
 use kvorum::client::remote::RANGE;
+use kvorum::os::input::{DATA_BYTES_MAX, read_all};
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -238,10 +239,9 @@ pub(super) fn bytes(argument: &OsString) -> Bytes {
 
 fn put(call: &Call) -> Result<(), Failure> {
     let request = put_request(&call.arguments, || {
-        let mut value = Vec::new();
-        // A value that could not be read completely must not be stored.
-        io::stdin().lock().read_to_end(&mut value).ok().filter(|len| *len > 0)?;
-        Some(value)
+        read_all(io::stdin().lock(), DATA_BYTES_MAX).map_err(|error| {
+            bad_arguments(format!("cannot read the value from stdin: {error}; check the input"))
+        })
     })?;
     let response: PutResponse = call.connect()?.call("/etcdserverpb.KV/Put", request)?;
     call.print(&response)
@@ -250,7 +250,7 @@ fn put(call: &Call) -> Result<(), Failure> {
 /// Returns the request of a `put` with these arguments. `read` reads a value that is not among them.
 pub(super) fn put_request(
     arguments: &Arguments,
-    read: impl FnOnce() -> Option<Vec<u8>>,
+    read: impl FnOnce() -> Result<Vec<u8>, Failure>,
 ) -> Result<PutRequest, Failure> {
     let missing =
         || bad_arguments("put command needs 1 argument and input from stdin or 2 arguments");
@@ -263,7 +263,13 @@ pub(super) fn put_request(
             ));
         }
         [key] if ignore_value => (key, Bytes::new()),
-        [key] => (key, read().ok_or_else(missing)?.into()),
+        [key] => {
+            let value = read()?;
+            if value.is_empty() {
+                return Err(missing());
+            }
+            (key, value.into())
+        }
         [key, value, rest @ ..] if are_empty(rest) => (key, bytes(value)),
         _ => return Err(too_many("put")),
     };

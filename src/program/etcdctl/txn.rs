@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use kvorum::os::input::{DATA_BYTES_MAX, read_line};
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::response_op::Response;
@@ -21,6 +22,9 @@ use super::output::{Reply, write};
 use super::text::Text;
 use super::{Call, Command, EXIT_INVALID_INPUT, Failure, arguments, bad_arguments, fields, kv};
 use crate::program::cli::arguments::switch;
+
+/// Limit of the lines in each of the three parts. A server accepts 128 by default.
+const PART_LINES_MAX: usize = 250_000;
 
 pub(super) const COMMANDS: &[Command] = &[Command {
     words: "txn",
@@ -65,9 +69,16 @@ fn txn(call: &Call) -> Result<(), Failure> {
 /// Reads lines up to an empty one. With `may_end`, the input can end instead.
 fn lines<T>(parse: fn(&str) -> Result<T, Failure>, may_end: bool) -> Result<Vec<T>, Failure> {
     let mut parsed = Vec::new();
+    let mut bytes = 0;
     loop {
-        let mut line = String::new();
-        io::stdin().read_line(&mut line).map_err(invalid)?;
+        let line = read_line(io::stdin().lock(), DATA_BYTES_MAX).map_err(invalid)?;
+        bytes += line.len() as u64;
+        if parsed.len() > PART_LINES_MAX || bytes > DATA_BYTES_MAX {
+            return Err(invalid(format!(
+                "a part of the transaction has more than {PART_LINES_MAX} lines or {DATA_BYTES_MAX} \
+                 bytes; split the transaction"
+            )));
+        }
         // An input that was cut off must not run in part.
         if !(line.ends_with('\n') || (may_end && line.is_empty())) {
             return Err(invalid(format!("EOF: the transaction is incomplete. {FORM}")));
@@ -165,7 +176,7 @@ fn request(line: &str) -> Result<RequestOp, Failure> {
     };
     let request = match name.as_slice() {
         b"get" => Request::RequestRange(kv::get_request(&parse(kv::GET_FLAGS)?)?),
-        b"put" => Request::RequestPut(kv::put_request(&parse(kv::PUT_FLAGS)?, || None)?),
+        b"put" => Request::RequestPut(kv::put_request(&parse(kv::PUT_FLAGS)?, || Ok(Vec::new()))?),
         b"del" => Request::RequestDeleteRange(kv::del_request(&parse(kv::DEL_FLAGS)?)?),
         _ => return Err(unknown()),
     };

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::future::poll_fn;
-use std::io::{self, BufRead as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::{Command as Process, Stdio};
 use std::task::{Context, Poll};
@@ -15,6 +15,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum::Error;
 use kvorum::client::prefix_range;
 use kvorum::client::servers::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
+use kvorum::os::input::{SETTINGS_BYTES_MAX, read_line};
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
@@ -141,12 +142,17 @@ fn watch(call: &Call) -> Result<(), Failure> {
 }
 
 /// Reads standard input in a thread of its own, because a read cannot be cancelled. The channel
-/// closes at the end of the input.
-fn read_lines() -> mpsc::Receiver<String> {
+/// closes at the end of the input, or after an error.
+fn read_lines() -> mpsc::Receiver<io::Result<String>> {
     let (sender, lines) = mpsc::channel(LINES_MAX);
     std::thread::spawn(move || {
-        for line in io::stdin().lock().lines().map_while(Result::ok) {
-            if sender.blocking_send(line).is_err() {
+        loop {
+            let line = read_line(io::stdin().lock(), SETTINGS_BYTES_MAX);
+            if line.as_ref().is_ok_and(String::is_empty) {
+                return;
+            }
+            let has_failed = line.is_err();
+            if sender.blocking_send(line).is_err() || has_failed {
                 return;
             }
         }
@@ -160,7 +166,7 @@ struct Session<'a> {
     variables: Vec<OsString>,
     watches: VecDeque<Running>,
     /// `None` if the command is not interactive.
-    lines: Option<mpsc::Receiver<String>>,
+    lines: Option<mpsc::Receiver<io::Result<String>>>,
 }
 
 impl Session<'_> {
@@ -203,7 +209,7 @@ impl Session<'_> {
     /// Executes a line of standard input.
     async fn execute(&mut self, line: &str) -> Result<(), Failure> {
         let complain = |why: String| drop(writeln!(io::stderr(), "Invalid command{why}"));
-        let line = line.trim_end_matches('\r');
+        let line = line.trim_end_matches(['\r', '\n']);
         let invalid = || Failure::with_code(line, EXIT_INVALID_INPUT);
         let words = split(line).ok_or_else(invalid)?;
         match words.split_first() {
@@ -285,11 +291,19 @@ fn poll_next(
 }
 
 /// Waits for a line of standard input, or forever if the command is not interactive.
-async fn next_line(lines: &mut Option<mpsc::Receiver<String>>) -> Result<String, Failure> {
+async fn next_line(
+    lines: &mut Option<mpsc::Receiver<io::Result<String>>>,
+) -> Result<String, Failure> {
     let Some(lines) = lines else { return std::future::pending().await };
-    lines.recv().await.ok_or_else(|| {
-        Failure::with_code("error reading watch request line: EOF", EXIT_INVALID_INPUT)
-    })
+    let reason = match lines.recv().await {
+        Some(Ok(line)) => return Ok(line),
+        Some(Err(error)) => error.to_string(),
+        None => "EOF".to_owned(),
+    };
+    Err(Failure::with_code(
+        format!("error reading watch request line: {reason}"),
+        EXIT_INVALID_INPUT,
+    ))
 }
 
 /// Runs a command once for each event.

@@ -1,9 +1,9 @@
 //! Sends an action to the HTTP API of a test cluster, for `kvorum test-cluster kill-leader`.
 
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
 use std::time::Duration;
 
+use kvorum::os::input::{DATA_BYTES_MAX, SETTINGS_BYTES_MAX, read_file};
 use kvorum::testing::Action;
 use kvorum::testing::text::{Layout, Line};
 use percent_encoding::percent_decode;
@@ -183,13 +183,13 @@ fn address(control: &str) -> Result<String, String> {
     if let Some(rest) = control.strip_prefix("http://") {
         return host_and_port(rest);
     }
-    let content = std::fs::read_to_string(Path::new(control)).map_err(|error| {
+    let content = read_file(control, SETTINGS_BYTES_MAX).map_err(|error| {
         format!(
             "{control:?} is neither a URL such as http://127.0.0.1:40100 nor the file of --output: \
              {error}; a cluster writes this file when it is ready, and removes it when it ends"
         )
     })?;
-    let content: Value = serde_json::from_str(&content).unwrap_or_default();
+    let content: Value = serde_json::from_slice(&content).unwrap_or_default();
     let url = content.get("control").and_then(Value::as_str);
     let address = url.and_then(|url| url.strip_prefix("http://"));
     host_and_port(address.ok_or_else(|| {
@@ -226,7 +226,7 @@ fn exchange(
         }
     };
     let (head, body) = response.into_parts();
-    Ok(Response::from_parts(head, io::read_to_string(body.into_reader())?))
+    Ok(Response::from_parts(head, body.into_with_config().limit(DATA_BYTES_MAX).read_to_string()?))
 }
 
 #[cfg(test)]

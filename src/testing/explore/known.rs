@@ -8,19 +8,18 @@
 //! failed at the 1st put below jobs/: lose-response
 //! ```
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use super::outcome::Report;
 use super::plan::Plan;
 use crate::config::decode_text;
+use crate::os::input::{SETTINGS_BYTES_MAX, read_file};
 use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
 use crate::testing::rules::Kind;
 use crate::testing::rules::explore::TestSymptom;
-
-const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const HEAD: &str = "# For `kvorum explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 
@@ -41,23 +40,15 @@ impl Known {
     pub(super) fn read(path: &Path, test: &str) -> Result<Known, Error> {
         let invalid =
             |reason: String| Error::Invalid(format!("cannot read {}: {reason}", path.display()));
-        let mut bytes = Vec::new();
-        match File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        {
-            Ok(len) if len as u64 > FILE_BYTES_MAX => {
-                return Err(invalid(format!(
-                    "it has more than {FILE_BYTES_MAX} bytes; check the path"
-                )));
-            }
+        let bytes = match read_file(path, SETTINGS_BYTES_MAX) {
+            Ok(bytes) => bytes,
             Err(error)
-                if error.kind() != io::ErrorKind::NotFound
-                    || !path.with_file_name(".").exists() =>
+                if error.kind() == io::ErrorKind::NotFound && path.with_file_name(".").exists() =>
             {
-                return Err(invalid(format!("{error}; check the path")));
+                Vec::new()
             }
-            _ => {}
-        }
+            Err(error) => return Err(invalid(format!("{error}; check the path"))),
+        };
         let text =
             decode_text(&bytes).map_err(|error| invalid(format!("{error}; save it as UTF-8")))?;
         Known::parse(text, test).map_err(invalid)

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::key::{Key, Method};
 use crate::auth::tokens::TokenOptionError;
+use crate::os::input::{SETTINGS_BYTES_MAX, read_file};
 
 /// Time between two checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +116,7 @@ fn read(
 ) -> Result<Key, TokenOptionError> {
     let content = |name, path: &Option<String>| {
         let content = path.as_ref().map(|path| {
-            fs::read(path).map_err(|error| {
+            read_file(path, SETTINGS_BYTES_MAX).map_err(|error| {
                 // The value may be the secret itself.
                 let is_path = Path::new(path).parent().is_some_and(Path::is_dir);
                 let path = if is_path { path } else { "(hidden)" };

@@ -5,11 +5,11 @@ mod runs;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
+use kvorum::os::input::{SETTINGS_BYTES_MAX, read_file};
 
 use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -41,9 +41,6 @@ const RUN_CACHE_BYTES: u64 = 16 << 20;
 
 /// The word that lists the actions.
 const ACTIONS: &str = "actions";
-
-/// The longest file of a schedule.
-const SCHEDULE_BYTES_MAX: u64 = 4 << 20;
 
 /// The flags of the program to run look like unknown flags without `--`.
 pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
@@ -415,14 +412,8 @@ fn schedule(given: &str, members: Option<usize>) -> Result<Schedule, Failure> {
     let path = Path::new(if given == "-" { "/dev/stdin" } else { given });
     let text = match path.exists() {
         true => {
-            let (file, mut bytes) = (std::fs::File::open(path), Vec::new());
-            let read =
-                file.and_then(|file| file.take(SCHEDULE_BYTES_MAX + 1).read_to_end(&mut bytes));
-            if read.map_err(|error| unreadable(error.to_string()))? as u64 > SCHEDULE_BYTES_MAX {
-                return Err(unreadable(format!(
-                    "it has more than {SCHEDULE_BYTES_MAX} bytes; check the path"
-                )));
-            }
+            let bytes = read_file(path, SETTINGS_BYTES_MAX)
+                .map_err(|error| unreadable(format!("{error}; check the path")))?;
             decode_text(&bytes).map_err(|error| unreadable(format!("{error}; save it as UTF-8")))?
         }
         // Every step has several words.

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use kvorum::config::{decode_text, find_scalar};
+use kvorum::os::input::{DATA_BYTES_MAX, read_file};
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 const CHART: &str = "Chart.yaml";
@@ -91,7 +92,7 @@ impl Sources {
 }
 
 fn read(file: &Path) -> Result<String, String> {
-    let bytes = fs::read(file).map_err(|error| unreadable(file, &error))?;
+    let bytes = read_file(file, DATA_BYTES_MAX).map_err(|error| unreadable(file, &error))?;
     // kubectl decides whether the encoding of a manifest is valid.
     Ok(decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
 }

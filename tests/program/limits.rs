@@ -1,0 +1,165 @@
+//! Inputs that are far too large get a refusal. Each process has a limit on its memory, which it would otherwise exceed.
+
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::process::Command;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kvorum::pb::etcdserverpb as pb;
+use kvorum::pb::etcdserverpb::watch_client::WatchClient;
+use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use crate::common::cluster::Ask as _;
+use crate::common::http::request_until;
+use crate::common::server::{TestServer, kvorum};
+use crate::common::wait::soon;
+
+const MIB: usize = 1 << 20;
+/// What a server may allocate further.
+const FREE_BYTES: u64 = 320 << 20;
+
+/// Runs a line of the shell, in which `$0` is kvorum, and expects it to fail with these words.
+#[track_caller]
+fn assert_refused(line: &str, words: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("ulimit -v 1500000; {line}")).arg(kvorum());
+    // Each thread and each arena of glibc takes address space, and a large machine has many.
+    shell.env("MALLOC_ARENA_MAX", "1").env("TOKIO_WORKER_THREADS", "2");
+    let output = shell.current_dir(&directory).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains(words), "{line}: {}: {said}", output.status);
+}
+
+#[test]
+fn endless_files_are_refused() {
+    const SETTINGS: &str = "has more than 4194304 bytes";
+    const DATA: &str = "has more than 134217728 bytes";
+    let server = "$0 --listen-peer-urls http://127.0.0.1:0 --advertise-client-urls https://127.0.0.1:1 \
+                  --listen-client-urls https://127.0.0.1:0";
+    let jwt = "--auto-tls --auth-token jwt,sign-method=HS256,priv-key=/dev/zero";
+    assert_refused("$0 --config-file /dev/zero", SETTINGS);
+    assert_refused(&format!("{server} --cert-file /dev/zero --key-file /dev/zero"), DATA);
+    assert_refused(&format!("{server} {jwt}"), SETTINGS);
+    assert_refused("$0 etcdctl --endpoints https://127.0.0.1:1 --cacert /dev/zero get k", DATA);
+    assert_refused("$0 test-cluster --control /dev/zero heal", SETTINGS);
+    assert_refused("$0 run --schedule /dev/zero -- true", SETTINGS);
+}
+
+#[test]
+fn endless_standard_input_is_refused() {
+    let server = TestServer::start(&kvorum(), &[]);
+    let etcdctl = format!("$0 etcdctl --endpoints {}", server.client_url());
+    for command in ["put k", "txn", "watch -i", "user add u --interactive=false"] {
+        assert_refused(&format!("{etcdctl} {command} </dev/zero"), "has more than");
+    }
+    assert_refused(&format!("(echo; yes get k) | {etcdctl} txn"), "more than 250000 lines");
+}
+
+#[test]
+fn an_endless_answer_of_a_control_url_is_refused() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        let (mut client, _) = listener.accept().unwrap();
+        client.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").unwrap();
+        while client.write_all(&[b' '; 1 << 16]).is_ok() {}
+    });
+    assert_refused(&format!("$0 test-cluster --control http://{address} heal"), "134217728");
+}
+
+#[test]
+fn a_configuration_cannot_grow_through_aliases_or_long_keys() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let start = format!("$0 --config-file {}", file.path().display());
+    let long = "x".repeat(MIB);
+    std::fs::write(&file, format!("a: &a {long}\nb: [{}]\n", ["*a"; 9000].join(","))).unwrap();
+    assert_refused(&start, "the aliases of the file stand for more than");
+    let leaves: String = (0..4000).map(|number| format!("  k{number}: v\n")).collect();
+    std::fs::write(&file, format!("? {long}\n:\n{leaves}")).unwrap();
+    assert_refused(&start, "a key has more than 256 bytes");
+}
+
+/// A server whose threads share one arena of glibc, because each arena takes address space.
+fn server() -> TestServer {
+    let mut server = TestServer::start(&kvorum(), &[]);
+    server.kill();
+    let arguments = server.arguments();
+    server.run(&arguments, &[("MALLOC_ARENA_MAX", "1")]);
+    server.wait_until_healthy();
+    server
+}
+
+/// Lets the address space of a server grow by at most [`FREE_BYTES`], as with `ulimit -v`.
+fn limit_memory(server: &TestServer) {
+    let pages = std::fs::read_to_string(format!("/proc/{}/statm", server.pid())).unwrap();
+    let pages: u64 = pages.split(' ').next().unwrap().parse().unwrap();
+    let bytes = Some(pages * rustix::param::page_size() as u64 + FREE_BYTES);
+    let limit = Rlimit { current: bytes, maximum: bytes };
+    prlimit(Pid::from_raw(server.pid() as i32), Resource::As, limit).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_with_large_keys_are_refused_and_others_still_work() {
+    const LARGE: usize = 1000;
+    let server = server();
+    limit_memory(&server);
+    let requests = (0..=LARGE).map(|number| {
+        let key = vec![b'k'; if number < LARGE { MIB } else { 1 }].into();
+        let create = pb::WatchCreateRequest { key, ..Default::default() };
+        pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+    });
+    let mut watches = WatchClient::new(server.channel());
+    let mut responses = watches.watch(tokio_stream::iter(requests)).await.unwrap().into_inner();
+    for number in 0..=LARGE {
+        let response = soon("a response", responses.message()).await.unwrap().unwrap();
+        let is_refused = response.cancel_reason.contains("ResourceExhausted");
+        assert_eq!(is_refused, (127..LARGE).contains(&number), "watch {number}");
+    }
+    server.put("k", "v").await.unwrap();
+    assert_eq!(soon("an event", responses.message()).await.unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_that_exceeds_the_address_space_is_refused() {
+    // As JSON, the events of these values need 440 MiB.
+    const VALUES: usize = 100;
+    let server = server();
+    for number in 0..VALUES {
+        server.put(&format!("k{number:02}"), &"v".repeat(MIB)).await.unwrap();
+    }
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let revision =
+        server.kv().delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
+    limit_memory(&server);
+    let events_before = |end: &str| -> Value {
+        let create = json!({ "create_request": {
+            "key": "AA==", "range_end": STANDARD.encode(end), "start_revision": revision, "prev_kv": true,
+        }});
+        let (address, body) = (server.client_address(), create.to_string());
+        let has_two_lines = |lines: &[u8]| lines.iter().filter(|byte| **byte == b'\n').count() == 2;
+        let lines =
+            request_until(&address, "POST", "/v3/watch", &[], body.as_bytes(), has_two_lines)
+                .unwrap();
+        serde_json::from_str(lines.text().lines().nth(1).unwrap()).unwrap()
+    };
+    assert_eq!(events_before("k03")["result"]["events"].as_array().unwrap().len(), 3);
+    assert_eq!(events_before("l")["error"]["code"], Code::ResourceExhausted as i32);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_or_countless_peer_urls_are_refused() {
+    let server = server();
+    limit_memory(&server);
+    let long = vec![format!("http://127.0.0.1:1?{}", "x".repeat(MIB))];
+    let countless = (1..50_000).map(|port| format!("unix://{port}")).collect();
+    for peer_ur_ls in [long, countless] {
+        let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+        let refused = server.members().member_add(request).await.unwrap_err();
+        assert_eq!(refused.message(), "etcdserver: request is too large");
+    }
+}
