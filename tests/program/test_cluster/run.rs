@@ -400,3 +400,16 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
         );
     }
 }
+
+#[test]
+fn the_command_gets_no_variable_that_selects_another_store() {
+    let mut command = Command::new(kvorum());
+    command.args(["run", "--members=1", "--schedule=end at 1s", "--endpoints-variable=ETCD_URLS"]);
+    for name in ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS", "ETCD_HOST", "ETCD_URLS"] {
+        command.env(name, "real.invalid");
+    }
+    let output = command.env("ETCDCTL_API", "3").args(["--", "env"]).output().unwrap();
+    let variables = String::from_utf8(output.stdout).unwrap();
+    assert!(!variables.contains("real.invalid"), "{variables}");
+    assert!(variables.contains("ETCDCTL_API=3\n") && variables.contains("ETCD_URLS=http://"));
+}
