@@ -28,6 +28,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Stands for no pings, with `--keepalive-time=0s`.
 const NO_PINGS: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
+/// The variables that select the server.
+const SERVER_VARIABLES: [&str; 2] = ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"];
 /// The variables that are no flags. `ETCDCTL_API` has no effect.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
@@ -194,34 +196,66 @@ pub(super) fn domain(given: &Arguments) -> Option<&str> {
     given.given("discovery-srv").filter(|domain| !is_unused(domain))
 }
 
-/// Warns about variables that have no effect, because the command may then reach another server. Their values
-/// may be secret.
-pub(super) fn check_variables(given: &Arguments) {
+/// Warns about variables that have no effect. Their values may be secret.
+///
+/// # Errors
+/// Such a variable names another server than the default one, which the command would use instead.
+pub(super) fn check_variables(given: &Arguments) -> Result<(), Failure> {
     let known = FLAGS.iter().map(|flag| variable_of("ETCDCTL_", flag));
     let known: Vec<String> = known.chain(OTHER_VARIABLES.map(str::to_owned)).collect();
+    let endpoint = given.get("endpoints");
+    let is_default = given.given("endpoints").is_none() && domain(given).is_none();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        let is_default = given.given("endpoints").is_none() && domain(given).is_none();
-        let problem = if ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"].contains(&&*name)
-            && is_default
-        {
+        let problem = if SERVER_VARIABLES.contains(&&*name) && is_default {
             let state = if value.to_str().is_some() { "empty" } else { "not UTF-8" };
-            format!("{name} is {state}, so the endpoint is {}", given.get("endpoints"))
+            format!("{name} is {state}, so the endpoint is {endpoint}")
         } else if name.to_uppercase().starts_with("ETCDCTL_")
             && !known.iter().any(|known| *known == name)
         {
             let rests = known.iter().filter_map(|known| known.strip_prefix("ETCDCTL_"));
             // In lower case, it differs from the name that is meant, which `closest` would otherwise not return.
             let meant = closest(name.to_lowercase().trim_start_matches("etcdctl_"), rests);
-            let meant =
-                meant.map(|meant| format!("; did you mean ETCDCTL_{meant}?")).unwrap_or_default();
-            format!(
-                "unrecognized environment variable {} has no effect{meant}",
-                name.escape_debug()
-            )
+            let meant = meant.map(|meant| format!("ETCDCTL_{meant}"));
+            let name = name.escape_debug();
+            match meant {
+                Some(meant)
+                    if is_default
+                        && SERVER_VARIABLES.contains(&meant.as_str())
+                        && !names_only(&value.to_string_lossy(), endpoint) =>
+                {
+                    return Err(Failure::usage(format!(
+                        "unrecognized environment variable {name} has no effect, so the command would \
+                         go to {endpoint}; rename it to {meant}, or give --endpoints"
+                    )));
+                }
+                Some(meant) => format!(
+                    "unrecognized environment variable {name} has no effect; did you mean {meant}?"
+                ),
+                None => format!("unrecognized environment variable {name} has no effect"),
+            }
         } else {
             continue;
         };
         let _ = writeln!(io::stderr(), "Warning: {problem}");
+    }
+    Ok(())
+}
+
+/// Whether a list of endpoints has no other one than `endpoint`, which is on 127.0.0.1 and has no scheme.
+fn names_only(list: &str, endpoint: &str) -> bool {
+    items(list).all(|item| {
+        let address = item.split_once("://").map_or(item, |(_, address)| address);
+        address.trim_end_matches('/').to_lowercase().replace("localhost", "127.0.0.1") == endpoint
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn each_spelling_of_the_default_endpoint_is_no_other_server() {
+        let is_default = |list| super::names_only(list, "127.0.0.1:2379");
+        assert!(["", "127.0.0.1:2379", "\"http://LOCALHOST:2379/\""].map(is_default) == [true; 3]);
+        assert!(["127.0.0.1:12379", "127.0.0.1:2379,db:2379"].map(is_default) == [false; 2]);
     }
 }

@@ -81,6 +81,16 @@ fn input_is_read_as_scripts_give_it() {
 }
 
 #[test]
+fn a_misspelled_variable_with_another_server_stops_the_command() {
+    let (_server, shell) = single(&[]);
+    for name in ["ETCDCTL_ENDPOINT", "etcdctl_endpoints", "ETCDCTL_DISCOVERYSRV"] {
+        // Without this, the command would go to the default port of this machine.
+        let script = format!("unset ETCDCTL_ENDPOINTS; {name}=other:2379 etcdctl endpoint status");
+        shell.expect(&script, 128, &format!("{name} has no effect, so the command would go to"));
+    }
+}
+
+#[test]
 fn output_that_is_lost_is_an_error_unless_the_reader_has_left() {
     let (_server, shell) = single(&[]);
     shell.ok("head -c 300000 /dev/zero | etcdctl put k; kvorum state save state");

@@ -91,7 +91,7 @@ impl Client {
         let runtime = match RUNTIME.with_borrow(Weak::upgrade) {
             Some(runtime) => runtime,
             None => {
-                connection::check_variables(arguments);
+                connection::check_variables(arguments)?;
                 let new = builder.enable_all().build().map_err(|error| {
                     no_connection(format!("cannot start the async runtime: {error}"))
                 })?;
