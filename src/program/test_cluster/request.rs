@@ -135,11 +135,6 @@ pub(super) fn post(control: &str, path: &str) -> Result<(), String> {
     ask(control, Request::Post { path, body: "" }, Some(ANSWER_MAX)).map(drop)
 }
 
-/// Whether a cluster answers at this address.
-pub(crate) fn is_running(control: &str) -> bool {
-    ask(control, Request::Get { path: "members" }, Some(ANSWER_MAX)).is_ok()
-}
-
 /// Returns an answer with the status 200.
 fn ask(
     control: &str,

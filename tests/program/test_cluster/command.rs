@@ -162,6 +162,7 @@ fn actions_are_also_commands() {
         (url, "kill", "use: kill MEMBER"),
         ("", "heal", "set KVORUM_TEST_CLUSTER"),
         ("/no/such/file", "heal", "neither a URL"),
+        ("/no/such/file", "--schedule=end\tat\t1s", "neither a URL"),
     ] {
         let output = run(control, arguments);
         let error = String::from_utf8(output.stderr).unwrap();

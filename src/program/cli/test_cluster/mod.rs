@@ -112,7 +112,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let is_for_running = || {
         let is_new = first_given(arguments, &[OF_START, OUTPUT]).is_some();
         arguments.given.contains("control")
-            || arguments.given.contains("schedule") && !is_new && request::is_running(control)
+            || arguments.given.contains("schedule") && !is_new && !control.is_empty()
     };
     if is(ACTIONS) {
         return Ok(help::of_actions());
