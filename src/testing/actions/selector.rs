@@ -134,11 +134,18 @@ impl Selector {
     pub(crate) fn concerns(&self, client: &str, ranges: &[(Bytes, Bytes)]) -> bool {
         let has_key = |prefix: &Bytes| {
             ranges.iter().any(|(key, end)| {
-                key.starts_with(prefix) || key < prefix && (end[..] == [0] || prefix < end)
+                let contains_prefix = key < prefix && (end[..] == [0] || prefix < end);
+                key.starts_with(prefix) || contains_prefix || is_resource_of(prefix, key)
             })
         };
         self.has_client(client) && (self.prefixes.is_empty() || self.prefixes.iter().any(has_key))
     }
+}
+
+/// Whether `key` is the prefix of a Kubernetes resource without its slash. An API server reads that key for the current
+/// revision, and then answers from its cache.
+fn is_resource_of(prefix: &[u8], key: &[u8]) -> bool {
+    key.starts_with(b"/registry/") && prefix.strip_suffix(b"/") == Some(key)
 }
 
 /// The options, each after a space.
@@ -195,5 +202,13 @@ mod tests {
             assert!(!concerns("worker", key, end), "{key}");
         }
         assert!(!selector.concerns("worker", &[]) && Selector::default().concerns("any", &[]));
+    }
+
+    #[test]
+    fn the_prefix_of_a_kubernetes_resource_selects_the_read_of_its_revision() {
+        let selector = Selector::default().prefix("/registry/pods/");
+        let concerns = |key: &'static str| selector.concerns("", &[(key.into(), Bytes::new())]);
+        assert!(concerns("/registry/pods"));
+        assert!(!concerns("/registry/podtemplates") && !concerns("/registry/pod"));
     }
 }
