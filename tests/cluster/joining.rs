@@ -5,7 +5,11 @@ use std::fs;
 use kvorum::pb::etcdserverpb as pb;
 
 use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
+use crate::common::ports::free_port;
+use crate::common::process::Process;
+use crate::common::scrape::Scrape;
 use crate::common::server;
+use crate::common::wait::until;
 
 /// The member reaches its peers, and they do not reach it.
 pub(crate) const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
@@ -103,4 +107,32 @@ async fn a_member_catches_up_with_a_leader_that_has_joined_while_it_was_down() {
     cluster[new].put("new", "v").await.unwrap();
     cluster[2].serve();
     assert!(cluster[2].read("new").await.unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_join_beside_a_dead_member_names_that_member() {
+    let mut cluster = Cluster::start(&[]).await;
+    let dead = cluster.follower().await;
+    cluster[dead].kill();
+    let own = format!("http://127.0.0.1:{}", free_port());
+    let flags = [
+        "--name=new".to_owned(),
+        format!("--join={}", cluster[(dead + 1) % 3].peer_url()),
+        format!("--listen-peer-urls={own}"),
+        format!("--initial-advertise-peer-urls={own}"),
+        "--listen-client-urls=http://127.0.0.1:0".to_owned(),
+        "--advertise-client-urls=http://127.0.0.1:0".to_owned(),
+    ];
+    // The members count a peer as active for a moment after its end.
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![own], is_learner: true };
+    until("the loss of the member", || async {
+        let scrape = Scrape::of(&cluster[(dead + 1) % 3].client_address());
+        (scrape.sum("etcd_network_active_peers") < 2.0).then_some(())
+    })
+    .await;
+    cluster[(dead + 1) % 3].members().member_add(request).await.unwrap_err();
+    let directory = tempfile::tempdir().unwrap();
+    let node = Process::start(&server::kvorum(), directory.path(), &flags);
+    node.wait_for_log(&format!("no answer from the member {} with the ID", cluster[dead].name));
+    assert!(node.log().contains("etcdctl member remove"), "{}", node.log());
 }

@@ -36,6 +36,9 @@ const CHECK_MEMBERS: &str = "Check that its members run, that these are their pe
     and https, and the peer certificates";
 const RESTORE_MAJORITY: &str = "Start the other members. If too few of them still have their data, start the one with \
     the newest data once with --force-new-cluster, never from a template that all nodes share";
+const REMOVE_MEMBER: &str = "Start the member that is down, or remove it with `etcdctl member remove ID`. A node with \
+    its name replaces it without that";
+const CHECK_NETWORK: &str = "Wait a few seconds, or check the network between the members";
 const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this node, and \
     check --listen-peer-urls and the peer certificates";
 const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
@@ -92,11 +95,6 @@ impl From<Status> for Failure {
             }
             Some(error @ Error::MemberBadUrls) => {
                 return Failure::Final(format!("{error}; check this member's peer URL"));
-            }
-            Some(error @ Error::UnhealthyCluster) => {
-                format!(
-                    "{error} (a member is down or has just started; to replace it, use its name)"
-                )
             }
             Some(error @ (Error::Timeout | Error::NoLeader)) => {
                 let error = format!("{error} (a join needs a majority of the members)");
@@ -208,7 +206,12 @@ impl Joiner<'_> {
             self.is_checked = true;
         }
         let JoinResponse { outcome, cluster } =
-            self.calls.join(url, self.request.clone(), STEP_MAX).await?;
+            match self.calls.join(url, self.request.clone(), STEP_MAX).await {
+                Err(status) if refusal::error(&status) == Some(Error::UnhealthyCluster) => {
+                    return Err(self.explain_unhealthy_cluster(url).await);
+                }
+                answer => answer?,
+            };
         match (outcome, cluster) {
             (Some(Outcome::Added(id)), Some(cluster)) => Ok(Step::Added(Box::new(Added { id, cluster }))),
             (Some(Outcome::Removed(id)), _) => Ok(Step::Removed(id)),
@@ -224,6 +227,29 @@ impl Joiner<'_> {
                     .to_owned(),
             )),
         }
+    }
+
+    /// Finds the voters because of which the cluster of the member at `url` refuses a new member.
+    async fn explain_unhealthy_cluster(&self, url: &str) -> Failure {
+        let cluster = match self.calls.members(url, MembersRequest::default()).await {
+            Ok(answer) => answer.cluster,
+            Err(status) => return status.into(),
+        };
+        let mut down = Vec::new();
+        for voter in voters(&cluster) {
+            let ask = |url| self.calls.members(url, MembersRequest::default());
+            let answers = join_all(voter.peer_urls.iter().map(String::as_str).map(ask)).await;
+            if answers.iter().all(Result::is_err) {
+                down.push(format!("{} with the ID {:x}", voter.name, voter.id));
+            }
+        }
+        let refusal = Error::UnhealthyCluster;
+        if down.is_empty() {
+            let error = format!("{refusal} (a member has just started, or does not reach another)");
+            return Failure::Temporary { error, advice: CHECK_NETWORK };
+        }
+        let error = format!("{refusal} (no answer from the member {})", down.join(", and from "));
+        Failure::Temporary { error, advice: REMOVE_MEMBER }
     }
 
     /// Checks that this node could take part in the cluster of the member at `url`.
