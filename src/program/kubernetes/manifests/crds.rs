@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
+use serde_json::Value;
 use tokio::time::sleep;
 
 use super::super::client::{Client, failed_condition};
@@ -38,11 +39,15 @@ async fn check(
     // It fails if any API service is down, and still prints the resources of the others.
     let (known, _) = kubectl.output(&["api-resources", "--output=name"]).await?;
     let known: BTreeSet<&str> = known.lines().collect();
+    let mut listed = Ok(());
     for definition in items(&all, "/items") {
         let name = text(definition, "/metadata/name");
-        let is_served =
-            items(definition, "/spec/versions").any(|one| field(one, "/served") == true);
-        if !names.contains(name) || !is_served || known.contains(name) {
+        if !names.contains(name) || served_versions(definition).next().is_none() {
+            continue;
+        }
+        if known.contains(name) {
+            // Each gets its request at once, so that the API server prepares them all at the same time.
+            listed = listed.and(list_objects(definition, client).await);
             continue;
         }
         return match failed_condition(definition, "NamesAccepted") {
@@ -52,5 +57,22 @@ async fn check(
             None => Ok(Err(format!("{name} is not established"))),
         };
     }
-    Ok(Ok(()))
+    Ok(listed)
+}
+
+fn served_versions(definition: &Value) -> impl Iterator<Item = &str> {
+    let served = items(definition, "/spec/versions").filter(|one| field(one, "/served") == true);
+    served.map(|one| text(one, "/name"))
+}
+
+/// The API server fills the cache of a CRD only after its first request, and refuses lists with status 429 until then.
+async fn list_objects(definition: &Value, client: &Client) -> Result<(), String> {
+    let (group, plural) = (text(definition, "/spec/group"), text(definition, "/spec/names/plural"));
+    let mut listed = Ok(());
+    for version in served_versions(definition) {
+        let answer = client.check(&format!("/apis/{group}/{version}/{plural}")).await;
+        listed = listed.and(answer.map_err(|error| format!("{plural}.{group}: {error}")));
+    }
+    // The cache may need the webhook, which runs only after the start.
+    if text(definition, "/spec/conversion/strategy") == "Webhook" { Ok(()) } else { listed }
 }
