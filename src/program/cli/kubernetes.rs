@@ -93,12 +93,6 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             "--apply: there is no file {missing:?}; check the path"
         )));
     }
-    if let Some(name) = ["--secure-port", "--bind-address", "--etcd-servers"]
-        .iter()
-        .find(|name| arguments.get("api-server-flags").contains(*name))
-    {
-        return Err(Failure::usage(format!("kvorum sets {name} of the API server; leave it out")));
-    }
     let nodes =
         parse_int(arguments.get("nodes").trim()).ok().and_then(|count| usize::try_from(count).ok());
     let nodes = nodes.filter(|count| *count <= NODES_MAX).ok_or_else(|| {
@@ -119,6 +113,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let log_directory =
         arguments.given("log-dir").filter(|path| !path.is_empty()).map(PathBuf::from);
     let api_server_flags = flag_words(arguments.get("api-server-flags"));
+    if !kubernetes::values_of(&api_server_flags, "etcd-servers").is_empty() {
+        return Err(Failure::usage("kvorum sets --etcd-servers of the API server; leave it out"));
+    }
     let is_verbosity =
         |word: &String| matches!(word.split('=').next(), Some("-v" | "--v" | "--vmodule"));
     if log_directory.is_none() && api_server_flags.iter().any(is_verbosity) {

@@ -17,6 +17,7 @@ use kvorum::transport::connector::{Dial, send_http1};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::access::Access;
 use crate::program::json::{items, text};
 use crate::program::terminal::warn;
 
@@ -54,14 +55,15 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(address: SocketAddr, token: String, ca: &Path) -> io::Result<Client> {
+    pub(super) fn new(access: &Access, token: String, ca: &Path) -> io::Result<Client> {
         let settings = TlsSettings {
             side: Side::Command,
             trusted_ca_file: Some(ca.to_owned()),
+            server_name: access.server_name.map(str::to_owned),
             ..TlsSettings::default()
         };
         let tls = ClientTls::load(settings).map_err(io::Error::other)?;
-        Ok(Client { address, token, tls })
+        Ok(Client { address: access.address, token, tls })
     }
 
     /// Reads the cache of the API server, so that it takes no fault that is meant for the command.

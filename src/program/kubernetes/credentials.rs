@@ -1,6 +1,5 @@
 //! The certificates, tokens and kubeconfigs of a control plane.
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -9,6 +8,7 @@ use kvorum::tls::authority::{Authority, PemPair, Subject};
 use serde_json::{Value, json};
 
 use super::Name;
+use super::access::{Access, SERVER_NAME};
 use super::variables::{self, OF_ADMINISTRATOR};
 
 /// The names of the other kubeconfigs.
@@ -28,7 +28,7 @@ const HOSTS: [&str; 7] = [
     "kubernetes",
     "kubernetes.default",
     "kubernetes.default.svc",
-    "kubernetes.default.svc.cluster.local",
+    SERVER_NAME,
 ];
 
 /// The files of a certificate and of its key.
@@ -81,7 +81,7 @@ impl Credentials {
     /// returns. The token of a service account works before the account exists, and does not expire.
     pub(super) fn write_kubeconfigs(
         &self,
-        address: SocketAddr,
+        access: &Access,
         account: Option<&Name>,
     ) -> io::Result<String> {
         let mut others = vec![
@@ -101,18 +101,14 @@ impl Credentials {
         for user in &others {
             let token = new_token()?;
             tokens += &user.line_with(&token);
-            self.write_kubeconfig(address, user, &json!({ "token": token }))?;
+            self.write_kubeconfig(access, user, &json!({ "token": token }))?;
         }
-        fs::write(&self.tokens, tokens)?;
+        fs::write(&self.tokens, tokens + &access.tokens_of_user)?;
         Ok(own_token)
     }
 
     /// Writes the administrator's kubeconfig. Its key takes time to generate, so call this while the API server starts.
-    pub(super) fn write_admin_kubeconfig(
-        &self,
-        address: SocketAddr,
-        token: &str,
-    ) -> io::Result<()> {
+    pub(super) fn write_admin_kubeconfig(&self, access: &Access, token: &str) -> io::Result<()> {
         // fabric8, the usual Java client, reads each key in PKCS #8 as RSA.
         let subject = Subject::Client { name: ADMINISTRATOR, group: Some(ADMINISTRATORS) };
         let pair = self.authority.issue_rsa(subject)?;
@@ -122,20 +118,18 @@ impl Credentials {
             "client-key-data": BASE64_STANDARD.encode(pair.key),
             "token": token,
         });
-        self.write_kubeconfig(address, &User::administrator(), &login)
+        self.write_kubeconfig(access, &User::administrator(), &login)
     }
 
     /// The file refers to no other, so it also works in a Secret or a container.
-    fn write_kubeconfig(
-        &self,
-        address: SocketAddr,
-        user: &User<'_>,
-        login: &Value,
-    ) -> io::Result<()> {
-        let cluster = json!({
-            "server": format!("https://{address}"),
+    fn write_kubeconfig(&self, access: &Access, user: &User<'_>, login: &Value) -> io::Result<()> {
+        let mut cluster = json!({
+            "server": format!("https://{}", access.address),
             "certificate-authority-data": BASE64_STANDARD.encode(&self.authority.own.certificate),
         });
+        if let (Some(name), Some(fields)) = (access.server_name, cluster.as_object_mut()) {
+            fields.insert("tls-server-name".to_owned(), name.into());
+        }
         let context =
             json!({ "cluster": "kvorum", "user": user.name, "namespace": user.namespace });
         let config = json!({

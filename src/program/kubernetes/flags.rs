@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use super::access::Access;
 use super::credentials::{Credentials, FRONT_PROXY, OF_CONTROLLER_MANAGER, OF_SCHEDULER};
 use super::{Kubernetes, variables};
 
@@ -24,7 +25,7 @@ pub(super) struct Flags<'a> {
 impl Flags<'_> {
     /// Those for the store, the port and the proxy are added by the caller, and then those of the user.
     pub(super) fn of_api_server(&self) -> Vec<OsString> {
-        let Credentials { ca, server, front_proxy_ca, front_proxy, tokens, .. } = self.credentials;
+        let Credentials { ca, server, front_proxy_ca, front_proxy, .. } = self.credentials;
         let mut flags = vec![
             flag("allow-privileged", "true"),
             flag("client-ca-file", &ca.certificate),
@@ -46,7 +47,6 @@ impl Flags<'_> {
             flag("bind-address", "127.0.0.1"),
             flag("advertise-address", "127.0.0.1"),
             flag("endpoint-reconciler-type", "none"),
-            flag("token-auth-file", tokens),
         ];
         // The API server refuses an issuer twice.
         let issuers =
@@ -64,6 +64,17 @@ impl Flags<'_> {
         if !self.options.has_controllers {
             // As in envtest. Each pod would need a service account that only a controller creates.
             flags.push(flag("disable-admission-plugins", "ServiceAccount"));
+        }
+        flags
+    }
+
+    /// Those that follow the user's, because kvorum's own clients need them.
+    pub(super) fn for_own_clients(&self, access: &Access) -> Vec<OsString> {
+        let Credentials { server, tokens, .. } = self.credentials;
+        let mut flags = vec![flag("token-auth-file", tokens)];
+        if let Some(name) = access.server_name {
+            let (certificate, key) = (server.certificate.display(), server.key.display());
+            flags.push(flag("tls-sni-cert-key", format!("{certificate},{key}:{name}")));
         }
         flags
     }
@@ -122,7 +133,7 @@ impl Flags<'_> {
 }
 
 /// Each value of a flag, as `--name=value` or `--name value`. Kubernetes also accepts underscores in the name.
-fn values_of<'a>(words: &'a [String], name: &str) -> Vec<&'a str> {
+pub(crate) fn values_of<'a>(words: &'a [String], name: &str) -> Vec<&'a str> {
     let mut values = Vec::new();
     for (index, word) in words.iter().enumerate() {
         let Some(word) = word.strip_prefix("--") else { continue };

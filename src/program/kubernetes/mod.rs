@@ -9,6 +9,7 @@
 //! | `client`, `kubectl` | their requests |
 //! | `variables` | what the command gets |
 
+mod access;
 mod client;
 mod credentials;
 mod egress;
@@ -40,6 +41,7 @@ use tokio::time::{sleep, timeout};
 
 use self::client::{Client, Error};
 use self::credentials::OF_SERVICE_ACCOUNT;
+pub(crate) use self::flags::values_of;
 pub(crate) use self::imitation::addresses::NODES_MAX;
 use self::imitation::{Kubelets, nodes};
 use self::plane::Plane;

@@ -1,7 +1,6 @@
 //! The processes and files of a control plane.
 
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -9,6 +8,7 @@ use std::{env, fs, io};
 
 use tokio::time::{sleep, timeout};
 
+use super::access::Access;
 use super::client::{Client, Error};
 use super::credentials::Credentials;
 use super::egress::Egress;
@@ -111,25 +111,25 @@ impl Plane {
         egress: &Egress,
     ) -> Result<Client, String> {
         let unprepared = |error: io::Error| format!("cannot prepare the API server: {error}");
-        let free_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
-        let address = free_port.map_err(unprepared)?;
+        let access = Access::of(&options.api_server_flags)?;
         let account = options.service_account.as_ref();
-        let token = self.credentials.write_kubeconfigs(address, account).map_err(unprepared)?;
-        let client = Client::new(address, token.clone(), &self.credentials.ca.certificate)
+        let token = self.credentials.write_kubeconfigs(&access, account).map_err(unprepared)?;
+        let client = Client::new(&access, token.clone(), &self.credentials.ca.certificate)
             .map_err(unprepared)?;
 
         let mut flags = self.flags(options).of_api_server();
         flags.extend([
             flag("etcd-servers", store.endpoints.join(",")),
-            flag("secure-port", address.port().to_string()),
+            flag("secure-port", access.address.port().to_string()),
             flag("egress-selector-config-file", &egress.config),
         ]);
         let of_store = store.certificates().into_iter().flatten();
         let names = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
         flags.extend(names.into_iter().zip(of_store).map(|(name, file)| flag(name, file)));
         flags.extend(options.api_server_flags.iter().map(OsString::from));
+        flags.extend(self.flags(options).for_own_clients(&access));
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
-        self.credentials.write_admin_kubeconfig(address, &token).map_err(unprepared)?;
+        self.credentials.write_admin_kubeconfig(&access, &token).map_err(unprepared)?;
         self.wait_for_path(&client, "/readyz").await?;
         self.wait_for_kubectl().await?;
         Ok(client)
@@ -162,6 +162,11 @@ impl Plane {
             let error = match timeout(READY_REQUEST_MAX, client.check(path)).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(Error::Outdated)) => "it does not exist".to_owned(),
+                Ok(Err(Error::Refused(reason))) => {
+                    return Err(format!(
+                        "the API server refuses the request for {path}: {reason}; check --api-server-flags"
+                    ));
+                }
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "there is no answer".to_owned(),
             };

@@ -148,6 +148,39 @@ fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not(
 }
 
 #[test]
+#[ignore = "needs curl, openssl and a kube-apiserver: just test-envtest"]
+fn the_api_server_takes_the_address_certificate_and_tokens_of_the_user_and_lists_a_crd_at_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let crd = |kind: &str| {
+        format!(
+            "---\napiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\n\
+             metadata: {{name: {kind}s.shop.example}}\n\
+             spec: {{group: shop.example, scope: Namespaced, names: {{plural: {kind}s, kind: X{kind}}}, versions: \
+             [{{name: v1, served: true, storage: true, schema: {{openAPIV3Schema: {{type: object}}}}}}]}}\n"
+        )
+    };
+    fs::write(directory.path().join("crds.yaml"), ["lamp", "desk", "sofa"].map(crd).concat())
+        .unwrap();
+    fs::write(directory.path().join("users.csv"), "secret,editor,1,\"system:masters\"\r\n")
+        .unwrap();
+    let script = r#"set -e
+        openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=own -addext subjectAltName=IP:127.0.0.2 -keyout own.key -out own.crt
+        timeout 10m "$KVORUM" kubernetes --apply=crds.yaml --api-server-flags="--bind-address=127.0.0.2 --secure-port=$PORT \
+            --tls-cert-file=own.crt --tls-private-key-file=own.key --token-auth-file=users.csv" -- sh -ec '
+            for kind in lamps desks sofas; do
+                curl -sSf --noproxy "*" --cacert own.crt -H "Authorization: Bearer secret" "https://127.0.0.2:$PORT/apis/shop.example/v1/$kind"
+            done
+            kubectl auth whoami'"#;
+    let port = common::ports::free_port().to_string();
+    let (passed, output) = run(directory.path(), |_| {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]).env("KUBEBUILDER_ASSETS", assets()).env("PORT", &port);
+        command
+    });
+    assert!(passed && output.contains("XsofaList") && output.contains("admin"), "{output}");
+}
+
+#[test]
 #[ignore = "needs Python and a kube-apiserver: just test-envtest"]
 fn pytest_gets_a_control_plane() {
     let directory = tempfile::tempdir().unwrap();

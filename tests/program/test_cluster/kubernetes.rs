@@ -168,6 +168,8 @@ fn kubernetes_says_what_is_missing() {
         (&["kubectl"], "", 2, "write -- before"),
         (&["-w", "json", "--", "true"], "", 2, "leave one of them out"),
         (&["--api-server-flags=--v=2"], "", 125, "add --log-dir"),
+        (&["--api-server-flags=--etcd-servers=x"], "", 2, "kvorum sets --etcd-servers"),
+        (&["--api-server-flags=--etcd-servers-overrides=x"], "/bin/false", 125, "has ended"),
         (&["--log-dir=/dev/null/logs"], "/bin/false", 125, "check --log-dir"),
         (&["--node=1"], "", 2, "--node"),
         (&["--tls=perhaps"], "", 2, "give true or false"),
