@@ -60,6 +60,10 @@ impl Problem {
             Symptom::Storm { .. } => [Some(BACK_OFF), None],
             Symptom::RefusedToken => [Some(LOG_IN), None],
             Symptom::LeaseLost(_) => [client.missing_setting(), Some(RENEW_ELSEWHERE)],
+            // No lease can be granted by a client that calls only a member that is down.
+            Symptom::KeyMissing { .. } if client.lost == Some(State::Down) && !client.has_moved => {
+                [Some(ALL_ENDPOINTS), Some(NEW_LEASE)]
+            }
             Symptom::KeyMissing { .. } | Symptom::DeadLeaseUsed { .. } => {
                 [Some(NEW_LEASE), client.missing_setting()]
             }
@@ -130,5 +134,27 @@ fn require_leader(library: Library) -> &'static str {
             "Send the header Grpc-Metadata-Hasleader: true, and use another member after \"no leader\"."
         }
         _ => "Send the gRPC metadata hasleader: true, and use another member after \"no leader\".",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_client_that_calls_only_a_dead_member_is_first_told_to_use_the_others() {
+        let problem = Problem {
+            client: "".into(),
+            symptom: Symptom::KeyMissing { ttl: Duration::from_secs(10) },
+            key: "agents/one".into(),
+            since: Default::default(),
+            is_certain: false,
+        };
+        for (has_moved, first) in [(false, ALL_ENDPOINTS), (true, NEW_LEASE)] {
+            let client = Circumstances { lost: Some(State::Down), has_moved, ..Default::default() };
+            assert_eq!(problem.hints(client)[0], first);
+        }
     }
 }
