@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::caller::check_auth_revision;
 use super::commit::response;
 use super::{Engine, Snapshot};
-use crate::auth::tokens::Tokens;
+use crate::auth::tokens::{Claims, Tokens};
 use crate::error::Error;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::{AuthChange, Identity, auth_change::Change, command::Request};
@@ -177,7 +177,7 @@ impl Engine {
     async fn login(&self, name: &str, password: String) -> Result<String, Error> {
         let (stored, revision) = self.verify_password(name, password).await?;
         match &self.parts.tokens {
-            Tokens::Jwt(tokens) => tokens.issue(name, revision),
+            Tokens::Jwt(tokens) => tokens.issue(&Claims::new(name, revision, &stored)),
             Tokens::Simple(tokens) => {
                 self.ensure_token_key().await?;
                 let state = self.outline();

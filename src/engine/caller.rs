@@ -84,7 +84,7 @@ impl Engine {
     /// and the member itself.
     ///
     /// # Errors
-    /// [`Error::InvalidAuthToken`].
+    /// The errors of [`Engine::verify_credentials`].
     pub(super) fn identity(&self) -> Result<Option<Identity>, Error> {
         let Some(client) = &self.client else { return Ok(None) };
         // An absent engine is only a placeholder for a server in another process.
@@ -95,7 +95,7 @@ impl Engine {
         if !has_credentials || !self.parts.shared.published.is_auth_enabled() {
             return Ok(Some(Identity::default()));
         }
-        let identity = self.verify_credentials(client).ok_or(Error::InvalidAuthToken);
+        let identity = self.verify_credentials(client);
         identity.map(Some).inspect_err(|error| self.log_denied(error, None))
     }
 
@@ -107,27 +107,39 @@ impl Engine {
         self.verify_credentials(client).unwrap_or_default().user
     }
 
-    /// Derives a client's identity from its token or, without a token, from its certificate. Returns `None` if the
-    /// token is invalid, and an empty identity if the client has neither or authentication is disabled.
-    pub(super) fn verify_credentials(&self, client: &Credentials) -> Option<Identity> {
+    /// Derives a client's identity from its token or, without a token, from its certificate. The identity is empty if
+    /// the client has neither, or authentication is disabled.
+    ///
+    /// # Errors
+    /// [`Error::InvalidAuthToken`], and [`Error::AuthOldRevision`] for a JWT from before a change of its password.
+    pub(super) fn verify_credentials(&self, client: &Credentials) -> Result<Identity, Error> {
         let auth = &self.outline().auth;
         if !auth.is_enabled() {
-            return Some(Identity::default());
+            return Ok(Identity::default());
         }
         let revision = auth.revision();
         // A JWT carries the auth revision of its login. Simple tokens and certificates use the current one.
         let (user, auth_revision) = match (&client.token, &client.common_name) {
             (Some(token), _) => match &self.parts.tokens {
                 Tokens::Simple(tokens) => {
-                    (tokens.verify(token, |user| auth.token_secret(user))?, revision)
+                    let user = tokens.verify(token, |user| auth.token_secret(user));
+                    (user.ok_or(Error::InvalidAuthToken)?, revision)
                 }
-                Tokens::Jwt(tokens) => tokens.verify(token)?,
-                Tokens::None => return None,
+                Tokens::Jwt(tokens) => {
+                    let claims = tokens.verify(token).ok_or(Error::InvalidAuthToken)?;
+                    let password = auth.user(&claims.user).ok().map(|user| user.password.as_ref());
+                    // etcd refuses such a token only for keys, and lets it save snapshots and add users.
+                    if claims.is_outdated(revision, password) {
+                        return Err(Error::AuthOldRevision);
+                    }
+                    (claims.user, claims.revision)
+                }
+                Tokens::None => return Err(Error::InvalidAuthToken),
             },
             (None, Some(name)) if self.parts.client_cert_auth => (name.clone(), revision),
-            (None, _) => return Some(Identity::default()),
+            (None, _) => return Ok(Identity::default()),
         };
-        Some(Identity { user, auth_revision })
+        Ok(Identity { user, auth_revision })
     }
 
     /// Checks that the client may do something. Returns the client's identity: the state checks it

@@ -71,7 +71,7 @@ impl Engine {
             if Audit::is_denial(&error) && (!names_user || error == Error::PermissionDenied) {
                 // The proposal consumed the identity. Deriving it again is cheaper than a clone for each write.
                 let identity =
-                    self.client.as_ref().and_then(|client| self.verify_credentials(client));
+                    self.client.as_ref().and_then(|client| self.verify_credentials(client).ok());
                 self.log_denied(&error, identity.as_ref());
             }
             self.refine_timeout(error, began)

@@ -52,6 +52,7 @@ mod throttle;
 // The caller's identity and permissions, and the audit log.
 mod audit;
 mod caller;
+mod watch_access;
 
 // Comparisons of the members' data.
 mod corruption;
@@ -66,6 +67,7 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 
+use self::watch_access::WatchAccess;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::error::Error;
@@ -83,7 +85,6 @@ use crate::runtime::watch_hub::{Check, HubHandle};
 pub use crate::runtime::watch_hub::{Requests, Responses, StreamEnded, WatchStream};
 use crate::snapshot::hashes::CompactionHashes;
 use crate::snapshot::outline::Outline;
-use crate::state::Access;
 use crate::trace::{Trace, Tracer};
 use crate::values::ReadCache;
 pub(crate) use audit::Audit;
@@ -243,16 +244,11 @@ impl Engine {
     /// [`Error::Stopped`], [`Error::RuntimeEnded`].
     pub fn watch(&self) -> Result<WatchStream, Error> {
         self.check_tasks_running()?;
-        let engine = self.clone();
-        // The watch hub runs this permission check for each watch that the stream creates.
-        let check: Check = Box::new(move |create| {
-            // An empty key stands for the smallest key, which is one zero byte.
-            let key = if create.key.is_empty() { b"\0" } else { create.key.as_ref() };
-            let allowed = engine.authorize(Access::Read(key, &create.range_end));
-            allowed.map(drop).map_err(|error| cancel_reason(&error))
-        });
         // Only the watches of clients need permissions.
-        let check = if self.client.is_some() { Some(check) } else { None };
+        let check: Option<Box<dyn Check>> = match self.client {
+            Some(_) => Some(Box::new(WatchAccess::new(self.clone()))),
+            None => None,
+        };
         Ok(self.parts.hub.open_stream(check))
     }
 
@@ -391,14 +387,4 @@ impl Engine {
         header.member_id = self.parts.shared.identity.member_id;
         header.raft_term = self.parts.shared.published.applied_term();
     }
-}
-
-/// The reason for a watch that is not allowed, in etcd's words.
-fn cancel_reason(error: &Error) -> String {
-    let code = match error {
-        Error::InvalidAuthToken => "Unauthenticated",
-        Error::AuthOldRevision | Error::UserEmpty => "InvalidArgument",
-        _ => "PermissionDenied",
-    };
-    format!("rpc error: code = {code} desc = {error}")
 }

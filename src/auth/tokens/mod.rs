@@ -1,5 +1,6 @@
 //! Tokens that clients get for their password: `--auth-token` and `--auth-token-ttl`.
 
+mod claims;
 #[cfg(feature = "tls")]
 mod jwt;
 #[cfg(not(feature = "tls"))]
@@ -16,6 +17,7 @@ use base64::engine::general_purpose::{GeneralPurpose, URL_SAFE_NO_PAD};
 
 use crate::auth::sha256::sha256;
 use crate::error::Error;
+pub use claims::Claims;
 pub use jwt::JwtTokens;
 use options::Options;
 pub use simple::SimpleTokens;

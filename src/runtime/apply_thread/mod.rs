@@ -441,6 +441,12 @@ impl ApplyThread {
         self.shared.leases.apply_changes(&effects.leases, state.lessor());
         self.shared.published.set_size(state.store().size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
+        let (before, auth) = (&self.shared.state.outline().auth, state.auth());
+        if before.revision() != auth.revision() || before.is_enabled() != auth.is_enabled() {
+            // The watches are checked against the outline.
+            state.publish();
+            self.feed.publish_auth_change();
+        }
         // Keepalives are authorized with this summary of each lease's keys, which needs no lock on the state.
         self.shared.lease_keys.note(state, effects);
         if effects.members_changed {

@@ -44,6 +44,7 @@
 // forbids unsafe code, and the watchers are only reached through the hub's lock.
 
 mod early_progress;
+mod permissions;
 mod quick;
 #[cfg(test)]
 mod tests;
@@ -62,12 +63,14 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
 
 use self::early_progress::EarlyProgress;
+pub(crate) use self::permissions::Check;
+use self::permissions::Permissions;
 use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
 use crate::mvcc::watch::{Compacted, History, Outbox, Page, StreamId, Watchers, change_bytes};
 use crate::os::{memory, task};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use crate::random::Rng;
 use crate::values::{Kv, is_short_read};
 
@@ -121,9 +124,6 @@ pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Creates the response header for a revision, with the cluster, member and term. Called once per
 /// response, so it must be fast and must not block.
 pub(crate) type HeaderSource = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
-
-/// Decides whether a client may create a watch. Returns the reason if not.
-pub(crate) type Check = Box<dyn Fn(&WatchCreateRequest) -> Result<(), String> + Send + Sync>;
 
 /// Settings of the hub.
 #[derive(Debug, Clone)]
@@ -187,6 +187,8 @@ struct HubState {
     latest: AtomicI64,
     /// Whether the hub has a stream. Otherwise the feed only sets `latest`.
     has_streams: AtomicBool,
+    /// See [`permissions`].
+    needs_recheck: AtomicBool,
     /// The hub, once its task runs. The reference is weak, because the end of that task must end the streams.
     hub: OnceLock<Weak<Mutex<dyn QuickDelivery>>>,
     next_stream: AtomicU64,
@@ -264,7 +266,7 @@ pub(crate) struct HubHandle {
 impl HubHandle {
     /// Opens a stream without watchers. On a closed hub, the stream has already ended. Without a
     /// `check`, every watch is allowed.
-    pub(crate) fn open_stream(&self, check: Option<Check>) -> WatchStream {
+    pub(crate) fn open_stream(&self, check: Option<Box<dyn Check>>) -> WatchStream {
         let (stream, hub_end) = self.new_stream(check);
         // Fails when the hub has ended. Then the stream finds its channels closed.
         let _ = self.control.send(Control::Open(hub_end));
@@ -278,7 +280,7 @@ impl HubHandle {
     }
 
     /// Creates the client's end and the hub's end of a stream.
-    fn new_stream(&self, check: Option<Check>) -> (WatchStream, HubEnd) {
+    fn new_stream(&self, check: Option<Box<dyn Check>>) -> (WatchStream, HubEnd) {
         let gate = Arc::new(Gate {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
             responses: AtomicUsize::new(0),
@@ -288,6 +290,7 @@ impl HubHandle {
             unread_max: AtomicUsize::new(usize::MAX),
             blocked: AtomicBool::new(false),
             attention: AtomicBool::new(false),
+            needs_new_login: AtomicBool::new(false),
             control: self.control.clone(),
             shared: Arc::clone(&self.shared),
         });
@@ -416,6 +419,8 @@ struct Gate {
     blocked: AtomicBool,
     /// The hub was notified about the stream, but has not handled it yet.
     attention: AtomicBool,
+    /// See [`permissions`].
+    needs_new_login: AtomicBool,
     control: mpsc::UnboundedSender<Control>,
     shared: Arc<HubState>,
 }
@@ -470,11 +475,16 @@ struct StreamOutbox {
     queue: mpsc::UnboundedSender<Queued>,
     gate: Arc<Gate>,
     header: HeaderSource,
+    /// `None` if every watch is allowed.
+    permissions: Option<Arc<Permissions>>,
 }
 
 impl Outbox for StreamOutbox {
     /// Whether the queue is below its limits. After `false`, the reader wakes the hub when the queue is half empty.
     fn has_room(&self) -> bool {
+        if self.gate.shared.needs_recheck.load(Ordering::SeqCst) {
+            return false;
+        }
         if self.gate.is_below(1) {
             return true;
         }
@@ -486,6 +496,9 @@ impl Outbox for StreamOutbox {
     /// Queues a response, and counts it against the stream's limits without enforcing them. The caller sets only the
     /// revision in the header, and this function adds the cluster, member and term.
     fn push(&self, mut response: WatchResponse) {
+        if let Some(permissions) = &self.permissions {
+            permissions.note(&mut response);
+        }
         let revision = response.header.map_or(0, |header| header.revision);
         response.header = Some((self.header)(revision));
         let events = response.events.len();
@@ -516,7 +529,7 @@ struct HubEnd {
     gate: Arc<Gate>,
     requests: mpsc::Receiver<WatchRequest>,
     responses: mpsc::UnboundedSender<Queued>,
-    check: Option<Check>,
+    check: Option<Box<dyn Check>>,
 }
 
 /// Messages from the streams to the hub. A stream has at most one message of each kind in the
@@ -532,7 +545,6 @@ enum Control {
 struct HubStream {
     outbox: StreamOutbox,
     requests: mpsc::Receiver<WatchRequest>,
-    check: Option<Check>,
     /// Whether the stream has an entry in `progress_timers`.
     has_progress_timer: bool,
 }
@@ -701,6 +713,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// could block is left undone, and `needs_blocking_turn` is set.
     fn turn(&mut self, may_block: bool) -> bool {
         self.needs_blocking_turn = false;
+        self.recheck_permissions();
         let mut more = self.handle_control_messages();
         more |= self.drain_feed(may_block);
         if may_block {
@@ -736,26 +749,28 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     }
                     let stream = gate.stream;
                     let header = Arc::clone(&self.header);
-                    let outbox = StreamOutbox { queue: responses, gate, header };
+                    let permissions = check.map(|check| Arc::new(Permissions::new(check)));
+                    let outbox = StreamOutbox { queue: responses, gate, header, permissions };
                     self.watchers.open(stream, outbox.clone());
-                    let stream_end =
-                        HubStream { outbox, requests, check, has_progress_timer: false };
+                    let stream_end = HubStream { outbox, requests, has_progress_timer: false };
                     self.streams.insert(stream, stream_end);
                 }
                 Ok(Control::Serve(stream)) => self.serve(stream),
-                Ok(Control::Close(stream)) => {
-                    self.watchers.close(stream);
-                    self.streams.remove(&stream);
-                    self.early_progress.forget(stream);
-                    // Its entry in `progress_timers`, if any, is skipped later.
-                    if self.streams.is_empty() {
-                        self.shared.has_streams.store(false, Ordering::SeqCst);
-                    }
-                }
+                Ok(Control::Close(stream)) => self.close_stream(stream),
                 Err(_) => return false,
             }
         }
         true
+    }
+
+    fn close_stream(&mut self, stream: StreamId) {
+        self.watchers.close(stream);
+        self.streams.remove(&stream);
+        self.early_progress.forget(stream);
+        // Its entry in `progress_timers`, if any, is skipped later.
+        if self.streams.is_empty() {
+            self.shared.has_streams.store(false, Ordering::SeqCst);
+        }
     }
 
     /// Re-enables the feed when the first stream opens. Skips the revisions in between, which no watcher needed.
@@ -783,8 +798,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     // A negative start revision skips the permission check, so that `create` reports the invalid
                     // revision first, as in etcd.
                     if create.start_revision >= 0
-                        && let Some(check) = &stream.check
-                        && let Err(reason) = check(&create)
+                        && let Some(permissions) = &stream.outbox.permissions
+                        && let Err(reason) = permissions.admit(&create)
                     {
                         self.watchers.refuse(id, reason, self.history.revision());
                         continue;

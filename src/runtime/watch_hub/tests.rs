@@ -293,13 +293,53 @@ async fn a_queue_is_bounded_by_bytes_too() {
     assert_eq!(read_through(&mut slow, 101).await, Vec::from_iter(2..=101));
 }
 
+/// Allows all keys until the flag is set.
+struct UntilRevoked(Arc<AtomicBool>);
+
+impl Check for UntilRevoked {
+    fn may_create(&mut self, _: &[u8], _: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn has_new_password(&self) -> bool {
+        false
+    }
+
+    fn may_continue(&mut self, _: &[u8], _: &[u8]) -> Result<(), String> {
+        if self.0.load(Ordering::SeqCst) { Err("revoked".to_owned()) } else { Ok(()) }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_right_after_a_revocation_reaches_only_the_other_watchers() {
+    let (member, is_revoked) = (Member::start(1), Arc::new(AtomicBool::new(false)));
+    let mut other = member.watch(watch("k", 0)).await;
+    let mut revoked = member.hub.open_stream(Some(Box::new(UntilRevoked(Arc::clone(&is_revoked)))));
+    // A refusal has the watch ID -1 too, and must not hide this watch from the check.
+    for _ in 0..2 {
+        let request = WatchCreateRequest { watch_id: -1, ..watch("k", 0) };
+        revoked.requests.send(create(request)).await.unwrap();
+        assert!(revoked.responses.recv().await.unwrap().created);
+    }
+    is_revoked.store(true, Ordering::SeqCst);
+    member.feed.publish_auth_change();
+    // The hub's task has not run since, so this thread tries to deliver the write.
+    member.put("k", b"secret");
+
+    let end = revoked.responses.recv().await.unwrap();
+    assert_eq!((end.canceled, end.cancel_reason.as_str()), (true, "revoked"));
+    assert_eq!(read_through(&mut other, member.revision()).await, [member.revision()]);
+    assert_eq!(revoked.responses.try_recv(), None);
+}
+
 #[test]
 fn a_full_queue_calls_the_hub_once_when_half_of_it_is_read() {
     let (control_sender, mut control) = mpsc::unbounded_channel();
     let handle = HubHandle { control: control_sender, shared: Arc::default() };
     let (WatchStream { requests: _requests, mut responses }, hub_end) = handle.new_stream(None);
     let header: HeaderSource = Arc::new(|_| ResponseHeader::default());
-    let outbox = StreamOutbox { queue: hub_end.responses, gate: hub_end.gate, header };
+    let outbox =
+        StreamOutbox { queue: hub_end.responses, gate: hub_end.gate, header, permissions: None };
     for _ in 0..3 {
         while outbox.has_room() {
             outbox.push(WatchResponse::default());

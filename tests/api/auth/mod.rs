@@ -9,6 +9,7 @@ mod levels;
 mod moved;
 mod peers;
 mod permissions;
+mod revoked;
 pub(crate) mod rig;
 mod stand_in;
 mod streams;

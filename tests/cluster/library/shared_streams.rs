@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use kvorum::client::Watcher;
-use kvorum::pb::etcdserverpb::AuthUserChangePasswordRequest;
+use kvorum::pb::etcdserverpb::{
+    AuthDisableRequest, AuthEnableRequest, AuthUserChangePasswordRequest,
+};
 use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
 
@@ -35,6 +37,13 @@ async fn change_password(cluster: &Cluster, password: &str) {
     let (name, password) = ("root".to_owned(), password.to_owned());
     let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     cluster.client(0).engine().user_change_password(change).await.unwrap();
+}
+
+/// Unlike `Cluster::expire_tokens`, this also ends the tokens of open streams.
+async fn end_tokens(cluster: &Cluster) {
+    let client = cluster.client(0);
+    client.engine().auth_disable(AuthDisableRequest {}).await.unwrap();
+    client.engine().auth_enable(AuthEnableRequest {}).await.unwrap();
 }
 
 async fn next_revision(watcher: &mut Watcher) -> i64 {
@@ -200,7 +209,7 @@ async fn a_quiet_watch_outlasts_a_compaction_when_a_new_watch_needs_a_new_token(
     cluster.compact().await.unwrap();
     // The server reports no progress while this watch exists.
     let _from_the_future = client.watch("quiet").start_revision(1000).await.unwrap();
-    change_password(&cluster, "secret").await;
+    end_tokens(&cluster).await;
     let mut new = client.watch("quiet").await.unwrap();
     let put = client.put("quiet", "").await.unwrap();
     assert_eq!(next_revision(&mut new).await, put.revision);
@@ -253,8 +262,24 @@ async fn a_login_that_fails_for_a_new_watch_ends_no_other() {
     let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
     let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
     let mut watcher = client.watch("key").await.unwrap();
-    change_password(&cluster, "another").await;
+    end_tokens(&cluster).await;
+    let logins = Selector::default().method("authenticate");
+    cluster.fail_request(Error::AuthFailed, logins).await.unwrap();
     assert_eq!(client.watch("key").await.unwrap_err(), Error::AuthFailed);
     let put = cluster.client(0).put("key", "").await.unwrap();
     assert_eq!(next_revision(&mut watcher).await, put.revision);
+}
+
+#[tokio::test]
+async fn a_watch_resumes_after_a_new_password_only_if_its_client_knows_it() {
+    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
+    let mut watcher = client.watch("key").await.unwrap();
+    change_password(&cluster, "secret").await;
+    let put = cluster.client(0).put("key", "").await.unwrap();
+    assert_eq!(next_revision(&mut watcher).await, put.revision);
+
+    change_password(&cluster, "another").await;
+    cluster.client(0).put("key", "").await.unwrap();
+    assert_eq!(soon("the end", watcher.recv()).await.unwrap_err(), Error::AuthFailed);
 }

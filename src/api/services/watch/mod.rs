@@ -87,11 +87,15 @@ impl Stream for Responses {
                 return Poll::Ready(Some(Err(status)));
             }
         }
-        // The engine ends a stream only when it stops. With `Unavailable`, etcd's clients resume
-        // the watch on another member. With any other code, the watch would end.
+        // The engine ends a stream when it stops, or for a new login. With `Unavailable`, etcd's clients resume
+        // the watch. With any other code, the watch would end.
         let response = ready!(self.responses.poll_recv(cx));
         if let (Some(spans), Some(response)) = (&self.spans, &response) {
             spans.answered(response);
+        }
+        if response.is_none() && self.responses.needs_new_login() {
+            let text = "kvorum: the user of this watch has a new password: log in again";
+            return Poll::Ready(Some(Err(Status::unavailable(text))));
         }
         Poll::Ready(Some(response.ok_or_else(|| status(Error::Stopped))))
     }

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::{Clock, Options, TokenOptionError};
+use super::{Claims, Clock, Options, TokenOptionError};
 use crate::error::Error;
 
 /// Unknown options are not the problem here.
@@ -26,12 +26,12 @@ impl JwtTokens {
     }
 
     /// See `jwt`.
-    pub fn issue(&self, _: &str, _: u64) -> Result<String, Error> {
+    pub fn issue(&self, _: &Claims) -> Result<String, Error> {
         match self.0 {}
     }
 
     /// See `jwt`.
-    pub fn verify(&self, _: &str) -> Option<(String, u64)> {
+    pub fn verify(&self, _: &str) -> Option<Claims> {
         match self.0 {}
     }
 }

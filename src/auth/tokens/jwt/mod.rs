@@ -1,4 +1,4 @@
-//! JSON Web Tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`.
+//! JSON Web Tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`. kvorum adds `password_id`.
 //!
 //! No maintained library has all of etcd's methods. Tokens are judged as by etcd's library,
 //! golang-jwt: `exp` and `nbf` may be missing, and `iat` is ignored. The token must name the method of
@@ -16,7 +16,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use serde_json::{Value, json};
 
-use super::{BASE64, Clock, Options, TOKEN_BYTES_MAX, TokenOptionError, checked_length};
+use super::{BASE64, Claims, Clock, Options, TOKEN_BYTES_MAX, TokenOptionError, checked_length};
 use crate::error::Error;
 use key::Method;
 use key_files::KeyFiles;
@@ -61,20 +61,23 @@ impl JwtTokens {
         Ok(JwtTokens { method: name.to_owned(), ttl, clock, keys, _checking })
     }
 
-    /// Issues a token for a user at a revision of users and roles.
-    pub fn issue(&self, user: &str, revision: u64) -> Result<String, Error> {
+    /// Issues a token with these claims.
+    pub fn issue(&self, claims: &Claims) -> Result<String, Error> {
+        let Claims { user, revision, password_id } = claims;
         let now = (self.clock)();
         let expires_secs = now.saturating_add(self.ttl).as_secs();
         let header = json!({"alg": self.method, "typ": "JWT"});
-        let claims = json!({"username": user, "revision": revision, "exp": expires_secs});
+        let claims = json!({
+            "username": user, "revision": revision, "password_id": password_id, "exp": expires_secs
+        });
         let [header, claims] = [header, claims].map(|part| BASE64.encode(part.to_string()));
         let message = format!("{header}.{claims}");
         let signature = self.keys.current().sign(message.as_bytes())?;
         checked_length(format!("{message}.{}", BASE64.encode(signature)))
     }
 
-    /// Returns the user and the revision if the token is valid.
-    pub fn verify(&self, token: &str) -> Option<(String, u64)> {
+    /// Returns the claims if the token is valid.
+    pub fn verify(&self, token: &str) -> Option<Claims> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
@@ -97,6 +100,7 @@ impl JwtTokens {
         let user = claims.get("username")?.as_str()?;
         let revision = claims.get("revision")?;
         let revision = revision.as_u64().or_else(|| revision.as_f64().map(|n| n as u64))?;
-        Some((user.to_owned(), revision))
+        let password_id = claims.get("password_id").and_then(Value::as_str).map(str::to_owned);
+        Some(Claims { user: user.to_owned(), revision, password_id })
     }
 }

@@ -42,6 +42,7 @@ impl ApplyThread {
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         self.shared.lease_keys.replace(&state);
         state.publish();
+        self.feed.publish_auth_change();
         self.shared.published.set_members(&state);
         self.shared.rolling_hashes.replace(At { index: applied.index, hash: state.rolling_hash() });
         drop(state);

@@ -18,7 +18,7 @@ use kvorum::pb::authpb::permission::Type;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Server};
 use prost::Message as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -79,6 +79,8 @@ struct Rig {
     anyone: Caller,
     key: Vec<u8>,
     auth_revision: u64,
+    /// The claim with which kvorum sees that root still has the password of a token. etcd has none.
+    password_id: Value,
 }
 
 impl Rig {
@@ -93,8 +95,11 @@ impl Rig {
         let granted = [(write, "k/", "k0"), (both, "both/", "both0")];
         anyone.add_user("writer", "writer's", &granted).await;
         anyone.put_leased(SESSION, "both/session").await;
-        let mut rig = Rig { anyone, key: key.to_vec(), auth_revision: 0 };
+        let mut rig = Rig { anyone, key: key.to_vec(), auth_revision: 0, password_id: Value::Null };
         rig.restore().await;
+        let login = rig.anyone.login("root", "root's").await;
+        let claims = URL_SAFE_NO_PAD.decode(login.token().split('.').nth(1).unwrap()).unwrap();
+        rig.password_id = serde_json::from_slice::<Value>(&claims).unwrap()["password_id"].take();
         let root = rig.caller(Identity::User("root"));
         let campaign = vec![campaign().encode_to_vec().into()];
         let elected = root.open("v3electionpb.Election/Campaign", campaign).await;
@@ -123,9 +128,12 @@ impl Rig {
 
     fn caller(&self, identity: Identity) -> Caller {
         let (current, hour) = (self.auth_revision, 3600);
+        let token = |key, user, revision, lives_secs| {
+            token(key, user, revision, lives_secs, &self.password_id)
+        };
         self.anyone.with_token(match identity {
             Identity::Nobody => None,
-            Identity::Invalid => Some(token(b"another key", "root", current, hour)),
+            Identity::Invalid => Some(token(b"another key".as_slice(), "root", current, hour)),
             Identity::Expired => Some(token(&self.key, "root", current, -60)),
             Identity::Old => Some(token(&self.key, "root", current - 1, hour)),
             Identity::User(name) => Some(token(&self.key, name, current, hour)),
@@ -166,10 +174,12 @@ impl Rig {
 }
 
 /// A token as etcd and kvorum issue them.
-fn token(key: &[u8], user: &str, revision: u64, lives_secs: i64) -> String {
+fn token(key: &[u8], user: &str, revision: u64, lives_secs: i64, password_id: &Value) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() as i64;
     let header = json!({"alg": "HS256", "typ": "JWT"});
-    let claims = json!({"username": user, "revision": revision, "exp": now + lives_secs});
+    let claims = json!({
+        "username": user, "revision": revision, "password_id": password_id, "exp": now + lives_secs
+    });
     let [header, claims] = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let message = format!("{header}.{claims}");
     let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), message.as_bytes());

@@ -81,6 +81,10 @@ fn write(dir: &Path, name: &str, content: &str) -> String {
     dir.join(name).to_str().unwrap().to_owned()
 }
 
+fn of_etcd(user: &str, revision: u64) -> Claims {
+    Claims { user: user.to_owned(), revision, password_id: None }
+}
+
 #[test]
 fn tokens_of_golang_jwt_are_valid() {
     let dir = tempfile::tempdir().unwrap();
@@ -93,7 +97,7 @@ fn tokens_of_golang_jwt_are_valid() {
             if method.starts_with("HS") { ("priv-key", &secret) } else { ("pub-key", &public) };
         let options = format!("sign-method={method},{}={}", key.0, key.1);
         let tokens = load(&options, clock(NOW).1).unwrap();
-        assert_eq!(tokens.verify(token), Some(("alice".to_owned(), 7)), "{method}");
+        assert_eq!(tokens.verify(token), Some(of_etcd("alice", 7)), "{method}");
     }
 }
 
@@ -129,20 +133,23 @@ fn each_method_accepts_its_tokens_and_no_others() {
             let load = |key: &String| load(&format!("sign-method={method},{key}"), clock(NOW).1);
             for issuer in issuers.drain(..) {
                 let issuer = load(&issuer).unwrap();
-                let token = issuer.issue("jörg", 1 << 60).unwrap();
-                let valid = Some(("jörg".to_owned(), 1 << 60));
+                let token = issuer.issue(&Claims::new("jörg", 1 << 60, b"hash")).unwrap();
+                let valid = Some(Claims::new("jörg", 1 << 60, b"hash"));
                 assert_eq!(issuer.verify(&token), valid, "{method}");
                 for number in 0..public.len() {
                     let verifier = format!("pub-key={}/public{number}", dir.path().display());
                     let verifier = load(&verifier).unwrap();
                     assert_eq!(verifier.verify(&token), valid, "{method}");
-                    assert_eq!(verifier.issue("jörg", 1), Err(Error::VerifyOnlyKey));
+                    assert_eq!(
+                        verifier.issue(&Claims::new("jörg", 1, b"hash")),
+                        Err(Error::VerifyOnlyKey)
+                    );
                 }
             }
         }
         let options = format!("sign-method={method},priv-key={}/private", dir.path().display());
         let issuer = load(&options, clock(NOW).1).unwrap();
-        for changed in tampered(&issuer.issue("jörg", 1).unwrap()) {
+        for changed in tampered(&issuer.issue(&Claims::new("jörg", 1, b"hash")).unwrap()) {
             assert_eq!(issuer.verify(&changed), None, "{method}: {changed}");
         }
     }
@@ -191,7 +198,7 @@ fn claims_are_judged_as_by_golang_jwt() {
         (r#","iat":1900000000"#, true),
     ] {
         let claims = format!(r#"{{"username":"alice","revision":3.0{more}}}"#);
-        assert_eq!(verify(&claims), is_valid.then(|| ("alice".to_owned(), 3)), "{claims}");
+        assert_eq!(verify(&claims), is_valid.then(|| of_etcd("alice", 3)), "{claims}");
     }
     for claims in [
         "",
@@ -219,7 +226,7 @@ fn a_token_expires_after_the_ttl() {
     for (ttl, secs) in [("", 300), (",ttl=20s", 20)] {
         let (now, clock) = clock(NOW);
         let tokens = load(&format!("sign-method=HS256,priv-key={path}{ttl}"), clock).unwrap();
-        let token = tokens.issue("alice", 1).unwrap();
+        let token = tokens.issue(&Claims::new("alice", 1, b"hash")).unwrap();
         now.fetch_add(secs - 1, Ordering::Relaxed);
         assert!(tokens.verify(&token).is_some());
         now.fetch_add(1, Ordering::Relaxed);
@@ -260,7 +267,7 @@ fn changed_key_files_are_read_again() {
     let path = write(dir.path(), "private", &new_key("ES256").0[0]);
     let (_, clock) = clock(NOW);
     let tokens = load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap();
-    let old = tokens.issue("alice", 1).unwrap();
+    let old = tokens.issue(&Claims::new("alice", 1, b"hash")).unwrap();
     let is_valid_later = |token: &str| {
         tokens.keys.refresh();
         tokens.verify(token).is_some()
@@ -277,7 +284,7 @@ fn changed_key_files_are_read_again() {
     };
     replace();
     assert!(!is_valid_later(&old));
-    let new = tokens.issue("alice", 1).unwrap();
+    let new = tokens.issue(&Claims::new("alice", 1, b"hash")).unwrap();
     assert!(is_valid_later(&new));
 
     // The check needs no request, so the first one after a quiet time already finds the new key.
@@ -304,7 +311,7 @@ fn a_file_system_that_hangs_delays_nobody() {
     let path = write(dir.path(), "private", &new_key("ES256").0[0]);
     let (_, clock) = clock(NOW);
     let tokens = load(&format!("sign-method=ES256,priv-key={path}"), clock).unwrap();
-    let old = tokens.issue("alice", 1).unwrap();
+    let old = tokens.issue(&Claims::new("alice", 1, b"hash")).unwrap();
     // Whoever opens a pipe waits until another process writes to it.
     fs::remove_file(&path).unwrap();
     let made = std::process::Command::new("mkfifo").arg(&path).status().unwrap();
