@@ -199,7 +199,7 @@ macro_rules! flags {
 use Effect::{Nothing, Works};
 use YamlKey::{Absent, At, Same};
 
-/// In [`Config::cors`], refuses the requests of web pages of all origins that are not listed.
+/// The default of [`Config::cors`], which allows no other origin.
 pub const SAME_ORIGIN: &str = "same-origin";
 
 fn urls(text: &str) -> Vec<Url> {
@@ -421,9 +421,9 @@ flags! {
         /// Cipher suites of TLS 1.2 to offer, by Go's names; empty means all there are. Those of
         /// TLS 1.3 are always offered.
         "cipher-suites" cipher_suites: Vec<String> = Vec::new(), Same, Works;
-        /// Origins that may use the HTTP API from a browser; empty or * means all.
-        /// With same-origin in the list, requests of other pages are refused, not only hidden from them.
-        "cors" cors: Vec<String> = vec!["*".to_owned()], Same, Works;
+        /// Origins whose web pages may use the HTTP API, such as `https://example.com`; * means all.
+        /// Requests of other pages are refused.
+        "cors" cors: Vec<String> = vec![SAME_ORIGIN.to_owned()], Same, Works;
         /// Host names by which HTTP clients may address a server without TLS; empty or * means all.
         "host-whitelist" host_whitelist: Vec<String> = vec!["*".to_owned()], Same, Works;
         /// Lowest version of TLS to accept: TLS1.2 or TLS1.3.

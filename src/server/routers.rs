@@ -8,7 +8,7 @@ use super::peer_service::PeerService;
 use super::{StartError, hooks, peer_port};
 use crate::api;
 use crate::api::http::{self, AccessControl, HealthSource};
-use crate::config::Config;
+use crate::config::{Config, Url};
 use crate::engine::Engine;
 use crate::invariant::Must as _;
 use crate::transport::listener;
@@ -68,12 +68,10 @@ impl Routers {
         let metrics = engine.metrics();
         let source = Arc::new(engine.clone());
         let timeout = engine.request_timeout();
+        let advertised = config.advertise_client_urls.iter().filter_map(Url::host);
         let access = AccessControl {
             cors: config.cors.iter().cloned().collect(),
-            refuses_other_origins: config
-                .cors
-                .iter()
-                .any(|origin| origin == crate::config::SAME_ORIGIN),
+            own_hosts: advertised.map(str::to_owned).collect(),
             host_whitelist: config.host_whitelist.iter().cloned().collect(),
         };
         let mut routes = api::grpc_routes(engine.clone(), Arc::clone(metrics));

@@ -618,7 +618,7 @@ async fn grpc_and_json_and_probes_are_served_on_one_port() {
                 Connection: close\r\n\r\n{\"revision\":\"5\"}";
     let answer = ask(post).await;
     assert!(answer.contains("\r\nGrpc-Metadata-Content-Type: application/grpc\r\n"), "{answer}");
-    assert!(answer.contains("\r\nAccess-Control-Allow-Origin: *\r\n"), "{answer}");
+    assert!(!answer.contains("Access-Control-Allow-Origin"), "{answer}");
     assert!(answer.contains(r#""revision":"5""#), "{answer}");
     task.abort();
 }

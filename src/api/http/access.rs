@@ -1,14 +1,19 @@
-//! Decides which origins and host names a browser can use.
+//! Decides which web pages can use the HTTP API.
+//!
+//! A browser sends a page's `POST` and WebSocket to any server, and adds the header `Origin`. Such a request is refused
+//! unless `--cors` lists its origin, or it comes from the server's own origin. Requests without that header come from
+//! other clients, or are a `GET`, which reads no key and changes nothing.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
-use http::header::{CONNECTION, HOST, HeaderName, HeaderValue, ORIGIN, UPGRADE};
-use http::{Method, StatusCode, Version};
+use http::header::{HOST, HeaderName, HeaderValue, ORIGIN};
+use http::{Method, StatusCode};
 
 use super::clean_path::cleaned;
 use super::error;
@@ -17,12 +22,10 @@ use crate::transport::listener::Connection;
 /// Restricts HTTP access from browsers: `--cors` and `--host-whitelist`. It does not apply to gRPC.
 #[derive(Debug, Clone, Default)]
 pub struct AccessControl {
-    /// Origins that can read responses and open WebSockets. If the set is empty or contains `*`, all
-    /// origins can.
+    /// Other origins whose pages can use the server. If the set contains `*`, all can.
     pub cors: BTreeSet<String>,
-    /// Whether pages of other origins can send no request at all. Otherwise their requests are carried out, as in
-    /// etcd, and the browser only hides the response.
-    pub refuses_other_origins: bool,
+    /// The host names of the advertised URLs.
+    pub own_hosts: BTreeSet<String>,
     /// Host names that are accepted in requests without TLS. If the set is empty or contains `*`,
     /// all are. Requests to other names get status 421, as a protection against DNS rebinding.
     pub host_whitelist: BTreeSet<String>,
@@ -31,7 +34,7 @@ pub struct AccessControl {
 impl AccessControl {
     /// The value of `Access-Control-Allow-Origin` if the origin is allowed.
     fn allow_origin(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
-        if allows_all(&self.cors) {
+        if self.cors.contains("*") {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = origin?;
@@ -39,12 +42,34 @@ impl AccessControl {
     }
 
     fn allows_host(&self, host: &str) -> bool {
-        allows_all(&self.host_whitelist) || self.host_whitelist.contains(host)
+        let allowed = &self.host_whitelist;
+        allowed.is_empty() || allowed.contains("*") || allowed.contains(host)
+    }
+
+    /// Whether `origin` is this server. Some WebSocket libraries send that origin.
+    fn is_own_origin(&self, origin: &HeaderValue, request: &Request) -> bool {
+        let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
+        if site.is_none_or(|(_, site)| site != authority(request)) {
+            return false;
+        }
+        // With DNS rebinding, a foreign page gives its own name this server's address. TLS would reject that name.
+        let host = hostname(request);
+        is_tls(request)
+            || host == "localhost"
+            || host.parse::<IpAddr>().is_ok()
+            || self.own_hosts.contains(host)
+            || self.host_whitelist.contains(host)
     }
 }
 
-fn allows_all(names: &BTreeSet<String>) -> bool {
-    names.is_empty() || names.contains("*")
+/// `router` for a port that no web page may use.
+pub(crate) fn without_web_pages(router: Router) -> Router {
+    router.layer(middleware::map_request(|request: Request| async move {
+        if request.headers().contains_key(ORIGIN) {
+            return Err((StatusCode::FORBIDDEN, "web pages cannot use this port\n"));
+        }
+        Ok(request)
+    }))
 }
 
 /// `http` protected by `access`, for a port without gRPC (`--listen-client-http-urls`).
@@ -57,9 +82,7 @@ async fn control(
     request: Request,
     next: Next,
 ) -> Response {
-    let secure =
-        request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.tls);
-    if !secure {
+    if !is_tls(&request) {
         let host = hostname(&request);
         if !access.allows_host(host) {
             tracing::warn!(
@@ -70,12 +93,9 @@ async fn control(
             return error(StatusCode::MISDIRECTED_REQUEST, &misdirected(host));
         }
     }
-    let origin = access.allow_origin(request.headers().get(ORIGIN));
-    if origin.is_none() && is_websocket(&request) && is_foreign(&request) {
-        let text = "WebSockets are not allowed from this origin: add it to --cors";
-        return error(StatusCode::FORBIDDEN, text);
-    }
-    if origin.is_none() && access.refuses_other_origins && is_foreign(&request) {
+    let page = request.headers().get(ORIGIN);
+    let origin = access.allow_origin(page);
+    if origin.is_none() && page.is_some_and(|page| !access.is_own_origin(page, &request)) {
         let text = "requests of web pages from this origin are not allowed: add it to --cors";
         return error(StatusCode::FORBIDDEN, text);
     }
@@ -100,7 +120,11 @@ async fn control(
 }
 
 /// Whether a request asks for a WebSocket.
+#[cfg(feature = "gateway")]
 pub(in crate::api) fn is_websocket(request: &Request) -> bool {
+    use http::Version;
+    use http::header::{CONNECTION, UPGRADE};
+
     let names = |header: HeaderName, word: &str| {
         let lines = request.headers().get_all(header).iter();
         let mut words =
@@ -112,22 +136,21 @@ pub(in crate::api) fn is_websocket(request: &Request) -> bool {
         && names(UPGRADE, "websocket")
 }
 
-/// Whether a request comes from a page of another origin. Browsers keep such a page from reading
-/// responses, but not from using a WebSocket.
-fn is_foreign(request: &Request) -> bool {
-    let text = |name: HeaderName| {
-        request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok())
-    };
-    let site = text(ORIGIN).and_then(|origin| origin.split_once("://")).map(|(_, site)| site);
-    request.headers().contains_key(ORIGIN) && (site.is_none() || site != text(HOST))
+fn is_tls(request: &Request) -> bool {
+    request.extensions().get::<Arc<Connection>>().is_some_and(|connection| connection.tls)
+}
+
+/// The host and port to which a request is addressed.
+fn authority(request: &Request) -> &str {
+    match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
+    }
 }
 
 /// The host to which a request is addressed, without the port.
 fn hostname(request: &Request) -> &str {
-    let host = match request.uri().authority() {
-        Some(authority) => authority.as_str(),
-        None => request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default(),
-    };
+    let host = authority(request);
     match host.rsplit_once(':') {
         Some((name, _)) if !name.contains(':') => name,
         // An IPv6 address with a port is in brackets.

@@ -49,6 +49,7 @@ use crate::transport::listener::is_grpc;
 
 #[cfg(feature = "gateway")]
 pub(super) use access::is_websocket;
+pub(crate) use access::without_web_pages;
 pub use access::{AccessControl, guarded};
 pub(crate) use starting::Starting;
 

@@ -311,28 +311,39 @@ async fn from(
 
 #[tokio::test]
 async fn cors_headers_go_to_the_origins_allowed() {
-    let open = guarded(fixture().router, AccessControl::default());
+    let open = guarded(fixture().router, AccessControl { cors: set(&["*"]), ..Default::default() });
     let star = Some("*".to_owned());
     assert_eq!(from(&open, "GET", "a", None).await, (200, star.clone()));
     assert_eq!(from(&open, "OPTIONS", "a", Some("http://b")).await, (200, star.clone()));
     assert_eq!(from(&open, "POST", "a", None).await, (405, star), "errors too");
 
     let access = AccessControl { cors: set(&["http://a", "http://b"]), ..Default::default() };
-    let some = guarded(fixture().router, access.clone());
+    let some = guarded(fixture().router, access);
     let b = Some("http://b".to_owned());
     assert_eq!(from(&some, "GET", "h", Some("http://b")).await, (200, b));
-    assert_eq!(from(&some, "GET", "h", Some("http://c")).await, (200, None));
+    assert_eq!(from(&some, "GET", "h", Some("http://c")).await, (403, None));
     assert_eq!(from(&some, "GET", "h", None).await, (200, None));
+}
 
-    let strict = guarded(fixture().router, AccessControl { refuses_other_origins: true, ..access });
-    for (origin, status) in [
-        (Some("http://c"), 403),
-        (Some("null"), 403),
-        (Some("http://b"), 200),
-        (Some("http://h"), 200),
-        (None, 200),
+#[tokio::test]
+async fn by_default_no_foreign_page_is_served_even_if_its_name_leads_here() {
+    let cors = set(&["same-origin"]);
+    let access = AccessControl { cors, own_hosts: set(&["store"]), ..Default::default() };
+    let router = guarded(fixture().router, access);
+    for (host, origin, status) in [
+        ("localhost:2379", Some("https://news.example"), 403),
+        ("localhost:2379", Some("http://localhost:3000"), 403),
+        ("localhost:2379", Some("null"), 403),
+        ("rebound.example:2379", Some("http://rebound.example:2379"), 403),
+        ("localhost:2379", Some("http://localhost:2379"), 200),
+        ("10.0.0.1:2379", Some("http://10.0.0.1:2379"), 200),
+        ("[::1]:2379", Some("http://[::1]:2379"), 200),
+        ("store:2379", Some("http://store:2379"), 200),
+        ("any.example:2379", None, 200),
     ] {
-        assert_eq!(from(&strict, "GET", "h", origin).await.0, status, "{origin:?}");
+        for method in ["GET", "OPTIONS"] {
+            assert_eq!(from(&router, method, host, origin).await, (status, None), "{origin:?}");
+        }
     }
 }
 

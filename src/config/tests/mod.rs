@@ -428,7 +428,7 @@ client-crl-file: /revoked.pem
     assert_eq!(got.listen_client_urls.len(), 2);
     assert_eq!(got.initial_cluster.text(), "n1=http://10.0.0.1:2380");
     assert_eq!(got.log_outputs, [LogOutput::Stderr, LogOutput::File(PathBuf::from("/var/log/x"))]);
-    assert_eq!(got.cors, ["*"]);
+    assert_eq!(got.cors, [SAME_ORIGIN]);
     assert_eq!(got.key_file, Some(PathBuf::from("/c.key")));
     assert_eq!(got.peer_cert_file, Some(PathBuf::from("/p.crt")));
     assert!(got.client_cert_auth && got.socket_reuse_port && !got.peer_client_cert_auth);

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use kvorum::config::{Config, SAME_ORIGIN};
+use kvorum::config::Config;
 use kvorum::testing::{Builder, Cluster};
 
 use super::api::{Control, HOSTS};
@@ -44,9 +44,8 @@ pub(crate) fn is_cut_off() -> bool {
     PathBuf::from(directory).join(cut_off_marker_of(&instance)).exists()
 }
 
-/// Without this, any web page in a browser on this machine could read and change the Secrets in the store.
+/// Also refuses the `GET` of a web page whose name leads to 127.0.0.1. Every server refuses its other requests.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
-    member.cors = vec![SAME_ORIGIN.to_owned()];
     member.host_whitelist = HOSTS.map(str::to_owned).into();
 }
 

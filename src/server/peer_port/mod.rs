@@ -55,7 +55,9 @@ use tonic::{Request, Response, Status, Streaming};
 use self::callers::Callers;
 use self::progress::{Progress, with_reports};
 use crate::api::UntilStopped;
-use crate::api::http::{JSON, Versions, method_not_allowed, not_found, version_answer};
+use crate::api::http::{
+    JSON, Versions, method_not_allowed, not_found, version_answer, without_web_pages,
+};
 use crate::api::status::status;
 use crate::engine::Audit;
 use crate::error::Error;
@@ -99,12 +101,14 @@ pub fn peer_router(
     let peer = Peer { receiver: Arc::clone(&receiver), callers, metrics, counted, stopping };
     let grpc = PeerServer::new(peer).max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let versions: Arc<dyn Fn() -> Versions + Send + Sync> = Arc::new(versions);
-    Router::new()
+    let router = Router::new()
         .route_service(&format!("/{}/{{method}}", PeerServer::<Peer>::NAME), grpc)
         .route("/members", any(members).with_state(Arc::clone(&receiver)))
         .route("/downgrade/enabled", any(downgrade_enabled).with_state(receiver))
         .route("/version", any(version).with_state(versions))
-        .fallback(not_found)
+        .fallback(not_found);
+    // tonic takes any `POST` for a call, so a page could otherwise join the cluster.
+    without_web_pages(router)
 }
 
 /// The router of a member that calls its peers before it serves them. It only confirms its proofs.

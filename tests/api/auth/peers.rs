@@ -216,6 +216,13 @@ async fn the_peer_port_allows_each_caller_what_the_table_says() {
         assert_eq!(http::get(&address, path).unwrap().status, status, "{path}");
     }
 
+    let page = [("origin", "https://news.example")];
+    let client_port = rig.voter.cluster[0].client_address();
+    let range = http::request(&client_port, "POST", "/v3/kv/range", &page, b"{}").unwrap();
+    assert_eq!(range.status, 403);
+    let join = http::request(&address, "POST", "/kvorumpb.Peer/Join", &page, &[0; 5]).unwrap();
+    assert_eq!(join.status, 403);
+
     let member = format!("{:x}", rig.others[0].id);
     for (text, method) in [
         ("denied request", "/kvorumpb.Peer/PullImage".into()),
