@@ -5,7 +5,7 @@
 //! ```
 //!
 //! `Config::in_memory()` forgets everything when the server stops. For data that stays, use
-//! `Config::on_disk(directory)`; everything else is the same.
+//! `Config::on_disk(directory)`; that opens no port unless you set one.
 
 #![allow(clippy::print_stdout, reason = "showing what happens is what this is for")]
 

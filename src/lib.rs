@@ -36,7 +36,7 @@
 //! # Configuration
 //!
 //! A [`Config`] has a field for every etcd flag. [`Config::in_memory`] uses no files and listens on
-//! any free port. [`Config::on_disk`] does the same, but stores data in a directory.
+//! any free port. [`Config::on_disk`] stores data in a directory, and opens no port.
 //! [`Config::member`] is for a member of a cluster, [`Config::join`] adds one, and [`Config::without_sockets`] turns off all listeners.
 //! [`Config::default`] has etcd's defaults. [`config::parse`] reads a command line, `ETCD_*`
 //! variables and etcd's YAML file. `docs/embedding.md` in the repository is the guide.

@@ -1,7 +1,7 @@
 //! Configurations for tests, and for programs that embed the server.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use super::flag::{Config, DEFAULT_NAME};
@@ -13,29 +13,34 @@ use super::value::{ClusterState, Value as _};
 
 impl Config {
     /// For programs and tests that need a server without files. Keeps everything in memory, and
-    /// listens for clients and peers on free ports of 127.0.0.1.
+    /// listens like [`Config::for_test`].
     ///
-    /// Setting `data_dir` does not make it store data. Use [`Config::on_disk`] for that.
+    /// With a `data_dir`, the server does not start. Use [`Config::on_disk`] to store data.
     pub fn in_memory() -> Config {
-        Config { in_memory: true, ..Config::on_disk("") }
+        Config { in_memory: true, ..Config::for_test(Path::new("")) }
     }
 
-    /// For tests that need files: the same as [`Config::on_disk`].
+    /// For tests that need files: [`Config::on_disk`] with listeners for clients and peers on free ports of 127.0.0.1.
+    /// On Linux, they admit only root, the user of this process, and those of the processes that it starts.
     pub fn for_test(directory: &Path) -> Config {
-        Config::on_disk(directory)
+        let own = vec![any_port().for_same_user()];
+        Config {
+            listen_client_urls: own.clone(),
+            listen_peer_urls: own,
+            ..Config::on_disk(directory)
+        }
     }
 
     /// For programs whose data must survive a restart. Keeps its data in `directory`, which is
-    /// created if it is missing, and listens for clients and peers on free ports of 127.0.0.1.
+    /// created if it is missing. It opens no port, unless you set `listen_client_urls`.
     pub fn on_disk(directory: impl Into<PathBuf>) -> Config {
-        let any_port: Vec<Url> = "http://127.0.0.1:0".parse().into_iter().collect();
         Config {
             data_dir: directory.into(),
-            listen_client_urls: any_port.clone(),
-            advertise_client_urls: any_port.clone(),
-            listen_peer_urls: any_port.clone(),
-            initial_advertise_peer_urls: any_port.clone(),
-            initial_cluster: BTreeMap::from([(DEFAULT_NAME.to_owned(), any_port)]),
+            listen_client_urls: Vec::new(),
+            advertise_client_urls: vec![any_port()],
+            listen_peer_urls: Vec::new(),
+            initial_advertise_peer_urls: vec![any_port()],
+            initial_cluster: BTreeMap::from([(DEFAULT_NAME.to_owned(), vec![any_port()])]),
             ..Config::default()
         }
     }
@@ -171,6 +176,11 @@ impl Config {
             ..self
         }
     }
+}
+
+/// Any free port of 127.0.0.1. In an advertised URL, it stands for the port of the listener.
+fn any_port() -> Url {
+    Url::at(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
 }
 
 fn wrong(flag: &str, value: &str, message: String, fix: &str) -> ConfigErrors {

@@ -11,7 +11,9 @@
 //!
 //! This module does not resolve names or open connections.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::str::FromStr;
@@ -62,9 +64,37 @@ pub enum Address<'a> {
 }
 
 /// A URL from a flag. Compared and sorted by its text.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone)]
 pub struct Url {
     text: String,
+    /// See [`Url::for_same_user`].
+    is_for_same_user: bool,
+}
+
+impl PartialEq for Url {
+    fn eq(&self, other: &Url) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Url {}
+
+impl PartialOrd for Url {
+    fn partial_cmp(&self, other: &Url) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Url {
+    fn cmp(&self, other: &Url) -> Ordering {
+        self.text.cmp(&other.text)
+    }
+}
+
+impl Hash for Url {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text.hash(state);
+    }
 }
 
 /// The parts of a URL. The text of every [`Url`] was parsed once before, so the accessors cannot
@@ -116,7 +146,18 @@ fn split(text: &str) -> Result<Parts<'_>, String> {
 impl Url {
     /// Returns an `http://` URL with this address.
     pub(super) fn at(address: SocketAddr) -> Url {
-        Url { text: format!("http://{address}") }
+        Url { text: format!("http://{address}"), is_for_same_user: false }
+    }
+
+    /// Marks a URL of 127.0.0.1 that kvorum has chosen itself. Nobody has asked it to serve other users of the
+    /// machine there, so its listener refuses them.
+    pub(crate) fn for_same_user(self) -> Url {
+        Url { is_for_same_user: true, ..self }
+    }
+
+    /// See [`Url::for_same_user`].
+    pub(crate) fn is_for_same_user(&self) -> bool {
+        self.is_for_same_user
     }
 
     /// Returns the scheme.
@@ -163,7 +204,9 @@ impl Url {
     /// does not change.
     pub fn with_port(&self, port: u16) -> Url {
         match self.text.rsplit_once(':') {
-            Some((front, _)) if !self.scheme().is_unix() => Url { text: format!("{front}:{port}") },
+            Some((front, _)) if !self.scheme().is_unix() => {
+                Url { text: format!("{front}:{port}"), ..*self }
+            }
             _ => self.clone(),
         }
     }
@@ -217,7 +260,7 @@ impl FromStr for Url {
             return Err(InvalidUrl(HAS_USER.to_owned()));
         }
         split(&text).map_err(InvalidUrl)?;
-        Ok(Url { text })
+        Ok(Url { text, is_for_same_user: false })
     }
 }
 

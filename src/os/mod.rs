@@ -13,6 +13,7 @@ pub(crate) mod localhost;
 pub(crate) mod memory;
 pub(crate) mod paused_clock;
 pub(crate) mod runtime;
+pub mod same_user;
 pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod test_log;

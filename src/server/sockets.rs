@@ -106,8 +106,11 @@ fn bind(
         }
         // An IPv6 address with the same port gets its own socket.
         let is_ipv6_apart = urls.iter().any(|other| is_ipv6(other) && other.port() == url.port());
-        let options =
-            SocketOptions { reuse_port: config.socket_reuse_port, ipv4_only: is_ipv6_apart };
+        let options = SocketOptions {
+            reuse_port: config.socket_reuse_port,
+            ipv4_only: is_ipv6_apart,
+            same_user_only: url.is_for_same_user(),
+        };
         let listener = Listener::bind(&listen_url(url)?, tls.cloned(), &options)
             .map_err(|error| listen_error(&error, flag))?;
         bound.push(listener.local_url().clone());
@@ -347,7 +350,8 @@ pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
 pub(super) fn advertised(config: &Config, listened: &[url::Url]) -> Vec<String> {
     let ports = listened.iter().map(url::Url::port_or_known_default);
     let mut ports = ports.chain(std::iter::repeat(None));
-    let urls = config.advertise_client_urls.iter().map(|url| {
+    let is_usable = |url: &&Url| url.port() != Some(0) || !listened.is_empty();
+    let urls = config.advertise_client_urls.iter().filter(is_usable).map(|url| {
         let port = ports.next().flatten().filter(|_| url.port() == Some(0));
         port.map_or_else(|| url.clone(), |port| url.with_port(port)).as_str().to_owned()
     });

@@ -21,12 +21,12 @@
 //! that a web page cannot cause faults.
 
 use std::collections::{HashMap, HashSet};
-use std::net::Ipv4Addr;
 use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::serve::Listener as _;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
@@ -40,10 +40,10 @@ use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
+use super::control_port::ControlPort;
 use super::members;
 use super::process::INTERVAL;
 use super::report::{check_limit, format};
@@ -158,7 +158,7 @@ impl Control {
     ) -> Result<Control, String> {
         let listen =
             |error| format!("cannot listen on 127.0.0.1:{port}: {error}; choose another port");
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(listen)?;
+        let listener = ControlPort::bind(port).await.map_err(listen)?;
         let url = format!("http://{}", listener.local_addr().map_err(listen)?);
         let (cluster, told) = (Arc::downgrade(&cluster), Arc::default());
         let context =

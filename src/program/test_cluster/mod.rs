@@ -15,6 +15,7 @@
 pub(crate) mod api;
 mod balanced;
 pub(crate) mod certificate_link;
+mod control_port;
 pub(crate) mod process;
 mod report;
 pub(crate) mod request;

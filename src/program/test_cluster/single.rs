@@ -60,7 +60,7 @@ pub(crate) async fn serve(
     let control = Control::open(Arc::clone(&cluster), port, false).await?;
     tracing::warn!(
         control = control.url,
-        "every program on this machine can cause faults in this server; use --listen-control-url only in tests"
+        "the HTTP API can cause faults in this server; use --listen-control-url only in tests"
     );
     if let Some(file) = urls_file {
         let mut urls = overview(&cluster, &control.url);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use super::Cluster;
+use crate::os::same_user::Ancestor;
 use crate::testing::actions::{Action, Meets, Target};
 use crate::testing::error::Error;
 use crate::testing::members::Member;
@@ -121,7 +122,10 @@ impl Cluster {
                 Action::AddMember => self.add_member().await.map(drop),
                 Action::RemoveMember(who) => self.remove_member(self.one(who).await?).await,
                 Action::AdvanceClock(by) => self.advance_clock(by).await,
-                Action::AddClient(name) => self.add_client(&name).await.map(drop),
+                // The test that has started this process also starts the client.
+                Action::AddClient(name) => {
+                    self.add_client_for(Ancestor::Parent, &name, &[]).await.map(drop)
+                }
                 Action::IsolateClient(name) => self.isolate_client(&name).await,
                 Action::DelayClient(name, by) => self.delay_client(&name, by).await,
                 Action::DropConnections(name) => self.drop_connections(&name).await,

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Cluster;
 use crate::os::listening::Listening;
+use crate::os::same_user::{Ancestor, SameUser};
 use crate::os::task;
 use crate::testing::error::Error;
 use crate::testing::faults::named_clients::{Names, UNNAMED};
@@ -59,6 +60,16 @@ impl Cluster {
     /// # Errors
     /// Those of [`Cluster::add_client`].
     pub async fn add_client_on(&self, name: &str, ports: &[u16]) -> Result<Vec<String>, Error> {
+        self.add_client_for(Ancestor::Own, name, ports).await
+    }
+
+    /// [`Cluster::add_client_on`] for a service that descends from `ancestor`, and may run as another user.
+    pub(super) async fn add_client_for(
+        &self,
+        ancestor: Ancestor,
+        name: &str,
+        ports: &[u16],
+    ) -> Result<Vec<String>, Error> {
         let name = name.to_lowercase();
         let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         if !(1..=NAME_BYTES_MAX).contains(&name.len())
@@ -83,6 +94,7 @@ impl Cluster {
                     &name,
                     &member,
                     ports.get(member.index()).copied().unwrap_or(0),
+                    ancestor,
                 )?;
             }
         }
@@ -136,12 +148,24 @@ impl Cluster {
         Ok(names)
     }
 
+    /// Opens an endpoint of each named client for a new member.
+    pub(super) fn open_endpoints(&self, member: &Arc<dyn Member>) -> Result<(), Error> {
+        let endpoints = Vec::from_iter(self.endpoints.lock().iter().filter_map(Weak::upgrade));
+        for client in self.names.all() {
+            let earlier = endpoints.iter().find(|endpoint| endpoint.client == client);
+            let ancestor = earlier.map_or(Ancestor::Own, |endpoint| endpoint.ancestor);
+            self.open_endpoint(&client, member, 0, ancestor)?;
+        }
+        Ok(())
+    }
+
     /// Opens the endpoint of a client for a member. It ends with the cluster's runtime.
-    pub(crate) fn open_endpoint(
+    fn open_endpoint(
         &self,
         client: &Arc<str>,
         member: &Arc<dyn Member>,
         own_port: u16,
+        ancestor: Ancestor,
     ) -> Result<(), Error> {
         let _runtime = self.runtime.handle().enter();
         let open = || {
@@ -154,6 +178,7 @@ impl Cluster {
                 member: Arc::clone(member),
                 target: (host.to_owned(), port),
                 port: Port::reserve_given(own_port)?,
+                ancestor,
                 is_closed: AtomicBool::new(false),
                 is_used: AtomicBool::new(false),
                 names: self.names.clone(),
@@ -162,9 +187,12 @@ impl Cluster {
             });
             let scheme = if url.scheme().is_tls() { "https" } else { "http" };
             let listener = endpoint.listen()?;
-            self.names.add(client, member.name(), format!("{scheme}://{}", listener.local_addr()?));
+            let address = listener.local_addr()?;
+            let same_user =
+                if own_port == 0 { SameUser::of_listener(address, ancestor) } else { None };
+            self.names.add(client, member.name(), format!("{scheme}://{address}"));
             self.endpoints.lock().push(Arc::downgrade(&endpoint));
-            task::spawn(endpoint.serve(listener));
+            task::spawn(endpoint.serve(listener, same_user));
             Ok(())
         };
         open().map_err(|error: io::Error| {
@@ -211,6 +239,7 @@ pub(crate) struct Endpoint {
     /// The member's host and port.
     target: (String, u16),
     port: Port,
+    ancestor: Ancestor,
     is_closed: AtomicBool,
     /// Whether its client has ever connected.
     is_used: AtomicBool,
@@ -228,13 +257,14 @@ impl Endpoint {
         Ok(Listening::Exclusive(socket.listen(BACKLOG)?))
     }
 
-    async fn serve(self: Arc<Self>, listener: Listening<TcpListener>) {
+    async fn serve(self: Arc<Self>, listener: Listening<TcpListener>, same_user: Option<SameUser>) {
         let mut listener = Some(listener);
         loop {
             if let Some(open) = &listener
                 && let Ok(accepted) = timeout(STATE_INTERVAL, open.accept()).await
             {
                 match accepted {
+                    Ok((_, from)) if same_user.as_ref().is_some_and(|only| !only.admits(from)) => {}
                     Ok((caller, _)) => drop(task::spawn(Arc::clone(&self).carry(caller))),
                     // There are too many open files, or the caller has hung up.
                     Err(_) => sleep(POLL_INTERVAL).await,

@@ -89,7 +89,7 @@ impl Cluster {
         let name = config.name.clone();
         let urls = urls.iter().map(|url| url.as_str().to_owned()).collect();
         let member = self.settings.create(prepared, self.runtime.handle())?;
-        self.names.all().iter().try_for_each(|client| self.open_endpoint(client, &member, 0))?;
+        self.open_endpoints(&member)?;
         self.network.change(|rules| rules.copy_cuts(leader.index(), index));
         let members = Arc::clone(&self.members);
         self.runtime

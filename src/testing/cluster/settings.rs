@@ -165,19 +165,22 @@ impl Settings {
                 url.as_str()
             )));
         }
-        let client = url(ports.client.number, config.cert_file.is_some() || config.auto_tls)?;
+        let mut client = url(ports.client.number, config.cert_file.is_some() || config.auto_tls)?;
+        if self.client_ports.get(index).is_none_or(|port| *port == 0) {
+            client = client.for_same_user();
+        }
         let has_tls = config.peer_cert_file.is_some() || config.peer_auto_tls;
-        let peer = url(ports.peer.number, has_tls)?;
+        let peer = url(ports.peer.number, has_tls)?.for_same_user();
         let listen = behind.as_ref().map(|behind| url(behind.peer.number, has_tls)).transpose()?;
         config = Config {
             name,
             data_dir,
             wal_dir: None,
             in_memory: false,
-            listen_client_urls: client.clone(),
-            advertise_client_urls: client,
-            listen_peer_urls: listen.unwrap_or_else(|| peer.clone()),
-            initial_advertise_peer_urls: peer,
+            listen_client_urls: vec![client.clone()],
+            advertise_client_urls: vec![client],
+            listen_peer_urls: vec![listen.unwrap_or_else(|| peer.clone())],
+            initial_advertise_peer_urls: vec![peer],
             initial_cluster_state: ClusterState::New,
             // Old versions of etcd do not have this flag, and other programs do not need it.
             socket_reuse_port: !is_process,
@@ -274,10 +277,10 @@ impl Certificates {
 }
 
 /// The URL of a port of this machine, as a list.
-fn url(port: u16, has_tls: bool) -> Result<Vec<Url>, Error> {
+fn url(port: u16, has_tls: bool) -> Result<Url, Error> {
     let scheme = if has_tls { "https" } else { "http" };
     let url = format!("{scheme}://127.0.0.1:{port}").parse();
-    url.map(|url| vec![url]).map_err(|reason: crate::config::InvalidUrl| Error::Io {
+    url.map_err(|reason: crate::config::InvalidUrl| Error::Io {
         what: "use the URL of a member",
         error: io::Error::other(reason),
         next: "please report this bug",

@@ -19,6 +19,7 @@ use url::Url;
 
 use crate::os::listening::Listening;
 use crate::os::localhost;
+use crate::os::same_user::{Ancestor, SameUser};
 use crate::tls::Tls;
 
 /// Length of the kernel's queue of connections that are not yet accepted. The kernel may use a
@@ -40,6 +41,8 @@ pub struct SocketOptions {
     /// Listen only on IPv4 for `0.0.0.0`. Otherwise the listener also accepts IPv6 if the machine
     /// has it, as in Go.
     pub ipv4_only: bool,
+    /// Close the connections of other users of this machine. See [`SameUser`].
+    pub same_user_only: bool,
 }
 
 /// The two ends of a connection. A Unix socket has no addresses.
@@ -68,6 +71,8 @@ pub struct Listener {
     url: Url,
     /// Whether the URL had port 0.
     has_any_port: bool,
+    /// `None` if everybody may connect.
+    same_user: Option<SameUser>,
 }
 
 /// Keeps the socket of a [`Listener`] open without a tokio runtime.
@@ -154,14 +159,20 @@ impl Listener {
 
         let mut local = url.clone();
         let has_any_port = url.port() == Some(0);
+        let mut same_user = None;
         let socket = if url.scheme().starts_with("unix") {
             let path = unix_path(url).ok_or_else(|| invalid("the socket path is missing"))?;
             bind_unix(&path).map_err(explain)?
         } else {
             let port = url.port_or_known_default().ok_or_else(|| invalid("the port is missing"))?;
             let listener = bind_tcp(url, port, options).map_err(explain)?;
-            let port = listener.local_addr()?.port();
-            local.set_port(Some(port)).map_err(|()| invalid("this URL cannot have a port"))?;
+            let address = listener.local_addr()?;
+            if options.same_user_only {
+                same_user = SameUser::of_listener(address, Ancestor::Own);
+            }
+            local
+                .set_port(Some(address.port()))
+                .map_err(|()| invalid("this URL cannot have a port"))?;
             if has_any_port {
                 // See `Listener::spare`.
                 Socket::Tcp(Listening::Shared(listener))
@@ -169,7 +180,7 @@ impl Listener {
                 Socket::Tcp(Listening::Exclusive(listener))
             }
         };
-        Ok(Listener { socket, security, url: local, has_any_port })
+        Ok(Listener { socket, security, url: local, has_any_port, same_user })
     }
 
     /// Uses a socket that already listens. `tls` is required if its clients use TLS.
@@ -209,7 +220,7 @@ impl Listener {
         };
         let url = Url::parse(&url).map_err(|error| explain(&error))?;
         let security = tls.map_or(Security::Plain, Security::Tls);
-        Ok(Listener { socket, security, url, has_any_port: false })
+        Ok(Listener { socket, security, url, has_any_port: false, same_user: None })
     }
 
     /// Accepts clients with and without TLS, for two listen URLs that differ only in the scheme.
@@ -252,6 +263,9 @@ impl Listener {
             Socket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
                 let remote = canonical(remote);
+                if self.same_user.as_ref().is_some_and(|same_user| !same_user.admits(remote)) {
+                    return Err(io::ErrorKind::ConnectionRefused.into());
+                }
                 let keepalive =
                     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
                 let set = stream

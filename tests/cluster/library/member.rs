@@ -107,12 +107,17 @@ async fn a_member_without_client_urls_that_has_lost_its_data_is_refused() {
 #[tokio::test]
 async fn a_single_member_keeps_its_data_without_a_socket() {
     let directory = tempfile::tempdir().unwrap();
-    let without = Config::on_disk(directory.path()).without_sockets();
+    let (on_disk, for_test) =
+        (Config::on_disk(directory.path()), Config::for_test(directory.path()));
+    let listen_client_urls = vec!["http://127.0.0.1:0".parse().unwrap()];
+    let asked = Config { listen_client_urls, ..on_disk.clone() };
     for (run, config) in
-        [without.clone(), without, Config::on_disk(directory.path())].iter().enumerate()
+        [for_test.clone().without_sockets(), on_disk, for_test, asked].iter().enumerate()
     {
         let server = Server::start(config.clone()).await.unwrap();
-        assert_eq!(server.client_urls().len() + server.peer_urls().len(), [0, 0, 2][run]);
+        assert_eq!(server.client_urls().len() + server.peer_urls().len(), [0, 0, 2, 1][run]);
+        let list = server.engine().member_list(MemberListRequest { linearizable: true }).await;
+        assert_eq!(list.unwrap().members[0].client_ur_ls.len(), server.client_urls().len());
         assert!(server.status().is_ready && server.status().is_leader);
         assert_eq!(server.client().put("key", "value").await.unwrap().revision, run as i64 + 2);
         server.shutdown().await.unwrap();

@@ -6,6 +6,7 @@ mod explore;
 mod failover;
 mod flags;
 mod kubernetes;
+mod other_users;
 mod processes;
 mod run;
 mod schedules;

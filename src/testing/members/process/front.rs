@@ -26,6 +26,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
+use crate::api::http::{AccessControl, guarded};
 use crate::config::{Config, Url};
 use crate::faults::Gate;
 use crate::server::client_tls_settings;
@@ -122,6 +123,8 @@ impl Front {
             crate::api::gateway::router(router, config.max_request_bytes as usize + (1 << 20))
                 .map_err(io::Error::other)?;
         let router = router.fallback(move |request| async move { remote.forward(request).await });
+        let cors = config.cors.iter().cloned().collect();
+        let router = guarded(router, AccessControl { cors, ..AccessControl::default() });
         Ok(Front { url, tls, routes: Routes { router, grpc, draining, spin }, gate })
     }
 
@@ -134,7 +137,7 @@ impl Front {
     ) -> io::Result<impl Future<Output = ()> + Send + use<>> {
         *self.gate.lock() = gate.clone();
         let url = self.url.as_str().parse().map_err(io::Error::other)?;
-        let options = SocketOptions { reuse_port: true, ipv4_only: false };
+        let options = SocketOptions { reuse_port: true, ipv4_only: false, same_user_only: true };
         let listener = Listener::bind(&url, self.tls.clone(), &options)?;
         let options = ServeOptions {
             gate: Some(gate),

@@ -242,7 +242,7 @@ async fn what_cannot_be_bound_says_why() {
 
 #[tokio::test]
 async fn a_port_can_be_shared_when_asked_for() {
-    let options = SocketOptions { reuse_port: true, ipv4_only: false };
+    let options = SocketOptions { reuse_port: true, ..SocketOptions::default() };
     let any = Url::parse("http://127.0.0.1:0").unwrap();
     let first = Listener::bind(&any, None, &options).unwrap();
     Listener::bind(first.local_url(), None, &options).expect("reuse-port on both");
