@@ -33,6 +33,8 @@ pub(super) struct Builder {
     pub(super) lines: BTreeMap<String, usize>,
     /// The original values of flags from which characters were removed.
     pub(super) untidy: BTreeMap<String, String>,
+    /// The settings that were given and not applied.
+    pub(super) unused: Vec<Unused>,
 }
 
 impl Builder {
@@ -186,4 +188,20 @@ impl Builder {
 pub(super) struct Rejected {
     pub(super) error: Invalid,
     pub(super) expected: String,
+}
+
+/// A setting that the server does not use.
+pub(super) struct Unused {
+    /// The flag that it is meant for.
+    pub(super) flag: &'static str,
+    pub(super) value: String,
+    pub(super) origin: Origin,
+    pub(super) cause: Cause,
+}
+
+/// Why a setting is not used.
+#[derive(Clone, Copy)]
+pub(super) enum Cause {
+    BesideFile,
+    WrongName,
 }

@@ -3,32 +3,40 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
-use super::builder::Builder;
+use super::builder::{Builder, Cause, Unused};
 use super::closest::closest;
 use super::command_line::Setting;
 use super::deprecated::{DEPRECATED, IGNORED};
 use super::known::Known;
 use super::report::{Notice, Origin, Problem};
 use super::secrets::{HIDDEN, shown};
+use super::unused::flag_of_variable;
 use super::url::Url;
 use super::{flag, tidy};
 
+/// With these variables, the start script of Bitnami's image enables authentication. No server reads them.
+const ROOT_PASSWORD: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
+/// That image sets this variable.
+const BITNAMI: &str = "BITNAMI_APP_NAME";
+
 /// The environment variables of the server.
+#[derive(Default)]
 pub(super) struct Environment {
     variables: BTreeMap<String, String>,
     problems: Vec<Problem>,
+    is_in_bitnami_image: bool,
 }
 
 impl Environment {
     pub(super) fn of(env: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
-        let mut found = Environment { variables: BTreeMap::new(), problems: Vec::new() };
+        let mut found = Environment::default();
         for (name, value) in env {
             let Ok(name) = name.into_string() else { continue };
+            found.is_in_bitnami_image |= name == BITNAMI;
             if !name.starts_with("ETCD_") {
-                // Ignored, but reported if it is a flag's variable in lower case. Its value is
-                // dropped, because it may be a secret of another program.
+                // Never applied, but it may be a flag's variable in lower case.
                 if name.to_ascii_uppercase().starts_with("ETCD_") {
-                    found.variables.insert(name, String::new());
+                    found.variables.insert(name, value.to_string_lossy().into_owned());
                 }
                 continue;
             }
@@ -53,11 +61,47 @@ impl Environment {
         let path = tidy::strip(self.variables.get(&flag::env_name("config-file"))?);
         (!path.is_empty()).then(|| path.to_owned())
     }
+
+    /// The error for a root password that nothing will use.
+    pub(super) fn unused_root_password(&self) -> Option<Problem> {
+        if self.is_in_bitnami_image {
+            return None;
+        }
+        let is_set = |name: &&str| self.variables.get(*name).is_some_and(|value| !value.is_empty());
+        let name = ROOT_PASSWORD.into_iter().find(is_set)?;
+        Some(Problem {
+            flag: String::new(),
+            value: String::new(),
+            origin: Origin::Environment(name.to_owned()),
+            message: format!(
+                "{name} does not enable authentication: only the start script of Bitnami's image reads it"
+            ),
+            fix: format!(
+                "unset {name}. Unless the data has authentication already, run `etcdctl user add root` and \
+                 `etcdctl auth enable` before clients can reach the server"
+            ),
+        })
+    }
+
+    /// The variables whose names are wrong spellings of those of critical flags.
+    fn misspelled(&self) -> Vec<Unused> {
+        let mut found = Vec::new();
+        for (variable, value) in &self.variables {
+            if names().all(|name| flag::env_name(name) != *variable)
+                && let Some(flag) = flag_of_variable(variable)
+            {
+                let origin = Origin::Environment(variable.clone());
+                found.push(Unused { flag, value: value.clone(), origin, cause: Cause::WrongName });
+            }
+        }
+        found
+    }
 }
 
 impl Builder {
     /// Applies the variables. A flag and its variable may both be set if they have the same value.
     pub(super) fn apply_environment(&mut self, settings: &[Setting], env: Environment) {
+        self.unused.extend(env.misspelled());
         self.problems.extend(env.problems);
         // If a flag is repeated, the last value counts.
         let on_line: BTreeMap<&str, &str> = settings
@@ -147,19 +191,30 @@ impl Builder {
             self.origins.insert("advertise-client-urls", origin);
         }
     }
-}
 
-/// Returns the flags and variables that are ignored because of a configuration file.
-pub(super) fn beside_file(settings: &[Setting], env: &Environment) -> Vec<Notice> {
-    let flags: BTreeSet<String> =
-        settings.iter().map(|setting| format!("--{}", setting.name)).collect();
-    let variables = env.variables.iter().filter(|(name, value)| {
-        !value.is_empty()
-            && **name != flag::env_name("config-file")
-            && names().any(|flag| flag::env_name(flag) == **name)
-    });
-    let what = flags.into_iter().chain(variables.map(|(name, _)| name.clone()));
-    what.map(|what| Notice::IgnoredBesideFile { what }).collect()
+    /// A builder for a configuration file. It notes the flags and variables that are ignored because of the file.
+    pub(super) fn beside_file(settings: &[Setting], env: &Environment) -> Builder {
+        let mut builder = Builder { unused: env.misspelled(), ..Builder::default() };
+        // The file is given already.
+        builder.unused.retain(|unused| unused.flag != "config-file");
+        let mut ignore = |what: String, flag, value: &str, origin| {
+            builder.notices.push(Notice::IgnoredBesideFile { what });
+            let value = value.to_owned();
+            builder.unused.push(Unused { flag, value, origin, cause: Cause::BesideFile });
+        };
+        // If a flag is repeated, the last value counts.
+        let on_line = BTreeMap::from_iter(settings.iter().map(|setting| (&setting.name, setting)));
+        for (name, Setting { known, value, .. }) in on_line {
+            ignore(format!("--{name}"), known.name(), value, Origin::CommandLine);
+        }
+        for (variable, value) in &env.variables {
+            let flag = names().find(|name| flag::env_name(name) == *variable);
+            if let Some(flag) = flag.filter(|flag| *flag != "config-file" && !value.is_empty()) {
+                ignore(variable.clone(), flag, value, Origin::Environment(variable.clone()));
+            }
+        }
+        builder
+    }
 }
 
 /// Returns all known names, without duplicates.

@@ -132,7 +132,7 @@ pub(crate) const PROCESS_FLAGS: &[Flag] = &[
         group: "General",
         help: &[
             "Path to the configuration file, in YAML. When it is given, every other flag and",
-            "environment variable is ignored.",
+            "environment variable is ignored, or refused if it restricts access or names the data.",
         ],
         yaml: YamlKey::Absent,
         effect: Effect::Works,
@@ -518,8 +518,8 @@ flags! {
     }
 
     "Not in etcd" {
-        /// Keep all data in memory, for tests. It is lost when the server stops. Only --auto-tls
-        /// and --peer-auto-tls write to --data-dir.
+        /// Keep all data in memory, for tests. It is lost when the server stops. --data-dir is
+        /// refused, unless --auto-tls or --peer-auto-tls needs it for a certificate.
         "in-memory" in_memory: bool = false, Same, Works;
         /// Memory for values that are also on disk, in bytes: half for the newest ones, half for those
         /// that are read most often. The others are read when they are needed. sled keeps no more than that first half. 0 means a part of the machine's or container's memory.
@@ -532,8 +532,8 @@ flags! {
         "listen-urls-file" listen_urls_file: Option<PathBuf> = None, Same, Works;
         /// Stop when the process that started the server ends, in whatever way.
         "exit-with-parent" exit_with_parent: bool = false, Same, Works;
-        /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. Every
-        /// local program can then cause faults in this server, without authentication.
+        /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. It causes
+        /// faults in this server, without authentication. With port 0, it refuses other users on Linux.
         "listen-control-url" listen_control_url: String = String::new(), Same, Works;
                 /// For tests only: be a cluster of so many members with etcd's errors behind the one client URL,
         /// without a data directory. Inside `kvorum run`, use the cluster of that command. 0 means an ordinary server.

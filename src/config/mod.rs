@@ -15,8 +15,8 @@
 //! - Parsing gets its arguments and environment as values and changes nothing in the process. It
 //!   reads the configuration file, checks whether the data directory has a member, and may
 //!   determine the machine's address.
-//! - An accepted flag either works or is reported in the log. A flag that promises security or a
-//!   cluster and cannot keep the promise prevents the start.
+//! - An accepted flag either works or is reported in the log. A setting that restricts access or
+//!   names the data is used, or it prevents the start.
 //! - No notice or error shows a password, a token, or the value of an unknown name.
 //! - [`Config::validate`] reports all mistakes, not only the first.
 //!
@@ -48,6 +48,7 @@ mod scalar;
 mod secrets;
 mod tidy;
 mod tls;
+mod unused;
 mod url;
 mod validate;
 mod value;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::builder::Builder;
 use super::command_line::{self, ScanEnd, scan};
-use super::environment::{Environment, beside_file};
+use super::environment::Environment;
 use super::flag::Config;
 use super::report::{ConfigErrors, Notice, Origin, Problem};
 use super::{default_host, help};
@@ -106,14 +106,16 @@ pub(super) fn parse_with(
     }
     let env = Environment::of(env);
     let config_file = line.config_file.or_else(|| env.config_file());
+    let root_password = env.unused_root_password();
     if let Some(path) = config_file {
-        let notices = beside_file(&line.settings, &env);
-        builder = Builder { notices, ..Builder::default() };
+        builder = Builder::beside_file(&line.settings, &env);
         builder.apply_file(PathBuf::from(path), read_file);
     } else {
         builder.apply_environment(&line.settings, env);
     }
+    builder.problems.extend(root_password);
     builder.derive(&exists, default_host);
+    builder.refuse_unused(&exists);
     let is_new = builder.config.in_memory || !exists(&builder.config.member_dir());
     conclude(builder, is_new)
 }

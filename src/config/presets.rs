@@ -138,6 +138,12 @@ impl Config {
 
     /// For a server in a program that may change its working directory.
     pub(crate) fn with_absolute_paths(mut self) -> Config {
+        let generates_certificates = self.auto_tls || self.peer_auto_tls;
+        if self.in_memory && !generates_certificates && self.data_dir == Config::default().data_dir
+        {
+            // Nobody has asked for that directory, and its absolute path would no longer show this.
+            self.data_dir.clear();
+        }
         let optional = [
             &mut self.wal_dir,
             &mut self.initial_snapshot,

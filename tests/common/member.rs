@@ -53,7 +53,9 @@ impl TestServer {
     pub(crate) fn arguments(&self) -> Vec<String> {
         let (client, peer) = (self.client_url(), self.peer_url());
         let mut arguments = strings(&["--name", &self.name]);
-        arguments.extend(strings(&["--data-dir", self.data_dir.to_str().unwrap()]));
+        if !self.flags.iter().any(|flag| flag == "--in-memory") {
+            arguments.extend(strings(&["--data-dir", self.data_dir.to_str().unwrap()]));
+        }
         arguments.extend(strings(&["--listen-client-urls", &client]));
         arguments.extend(strings(&["--advertise-client-urls", &client]));
         arguments.extend(strings(&["--listen-peer-urls", &peer]));

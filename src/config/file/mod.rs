@@ -11,7 +11,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::builder::{Builder, Rejected};
+use super::builder::{Builder, Cause, Rejected, Unused};
 use super::closest::closest;
 use super::command_line::shown_argument;
 use super::deprecated::DEPRECATED;
@@ -20,6 +20,7 @@ use super::known::Known;
 use super::report::{Notice, Origin, Problem};
 use super::secrets::{HIDDEN, shown};
 use super::tidy::items;
+use super::unused::flag_of_key;
 use super::value::Kind;
 use super::yaml::{self, Leaf, Scalar, Yaml};
 use super::{encoding, scalar};
@@ -162,6 +163,10 @@ impl Builder {
                       client-transport-security.allowed-hostname"
                     .to_owned(),
             });
+        }
+        if let Some(flag) = flag_of_key(key) {
+            let value = written(value);
+            self.unused.push(Unused { flag, value, origin, cause: Cause::WrongName });
         }
         // Without a space after its colon, a key includes its value.
         let key = &shown_argument(key);

@@ -172,9 +172,9 @@ fn what_is_not_used_is_named() {
         ("name: a\n---\nname: b", "a", "line 2: a second document begins"),
         ("# name: a\n", "default", "the configuration file is empty"),
         (
-            "name: a\ndata_dir: /x",
+            "name: a\nlog_level: warn",
             "a",
-            "line 2: ignored unknown key data_dir, as in etcd; did you mean data-dir?",
+            "line 2: ignored unknown key log_level, as in etcd; did you mean log-level?",
         ),
         ("x: &x {name: b}\nname: a\n<<: *x", "b", "line 2: ignored the value of name"),
         ("name: a\ncert-file: /c", "a", "did you mean client-transport-security.cert-file?"),

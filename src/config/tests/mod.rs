@@ -2,6 +2,7 @@
 
 mod fuzz_tests;
 mod join_tests;
+mod unused_tests;
 
 use std::ffi::OsString;
 use std::io;
@@ -393,7 +394,7 @@ heartbeat-interval: 200
 election-timeout: 2000
 watch-progress-notify-interval: 5000000000
 grpc-keepalive-interval: 10m
-listen-client-urls: http://127.0.0.1:2379,http://10.0.0.1:2379
+listen-client-urls: http://127.0.0.1:2379,https://10.0.0.1:2379
 listen-metrics-urls: [http://127.0.0.1:2381]
 advertise-client-urls: http://10.0.0.1:2379
 initial-advertise-peer-urls: http://10.0.0.1:2380
@@ -780,17 +781,24 @@ fn an_invalid_list_does_not_change_the_field() {
 #[test]
 fn names_to_admit_are_taken_from_flags_variables_and_files() {
     let ca = "--peer-trusted-ca-file=/ca";
-    let flag = config(&[ca, "--peer-cert-allowed-cn=a,b"]);
+    let tls =
+        [ca, "--listen-peer-urls=https://127.0.0.1:1", "--peer-cert-file=/c", "--peer-key-file=/k"];
+    let flag = config(&[&tls[..], &["--peer-cert-allowed-cn=a,b"]].concat());
     assert_eq!(flag.peer_cert_allowed_cn, ["a", "b"]);
     let env = [("ETCD_PEER_CERT_ALLOWED_HOSTNAME", "a.example,b.example")];
-    let (variable, _) = accepted(run_with(&[ca], &env, None));
+    let (variable, _) = accepted(run_with(&tls, &env, None));
     assert_eq!(variable.peer_cert_allowed_hostname, ["a.example", "b.example"]);
     let file = from_yaml(
         "
+listen-client-urls: https://127.0.0.1:1
+listen-peer-urls: https://127.0.0.1:2
 client-transport-security:
+  auto-tls: true
   trusted-ca-file: /ca
   allowed-hostname: [a.example]
 peer-transport-security:
+  cert-file: /c
+  key-file: /k
   trusted-ca-file: /ca
   allowed-cn: [a, b]
 ",
@@ -943,7 +951,7 @@ fn checks_have_etcds_texts() {
 }
 
 #[test]
-fn mistakes_in_tls_settings_prevent_the_start_only_if_tls_is_used() {
+fn mistakes_in_tls_settings_prevent_the_start_if_tls_is_used_or_access_is_restricted() {
     let secure = [
         "--listen-client-urls=https://127.0.0.1:1",
         "--advertise-client-urls=https://127.0.0.1:1",
@@ -968,6 +976,11 @@ fn mistakes_in_tls_settings_prevent_the_start_only_if_tls_is_used() {
         let (message, exit_code) = refusal(&[&secure[..], &[flag]].concat());
         assert!(message.contains(expected) && message.contains("fix:"), "{flag}\n{message}");
         assert_eq!(exit_code, 1);
+        if !flag.contains("-file=") {
+            // It restricts access, so it is never ignored.
+            assert!(refusal(&[flag]).0.contains(expected), "{flag}");
+            continue;
+        }
         let (_, notices) = accepted(run_with(&[flag], &[], None));
         let is_said = |notice: &Notice| match notice {
             Notice::Advice { message, .. } => {
@@ -1383,10 +1396,6 @@ fn values_outside_the_usual_are_pointed_out() {
         (
             &["--peer-cert-file=/c", "--peer-key-file=/k"],
             "ignoring key and cert files for http://localhost:2380",
-        ),
-        (
-            &["--peer-client-cert-auth", "--peer-trusted-ca-file=/c"],
-            "scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for http://localhost:2380",
         ),
     ] {
         let (_, notices) = accepted(run_with(args, &[], None));

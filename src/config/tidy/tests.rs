@@ -182,10 +182,11 @@ fn a_variable_may_say_what_its_flag_says() {
 
 #[test]
 fn variables_that_are_almost_known_are_pointed_out() {
-    let env = [("etcd_data_dir", "/x"), ("ETCD_NMAE", "a"), ("ETCD_PORT", "tcp://10.0.0.1:2379")];
+    let env =
+        [("etcd_log_level", "warn"), ("ETCD_NMAE", "a"), ("ETCD_PORT", "tcp://10.0.0.1:2379")];
     let (_, notices) = accepted(run_with(&[], &env, None));
     assert!(
-        says(&notices, "ignored environment variable etcd_data_dir; did you mean ETCD_DATA_DIR?"),
+        says(&notices, "ignored environment variable etcd_log_level; did you mean ETCD_LOG_LEVEL?"),
         "{notices:?}"
     );
     assert!(says(&notices, "ignored environment variable ETCD_NMAE; did you mean ETCD_NAME?"));

@@ -1,4 +1,4 @@
-//! Warns about settings that have no effect because of other settings.
+//! Reports settings that have no effect because of other settings.
 
 use super::Check;
 use crate::config::features::Gate;
@@ -9,18 +9,10 @@ use crate::config::value::ClusterState;
 impl Check<'_> {
     pub(super) fn ignored(&mut self) {
         let config = self.config;
-        if config.in_memory && !config.data_dir.as_os_str().is_empty() {
-            let message = format!(
-                "no data is stored in --data-dir {}, because --in-memory is set: all data is lost \
-                 when the server stops. To keep it, remove --in-memory, or use Config::on_disk in \
-                 a program",
-                config.data_dir.display()
-            );
-            self.warn("data-dir", message);
-        }
+        self.unused_directories();
         self.ignored_if(
             config.in_memory,
-            "wal-dir value-cache-bytes",
+            "value-cache-bytes",
             "--in-memory is set, and nothing is written to disk",
         );
         self.ignored_if(
@@ -66,6 +58,29 @@ impl Check<'_> {
         );
         self.ignored_for_discovery();
         self.ignored_for_tls();
+    }
+
+    /// Refuses a directory for data that a server in memory would never write.
+    fn unused_directories(&mut self) {
+        let config = self.config;
+        if !config.in_memory {
+            return;
+        }
+        let has_data_dir = !config.data_dir.as_os_str().is_empty()
+            && (self.origins.contains_key("data-dir") || config.data_dir != self.defaults.data_dir);
+        // Generated certificates are stored there.
+        let is_used = config.auto_tls || config.peer_auto_tls;
+        let given = [("data-dir", has_data_dir && !is_used), ("wal-dir", config.wal_dir.is_some())];
+        for (name, _) in given.into_iter().filter(|(_, is_given)| *is_given) {
+            self.problem(
+                name,
+                format!("--in-memory stores nothing in --{name}, so all data would be lost when the server stops"),
+                format!(
+                    "to keep the data, remove --in-memory, or use Config::on_disk in a program; otherwise \
+                     remove --{name}"
+                ),
+            );
+        }
     }
 
     fn ignored_for_discovery(&mut self) {
@@ -123,15 +138,11 @@ impl Check<'_> {
     fn ignored_for_tls(&mut self) {
         let config = self.config;
         let (for_clients, for_peers) = (self.clients_use_tls(), self.peers_use_tls());
-        self.ignored_if(
-            !for_clients,
-            "auto-tls trusted-ca-file client-crl-file client-cert-allowed-hostname",
-            "no listen URL for clients uses TLS",
-        );
+        self.ignored_if(!for_clients, "auto-tls", "no listen URL for clients uses TLS");
         self.ignored_if(
             !for_peers,
-            "peer-auto-tls peer-trusted-ca-file peer-crl-file peer-cert-allowed-cn \
-             peer-cert-allowed-hostname peer-client-cert-file peer-client-key-file \
+            "peer-auto-tls peer-trusted-ca-file peer-crl-file \
+             peer-client-cert-file peer-client-key-file \
              peer-skip-client-san-verification",
             "no peer URL uses TLS",
         );
@@ -189,7 +200,7 @@ mod tests {
     fn ignored(notices: &[Notice]) -> Vec<&str> {
         let flags = notices.iter().filter_map(|notice| match notice {
             Notice::Advice { warning: true, flag, message }
-                if message.starts_with("ignored --") || message.starts_with("no data is") =>
+                if message.starts_with("ignored --") =>
             {
                 Some(flag.as_str())
             }
@@ -204,9 +215,6 @@ mod tests {
         let service = "--discovery-token=t --discovery-endpoints";
         // The setting, flags with which it is ignored, and flags with which it is used.
         for (setting, without, with) in [
-            ("data-dir=d", "--in-memory", ""),
-            ("data-dir=default.etcd", "--in-memory", ""),
-            ("wal-dir=w", "--in-memory", ""),
             ("value-cache-bytes=1", "--in-memory", ""),
             ("initial-cluster-token=t", "--initial-cluster-state=existing", ""),
             ("initial-cluster-token=t", &format!("{service}=h:1"), ""),
@@ -227,7 +235,6 @@ mod tests {
                 &format!("{service}=h:1"),
                 &format!("{service}=h:1 --discovery-password=p"),
             ),
-            ("trusted-ca-file=c", "", https),
             ("tls-min-version=TLS1.3", "", https),
             ("self-signed-cert-validity=9", "", https),
             ("peer-auto-tls=true", "", "--listen-peer-urls=https://127.0.0.1:1"),
@@ -243,10 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_told_that_its_directory_is_not_used() {
+    fn a_program_cannot_name_a_directory_that_is_not_used() {
         let unused = Config { data_dir: "d".into(), ..Config::in_memory() };
-        assert_eq!(ignored(&unused.validate().unwrap()), ["data-dir"]);
-        for config in [Config::in_memory(), Config::on_disk("d"), Config::default()] {
+        assert_eq!(unused.validate().unwrap_err().problems[0].flag, "data-dir");
+        let by_field = Config { in_memory: true, ..Config::default() }.with_absolute_paths();
+        for config in [Config::in_memory(), Config::on_disk("d"), Config::default(), by_field] {
             assert!(ignored(&config.validate().unwrap()).is_empty());
         }
     }

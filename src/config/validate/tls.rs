@@ -1,13 +1,15 @@
 //! Checks certificates, TLS versions and cipher suites.
 //!
-//! A setting that restricts access and would admit everybody is an error. If all URLs are `http`, TLS
-//! settings have no effect, and mistakes in them are warnings, as in etcd.
+//! A setting that restricts access and would admit everybody is an error. If all URLs are `http`, other
+//! TLS settings have no effect, and mistakes in them are warnings, as in etcd.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::Check;
 use crate::config::secrets::shown;
 use crate::config::tls;
+use crate::config::url::Url;
 use crate::config::value::TlsVersion;
 
 impl Check<'_> {
@@ -52,18 +54,16 @@ impl Check<'_> {
         }
         self.client_tls();
         if config.peer_client_cert_auth && config.peer_trusted_ca_file.is_none() {
-            self.tls_problem(
-                for_peers,
+            self.problem(
                 "peer-client-cert-auth",
                 "--peer-client-cert-auth requires --peer-trusted-ca-file to verify peer \
-                 certificates"
-                    .to_owned(),
+                 certificates",
                 "add --peer-trusted-ca-file with the CA that signs the peers' certificates, or remove \
-                 --peer-client-cert-auth"
-                    .to_owned(),
+                 --peer-client-cert-auth",
             );
         }
         self.allow_lists();
+        self.plain_listeners();
         self.peer_tls();
         let min = config.tls_min_version;
         if let Some(max) = config.tls_max_version.filter(|max| min > *max) {
@@ -132,12 +132,6 @@ impl Check<'_> {
                         format!("scheme is http or unix while key and cert files are present; ignoring key and cert files for {url}"),
                     );
                 }
-                if config.client_cert_auth {
-                    self.warn(
-                        name,
-                        format!("scheme is http or unix while --client-cert-auth is enabled; ignoring client cert auth for {url}"),
-                    );
-                }
             }
         }
         if config.listen_metrics_urls.iter().any(|url| url.scheme().is_tls())
@@ -150,11 +144,10 @@ impl Check<'_> {
             );
         }
         if config.client_cert_auth && config.trusted_ca_file.is_none() {
-            self.tls_problem(
-                self.clients_use_tls(),
+            self.problem(
                 "client-cert-auth",
-                "--client-cert-auth requires --trusted-ca-file to verify client certificates".to_owned(),
-                "add --trusted-ca-file with the CA that signs the clients' certificates, or remove --client-cert-auth".to_owned(),
+                "--client-cert-auth requires --trusted-ca-file to verify client certificates",
+                "add --trusted-ca-file with the CA that signs the clients' certificates, or remove --client-cert-auth",
             );
         }
     }
@@ -203,6 +196,40 @@ impl Check<'_> {
         }
     }
 
+    /// Refuses the restrictions by certificates that a listener without TLS would bypass.
+    fn plain_listeners(&mut self) {
+        let config = self.config;
+        let mut for_clients = config.listen_client_urls.clone();
+        if config.enable_grpc_gateway {
+            for_clients.extend_from_slice(&config.listen_client_http_urls);
+        }
+        let of_clients = [
+            "client-cert-auth",
+            "trusted-ca-file",
+            "client-crl-file",
+            "client-cert-allowed-hostname",
+        ];
+        self.refuse_plain(&of_clients, &for_clients, self.clients_use_tls());
+    }
+
+    /// Beside a listener with TLS, a plain one for this machine is taken as intended.
+    fn refuse_plain(&mut self, restrictions: &[&'static str], urls: &[Url], has_tls: bool) {
+        let mut plain = urls.iter().filter(|url| !url.scheme().is_tls());
+        let Some(url) = plain.find(|url| !has_tls || !is_local(url)) else { return };
+        let Some(name) = restrictions.iter().find(|name| self.value(name).1) else { return };
+        if self.problems.iter().any(|problem| problem.flag == *name) {
+            return;
+        }
+        self.problem(
+            name,
+            format!("--{name} cannot apply to {url}, which has no TLS and would admit everybody"),
+            format!(
+                "use https in that listen URL, or remove --{name}. Only a URL for localhost or a Unix socket \
+                 may stay without TLS, beside one with TLS"
+            ),
+        );
+    }
+
     /// Checks the lists that restrict which certificates signed by the CA are accepted.
     fn allow_lists(&mut self) {
         let config = self.config;
@@ -224,47 +251,20 @@ impl Check<'_> {
         }
         let (clients_ca, peers_ca) = (&config.trusted_ca_file, &config.peer_trusted_ca_file);
         let client_hostnames = &config.client_cert_allowed_hostname;
-        let (for_clients, for_peers) = (self.clients_use_tls(), self.peers_use_tls());
-        for (is_used, name, is_set, ca_flag, ca) in [
+        for (name, is_set, ca_flag, ca) in [
             (
-                for_clients,
                 "client-cert-allowed-hostname",
                 !client_hostnames.is_empty(),
                 "trusted-ca-file",
                 clients_ca,
             ),
-            (
-                for_peers,
-                "peer-cert-allowed-cn",
-                !names.is_empty(),
-                "peer-trusted-ca-file",
-                peers_ca,
-            ),
-            (
-                for_peers,
-                "peer-cert-allowed-hostname",
-                !hostnames.is_empty(),
-                "peer-trusted-ca-file",
-                peers_ca,
-            ),
-            (
-                true,
-                "client-crl-file",
-                config.client_crl_file.is_some(),
-                "trusted-ca-file",
-                clients_ca,
-            ),
-            (
-                true,
-                "peer-crl-file",
-                config.peer_crl_file.is_some(),
-                "peer-trusted-ca-file",
-                peers_ca,
-            ),
+            ("peer-cert-allowed-cn", !names.is_empty(), "peer-trusted-ca-file", peers_ca),
+            ("peer-cert-allowed-hostname", !hostnames.is_empty(), "peer-trusted-ca-file", peers_ca),
+            ("client-crl-file", config.client_crl_file.is_some(), "trusted-ca-file", clients_ca),
+            ("peer-crl-file", config.peer_crl_file.is_some(), "peer-trusted-ca-file", peers_ca),
         ] {
             if is_set && ca.is_none() {
-                self.tls_problem(
-                    is_used,
+                self.problem(
                     name,
                     format!(
                         "--{name} requires --{ca_flag}: without a CA no certificate is requested, \
@@ -316,4 +316,10 @@ impl Check<'_> {
             );
         }
     }
+}
+
+/// Whether only this machine can connect to a listen URL.
+fn is_local(url: &Url) -> bool {
+    let Some(host) = url.host() else { return true };
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
