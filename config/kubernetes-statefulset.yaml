@@ -1,7 +1,7 @@
 # Three members for Kubernetes: kubectl apply --filename config/kubernetes-statefulset.yaml
 #
 # The first start waits for all three, and creates the cluster. A member whose volume is lost
-# gets the data from the others. There is no TLS, so each pod that reaches the ports has access.
+# gets the data from the others. There is no TLS, so only the NetworkPolicy restricts access.
 # docs/statefulset.md says how to get the image, scale, restore a backup and turn on TLS.
 apiVersion: v1
 kind: Service
@@ -28,6 +28,32 @@ spec:
   ports:
   - name: client
     port: 2379
+---
+# Only members reach the peer port, and only pods of this namespace the client port. Add your other
+# clients to the second rule. The network plugin of the cluster must enforce NetworkPolicies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: kvorum
+spec:
+  podSelector:
+    matchLabels:
+      app: kvorum
+  policyTypes: [Ingress]
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          app: kvorum
+    ports:
+    - port: 2380
+  - from:
+    - podSelector: {}
+    ports:
+    - port: 2379
+  # Metrics and health checks, without any keys.
+  - ports:
+    - port: 2381
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

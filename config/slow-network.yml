@@ -25,10 +25,11 @@ client-transport-security:
   trusted-ca-file: /etc/kvorum/ca.crt
   client-cert-auth: true
 
+# This CA signs only the certificates of members, so no client can connect to the peer port.
 peer-transport-security:
   cert-file: /etc/kvorum/peer.crt
   key-file: /etc/kvorum/peer.key
-  trusted-ca-file: /etc/kvorum/ca.crt
+  trusted-ca-file: /etc/kvorum/peer-ca.crt
   client-cert-auth: true
 
 # In milliseconds. A heartbeat is sent about once in a round trip. If the leader hangs or is

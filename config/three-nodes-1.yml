@@ -35,8 +35,9 @@ client-transport-security:
   trusted-ca-file: /etc/kvorum/ca.crt
   client-cert-auth: true
 
+# This CA signs only the certificates of members, so no client can connect to the peer port.
 peer-transport-security:
   cert-file: /etc/kvorum/peer.crt
   key-file: /etc/kvorum/peer.key
-  trusted-ca-file: /etc/kvorum/ca.crt
+  trusted-ca-file: /etc/kvorum/peer-ca.crt
   client-cert-auth: true

@@ -24,7 +24,8 @@ contents:
   - { src: kvorum, dst: /usr/bin/etcdctl, type: symlink }
   - { src: kvorum, dst: /usr/bin/etcdutl, type: symlink }
   - { src: config/kvorum.service, dst: /usr/lib/systemd/system/kvorum.service, file_info: { mode: 0o644 } }
-  - { src: config/kvorum.env, dst: /etc/default/kvorum, type: "config|noreplace", file_info: { mode: 0o644 } }
+  # It can have passwords. systemd reads it as root.
+  - { src: config/kvorum.env, dst: /etc/default/kvorum, type: "config|noreplace", file_info: { mode: 0o600 } }
   - { src: "${STAGING}/kvorum.1.gz", dst: /usr/share/man/man1/kvorum.1.gz, expand: true, file_info: { mode: 0o644 } }
   - src: ${STAGING}/completions/kvorum.bash
     dst: /usr/share/bash-completion/completions/kvorum

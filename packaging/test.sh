@@ -138,6 +138,7 @@ test_package() {
     put greeting "from $kind"
     [ $((SECONDS - started)) -le 10 ] || fail "the first put took longer than ten seconds"
     [ "$(stat -c %a "$root/var/lib/kvorum")" = 700 ] || fail "others can read /var/lib/kvorum"
+    [ "$(stat -c %a "$root/etc/default/kvorum")" = 600 ] || fail "others can read /etc/default/kvorum"
     [ -d "$root/var/lib/kvorum/member" ] || fail "the data is not in /var/lib/kvorum"
     for command in kvorum etcdctl; do
         grep -q "^complete .* $command\$" "$root/usr/share/bash-completion/completions/$command" ||

@@ -6,6 +6,8 @@ set -e
 getent passwd kvorum >/dev/null ||
     useradd --system --user-group --no-create-home --home-dir /var/lib/kvorum --shell /usr/sbin/nologin kvorum
 [ -d /var/lib/kvorum ] || install -d -o kvorum -g kvorum -m 0700 /var/lib/kvorum
+# An upgrade keeps the mode of a settings file that was edited, and that file can have passwords.
+[ ! -f /etc/default/kvorum ] || chmod 0600 /etc/default/kvorum
 
 case $1 in
 configure)

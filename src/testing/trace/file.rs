@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Seek as _, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::ser::Formatter;
 
 use super::{Event, Reader};
+use crate::os::atomic_file::PRIVATE;
 use crate::testing::actions::Action;
 
 /// A file gets no more events when it has this size.
@@ -25,7 +27,9 @@ impl TraceFile {
     pub(crate) fn create(directory: &Path) -> io::Result<TraceFile> {
         fs::create_dir_all(directory)?;
         for number in 1..=FILES_MAX {
-            match File::create_new(directory.join(format!("{number}.jsonl"))) {
+            // A trace has keys and the output of the program.
+            let path = directory.join(format!("{number}.jsonl"));
+            match File::options().write(true).create_new(true).mode(PRIVATE).open(path) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 file => return Ok(TraceFile(Some(BufWriter::new(file?)))),
             }
@@ -102,5 +106,19 @@ pub(crate) fn replay(trace: &str, reader: &mut impl Reader) {
         let (seconds, event): (f64, Event) =
             serde_json::from_str(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         reader.read(Duration::from_secs_f64(seconds), &event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn only_its_owner_can_read_a_saved_trace() {
+        let directory = tempfile::tempdir().unwrap();
+        TraceFile::create(directory.path()).unwrap();
+        assert_eq!(fs::metadata(directory.path().join("1.jsonl")).unwrap().mode() & 0o777, 0o600);
     }
 }
