@@ -3,6 +3,7 @@
 //! A snapshot from the leader also arrives here. `peer::snapshot` receives it, `storage::received_snapshot` stores it,
 //! and the raft thread passes it on to `runtime::checkpoint_thread`, which installs it.
 
+use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -55,6 +56,9 @@ const NO_SEQUENCE: u64 = u64::MAX;
 const NEEDS_CERTIFICATES: &str = "the cluster demands certificates of its clients, but not of its peers; give \
     its members https peer URLs and --peer-trusted-ca-file, or use `etcdctl member add`";
 
+const NEEDS_SAME_LIMITS: &str = "the cluster has one CA for clients and peers, and refuses some of its \
+    certificates only on the client port; give the peers a CA of their own, or use `etcdctl member add`";
+
 const OTHER_CLUSTER: &str =
     "a member of another cluster has taken the address that this node calls";
 
@@ -73,8 +77,10 @@ pub(super) struct PeerService {
     pub(super) fatal: FatalCell,
     /// `None` for a member in memory.
     pub(super) member_dir: Option<PathBuf>,
-    /// See [`lacks_certificates`].
-    pub(super) lacks_certificates: bool,
+    /// Whether the client port admits only those who have a certificate.
+    pub(super) demands_client_certificates: bool,
+    /// See [`join_refusal`].
+    pub(super) join_refusal: Option<&'static str>,
 }
 
 /// Gives a proposal to the current leader, in any term, as etcd does with those that it reads after a pause. So a
@@ -130,8 +136,10 @@ impl Receiver for PeerService {
         let is_meant = node.cluster_id == 0 || node.cluster_id == self.identity().cluster_id;
         let outcome = match node.existing {
             0 if !is_meant => Some(Outcome::Unreachable(OTHER_CLUSTER.to_owned())),
-            0 if self.lacks_certificates => Some(Outcome::Refused(NEEDS_CERTIFICATES.to_owned())),
-            0 => Some(self.engine.join_step(node, caller).await?),
+            0 => Some(match self.join_refusal {
+                Some(reason) => Outcome::Refused(reason.to_owned()),
+                None => self.engine.join_step(node, caller).await?,
+            }),
             id => self.is_removed(id).then_some(Outcome::Removed(id)),
         };
         Ok(JoinResponse { outcome, cluster: Some(self.engine.members_response()) })
@@ -150,8 +158,7 @@ impl Receiver for PeerService {
     }
 
     async fn stop_as_second_cluster(&self, call: &PeerCall) {
-        // This member knows no address at which it could check a proof. Without authentication, whoever
-        // reaches this port can send it raft messages anyway.
+        // This member knows no address at which it could check a proof. The call gets no data and changes none.
         let is_trusted = call.certificate.is_some()
             || self.is_up_to_date().await && !self.engine.auth_status().enabled;
         if !is_trusted {
@@ -344,26 +351,29 @@ impl PeerService {
         matches!(tokio::time::timeout(limit, self.engine.linearizable_barrier()).await, Ok(Ok(_)))
     }
 
-    /// Whether the caller must prove that it is a member. A member can do all that root can do.
+    /// Whether the client port may refuse somebody. The peer port must then not serve that client either.
+    fn may_restrict_clients(&self) -> bool {
+        self.demands_client_certificates || self.engine.may_have_auth()
+    }
+
+    /// Whether the caller must prove that it is a member. A member can do all that root can do. A certificate is no
+    /// proof, because its CA may also sign those of clients.
     fn needs_proof(&self, call: &PeerCall) -> bool {
-        call.certificate.is_none() && !call.is_reverse && self.engine.may_have_auth()
+        !call.is_reverse && self.may_restrict_clients()
     }
 
     /// Checks that the caller may read all data. Only a majority can tell that authentication is off: this
     /// member may have yet to receive the entry that enables it.
     async fn admit_to_data(&self, call: &PeerCall) -> Result<(), Status> {
-        if call.certificate.is_some() {
-            return Ok(());
-        }
         if call.claims.proof.is_some() {
             return self.engine.peers().admit(call.claims, true).await;
         }
         // Anybody can call in the name of a member that has no proof.
-        if self.is_up_to_date().await && !self.engine.may_have_auth() {
+        if self.is_up_to_date().await && !self.may_restrict_clients() {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
-            "authentication may be enabled, and member {:x} runs an earlier kvorum, which cannot prove \
+            "access may be restricted, and member {:x} runs an earlier kvorum, which cannot prove \
              who it is: update it",
             call.claims.from
         )))
@@ -383,9 +393,22 @@ fn verifies_peers(config: &Config) -> bool {
         && config.listen_peer_urls.iter().all(|url| url.scheme().is_tls())
 }
 
-/// Whether `member add` needs a certificate, and the peer port does not.
-pub(super) fn lacks_certificates(config: &Config) -> bool {
-    config.trusted_ca_file.is_some() && !verifies_peers(config)
+/// Why no node may join: the peer port would admit a caller whom the client port refuses `member add`.
+pub(super) fn join_refusal(config: &Config) -> Option<&'static str> {
+    let clients_ca = config.trusted_ca_file.as_ref()?;
+    let Some(peers_ca) = config.peer_trusted_ca_file.as_ref().filter(|_| verifies_peers(config))
+    else {
+        return Some(NEEDS_CERTIFICATES);
+    };
+    let names_peers =
+        !config.peer_cert_allowed_cn.is_empty() || !config.peer_cert_allowed_hostname.is_empty();
+    let names_clients = !config.client_cert_allowed_hostname.is_empty();
+    let revokes_only_clients = config.client_crl_file.is_some() && config.peer_crl_file.is_none();
+    if names_peers || !(names_clients || revokes_only_clients) {
+        return None;
+    }
+    let is_same_ca = fs::read(clients_ca).ok() == fs::read(peers_ca).ok();
+    is_same_ca.then_some(NEEDS_SAME_LIMITS)
 }
 
 /// Warns if authentication is enabled and a peer listener accepts callers without a certificate.
@@ -421,6 +444,41 @@ impl Drop for Counted {
             self.metrics.snapshot_receive_seconds.observe(self.began.elapsed().as_secs_f64());
         } else {
             self.metrics.snapshot_receive_failures.inc();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_node_joins_with_a_certificate_that_the_client_port_refuses() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            let path = directory.path().join(name);
+            fs::write(&path, text).unwrap();
+            Some(path)
+        };
+        let plain_peers = Config { trusted_ca_file: file("clients", "one"), ..Config::default() };
+        let one_ca = Config {
+            peer_trusted_ca_file: file("copy", "one"),
+            listen_peer_urls: vec!["https://127.0.0.1:1".parse().unwrap()],
+            ..plain_peers.clone()
+        };
+        let revoking = Config { client_crl_file: file("crl", ""), ..one_ca.clone() };
+        let naming = Config { client_cert_allowed_hostname: vec!["app".into()], ..one_ca.clone() };
+        for (config, refusal) in [
+            (Config::default(), None),
+            (plain_peers, Some(NEEDS_CERTIFICATES)),
+            (one_ca, None),
+            (revoking.clone(), Some(NEEDS_SAME_LIMITS)),
+            (naming.clone(), Some(NEEDS_SAME_LIMITS)),
+            (Config { peer_crl_file: file("crl", ""), ..revoking }, None),
+            (Config { peer_cert_allowed_cn: vec!["n1".into()], ..naming.clone() }, None),
+            (Config { peer_trusted_ca_file: file("peers", "two"), ..naming }, None),
+        ] {
+            assert_eq!(join_refusal(&config), refusal, "{config:?}");
         }
     }
 }

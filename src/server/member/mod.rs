@@ -26,7 +26,7 @@ use self::settings::{
 use self::workers::{Pipeline, spawn_checks};
 use super::StartError;
 use super::advertised::fallback_urls;
-use super::peer_service::{PULLS_MAX, PeerService, lacks_certificates};
+use super::peer_service::{PULLS_MAX, PeerService, join_refusal};
 use super::sockets::peer_timeouts;
 use super::stop::{Stop, end_on_fatal, spawn_task};
 use crate::auth::passwords::Passwords;
@@ -291,7 +291,8 @@ fn peer_service(
         pulls: Arc::new(Semaphore::new(PULLS_MAX)),
         fatal: fatal.clone(),
         member_dir: member_dir.clone(),
-        lacks_certificates: lacks_certificates(config),
+        demands_client_certificates: config.trusted_ca_file.is_some(),
+        join_refusal: join_refusal(config),
     })
 }
 

@@ -22,9 +22,9 @@
 //! A member refuses a peer with an empty directory only if it knows the ID of that peer's earlier directory. It does
 //! not know the ID if it has been down since before the peer first voted or acknowledged data.
 //!
-//! A member checks callers once it has applied `auth enable`, and whenever it may have missed that entry: from its
-//! start until it has caught up, and while it has no leader. It sends a copy of the store without a proof only
-//! after a quorum has confirmed that authentication is off.
+//! A member demands proofs if its clients need certificates, once it has applied `auth enable`, and whenever it may have
+//! missed that entry: from its start until it has caught up, and while it has no leader. It sends a copy of the store
+//! without a proof only after a quorum has confirmed that authentication is off.
 
 mod callers;
 pub(super) mod contacts;

@@ -254,18 +254,31 @@ async fn the_peer_port_allows_each_caller_what_the_table_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_verified_certificate_replaces_the_proof_and_not_the_user() {
-    let mut rig = Rig::start(true).await;
-    for case in &cases() {
-        // A join also needs the root role, which a peer certificate does not give.
-        assert_eq!(rig.is_allowed(NoProof, case).await, case.0 != "Join", "{}", case.0);
-        for who in [Client, Itself, Removed, For(""), For("plain")] {
-            assert_eq!(rig.is_allowed(who, case).await, case.2(who), "{who:?} calls {}", case.0);
+async fn a_verified_certificate_replaces_neither_the_proof_nor_the_user() {
+    let (mut rig, cases) = (Rig::start(true).await, cases());
+    for who in [NoProof, WrongProof, Member, Client, Itself, Removed, For(""), For("plain")] {
+        let allowed = join_all(cases.iter().map(|case| rig.is_allowed(who, case))).await;
+        for ((method, _, may), is_allowed) in cases.iter().zip(allowed) {
+            assert_eq!(is_allowed, may(who), "{who:?} calls {method}");
         }
     }
     rig.voter.cluster[0].restart();
     assert!(rig.voter.cluster[0].terminate().success());
     assert!(!rig.voter.cluster[0].log().contains(WARNING));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_demands_client_certificates_demands_proofs_without_authentication() {
+    let (voter, secret) = (Voter::start(true).await, Secret::random());
+    let mut member = voter.add().await;
+    member.serve(confirming_router(secret.clone())).await;
+    let mut peer = PeerClient::new(voter.peer_port());
+    let hash = peer.hash_kv(voter.named(member.id, HashKvRequest::default())).await;
+    assert!(is_refusal(&hash.unwrap_err()));
+    let image = peer.pull_image(voter.named(member.id, PullImageRequest::default())).await;
+    assert!(is_refusal(&image.unwrap_err()));
+    let request = proved(&voter, member.id, &secret, None, PullImageRequest::default());
+    peer.pull_image(request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
