@@ -128,6 +128,16 @@ fn certificates_are_not_demanded_of_a_listener_without_tls() {
         let found = refusal(&format!("{TLS} --listen-client-urls={urls}"), "", &[]);
         assert_eq!(found.is_some(), is_refused, "{urls}: {found:?}");
     }
+    let peers = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=ca";
+    assert_starts(peers, "", &[]);
+    for flag in ["--peer-client-cert-auth", "--peer-cert-allowed-cn=a"] {
+        assert_refused(
+            &format!("{peers} {flag}"),
+            "",
+            &[],
+            "cannot apply to http://localhost:2380",
+        );
+    }
 }
 
 #[test]

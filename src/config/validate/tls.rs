@@ -187,12 +187,6 @@ impl Check<'_> {
                     format!("scheme is HTTP while key and cert files are present; ignoring key and cert files for {url}"),
                 );
             }
-            if config.peer_client_cert_auth {
-                self.warn(
-                    "listen-peer-urls",
-                    format!("scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for {url}"),
-                );
-            }
         }
     }
 
@@ -210,6 +204,11 @@ impl Check<'_> {
             "client-cert-allowed-hostname",
         ];
         self.refuse_plain(&of_clients, &for_clients, self.clients_use_tls());
+        // A member needs the CA and the revocation list to call the others while they change to TLS one by one.
+        let of_peers =
+            ["peer-client-cert-auth", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
+        let has_tls = config.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
+        self.refuse_plain(&of_peers, &config.listen_peer_urls, has_tls);
     }
 
     /// Beside a listener with TLS, a plain one for this machine is taken as intended.
