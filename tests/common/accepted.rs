@@ -62,6 +62,20 @@ pub(crate) const SIMPLE_TOKENS_AFTER_RESTART: Accepted = Accepted {
              log in again.",
 };
 
+/// A leaked password must be of no use once it was changed.
+pub(crate) const JWT_AFTER_NEW_PASSWORD: Accepted = Accepted {
+    name: "jwt-after-new-password",
+    reason: "A JSON Web Token from before its user was deleted or got a new password is refused for all \
+             requests. etcd refuses it only for keys, and lets it save snapshots and add users.",
+};
+
+/// A watch would go on reading what its user may no longer read.
+pub(crate) const WATCH_AFTER_REVOCATION: Accepted = Accepted {
+    name: "watch-after-revocation",
+    reason: "An open watch ends when its user loses the permission or gets a new password, or \
+             when it has no user and authentication is enabled. In etcd it continues.",
+};
+
 /// What a client may not do is not worth looking into.
 pub(crate) const DENIED_FIRST: Accepted = Accepted {
     name: "denied-first",
@@ -141,6 +155,8 @@ pub(crate) const ACCEPTED: &[&Accepted] = &[
     &JSON_ERROR_TEXT,
     &PERMISSION_TWICE,
     &SIMPLE_TOKENS_AFTER_RESTART,
+    &JWT_AFTER_NEW_PASSWORD,
+    &WATCH_AFTER_REVOCATION,
     &DENIED_FIRST,
     &NO_KEYS,
     &SORT_WITHOUT_ORDER,

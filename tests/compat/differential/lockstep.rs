@@ -207,11 +207,17 @@ impl Pair {
         Ok(())
     }
 
+    /// Replaces all watch streams with those of the present clients. The old ones must have settled.
+    pub(crate) async fn reopen_watches(&mut self) -> Result<(), Mismatch> {
+        let log = self.watches.take_log();
+        self.watches = Watches::open(&self.wire, &self.left, &self.right, log).await?;
+        Ok(())
+    }
+
     /// Compares everything that can be read after [`Pair::crash`].
     pub(crate) async fn compare_after_crash(&mut self) -> Result<(), Mismatch> {
         self.compare_everything().await?;
-        let log = self.watches.take_log();
-        self.watches = Watches::open(&self.wire, &self.left, &self.right, log).await?;
+        self.reopen_watches().await?;
         let everything = WatchCreateRequest {
             key: Bytes::from_static(b"\0"),
             range_end: Bytes::from_static(b"\0"),

@@ -23,7 +23,10 @@ use kvorum::random::Rng;
 use prost::Message as _;
 use serde_json::json;
 
-use crate::common::accepted::{NO_KEYS, PERMISSION_TWICE, SIMPLE_TOKENS_AFTER_RESTART};
+use crate::common::accepted::{
+    JWT_AFTER_NEW_PASSWORD, NO_KEYS, PERMISSION_TWICE, SIMPLE_TOKENS_AFTER_RESTART,
+    WATCH_AFTER_REVOCATION,
+};
 use crate::common::grpc::RawClient;
 use crate::common::{judge, server};
 use crate::differential::accept::has_backward_range;
@@ -39,6 +42,17 @@ const SEEDS: Range<u64> = 0..2;
 /// How clients send a token: the metadata key, and what comes before the token.
 const HEADERS: [(&str, &str); 4] =
     [("token", ""), ("authorization", ""), ("authorization", "Bearer "), ("token", "Bearer ")];
+
+/// The calls that can take a permission away.
+const REVOKING: [&str; 7] = [
+    "AuthEnable",
+    "UserDelete",
+    "UserChangePassword",
+    "UserRevokeRole",
+    "RoleDelete",
+    "RoleGrantPermission",
+    "RoleRevokePermission",
+];
 
 /// A login.
 struct Session {
@@ -157,8 +171,12 @@ impl Run {
         {
             return Ok(());
         }
-        if let Step::Data(Op::Unary { method: "etcdserverpb.KV/Compact", .. }) = step {
-            // It may have to write before a compaction.
+        let may_end_watches = WATCH_AFTER_REVOCATION
+            .applies(matches!(step, Step::Auth { method, .. } if REVOKING.contains(method)));
+        let compacts =
+            matches!(step, Step::Data(Op::Unary { method: "etcdserverpb.KV/Compact", .. }));
+        if compacts || may_end_watches {
+            // It may have to write to settle the watches.
             self.act_as(Actor::User(ROOT), 0).await?;
             self.pair.execute(&Op::Settle).await?;
         }
@@ -171,6 +189,10 @@ impl Run {
             Step::Auth { method, request, password } => {
                 if self.call(method, request.clone()).await? {
                     self.learn(method, *password);
+                    if may_end_watches {
+                        self.act_as(Actor::User(ROOT), 0).await?;
+                        self.pair.reopen_watches().await?;
+                    }
                 }
                 Ok(())
             }
@@ -212,6 +234,12 @@ impl Run {
             _ => {}
         }
         self.changes += 1;
+        if let Some((user, _)) = password {
+            let is_jwt = |session: &Session| session.tokens[0].starts_with("eyJ");
+            self.sessions.retain(|session| {
+                !JWT_AFTER_NEW_PASSWORD.applies(session.user == user && is_jwt(session))
+            });
+        }
         match password {
             Some((user, Some(password))) => drop(self.passwords.insert(user, password)),
             Some((user, None)) => drop(self.passwords.remove(user)),
