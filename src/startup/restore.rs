@@ -54,6 +54,13 @@ pub enum RestoreError {
     /// The log directory is not empty.
     #[error("wal-dir {0:?} exists and is not empty: use another directory, or move its content")]
     WalDir(PathBuf),
+    /// Nobody could manage the restored store.
+    #[error(
+        "{} has authentication enabled, but no user root, as after a rescue that has lost the users. Restore it \
+         with --disable-auth. If the store needs authentication, let no client reach it until you have added the \
+         users and run `etcdctl auth enable`", .0.display()
+    )]
+    NoRoot(PathBuf),
     /// The member could not be created.
     #[error(transparent)]
     Stage(#[from] StageError),
@@ -95,6 +102,9 @@ pub fn restore(
     let mut source = Source::open(&restore.file, restore.skip_hash_check)?;
     if restore.disable_auth {
         source.disable_auth();
+    }
+    if source.locks_out_root() {
+        return Err(RestoreError::NoRoot(restore.file.clone()));
     }
     let members = Members::bootstrap(&restore.initial_cluster, &restore.cluster_token);
     let identity = Identity {

@@ -1,4 +1,4 @@
-//! `kvorum snapshot save` at a member that has started without a quorum.
+//! `kvorum snapshot save` at a member that has no quorum.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -85,9 +85,29 @@ async fn only_root_saves_a_snapshot_and_other_clients_wait_for_the_quorum() {
         stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
         stream.read_exact(&mut [0]).unwrap();
     }
-    let said = save_until(&cluster[0], &file, &["--user=root:secret"], "Snapshot saved");
-    assert!(!said.contains("Warning"), "{said}");
+    until_blocking("a save with a leader", || {
+        save(&cluster[0], &file, &["--user=root:secret"]).status.success().then_some(())
+    });
     assert!(cluster[0].terminate().success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_save_without_a_leader_writes_its_file_and_has_an_exit_code_of_its_own() {
+    let mut cluster = Cluster::start(&[]).await;
+    (1..3).for_each(|at| cluster[at].kill());
+    let file = cluster.directory.path().join("backup.db");
+    for is_restarted in [false, true] {
+        if is_restarted {
+            cluster[0].terminate();
+            cluster[0].spawn();
+        }
+        let output = until_blocking("the exit code 3", || {
+            let _ = std::fs::remove_file(&file);
+            Some(save(&cluster[0], &file, &[])).filter(|output| output.status.code() == Some(3))
+        });
+        assert!(String::from_utf8(output.stderr).unwrap().contains("has no leader"));
+        assert!(file.exists());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

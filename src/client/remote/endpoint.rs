@@ -135,6 +135,12 @@ impl Endpoint {
         false
     }
 
+    /// Whether the server answers that it has no leader.
+    pub async fn lacks_leader(&self) -> bool {
+        let checked = timeout(CHECK_TIMEOUT, send_check(self.remote.clone(), Need::Leader)).await;
+        matches!(checked, Ok(Err(status)) if error_of(&status) == Error::NoLeader)
+    }
+
     /// Repeats the health check until it passes.
     pub(in crate::client) async fn passed(&self, need: Need) {
         while !self.check(need).await {

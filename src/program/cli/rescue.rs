@@ -12,8 +12,8 @@ use super::progress::Progress;
 use crate::program::stdout;
 use crate::program::terminal::command_line;
 
-/// The exit code if the file was written and lacks data.
-const EXIT_INCOMPLETE: u8 = 3;
+/// The exit code if the file was written, but can lack data.
+pub(super) const EXIT_INCOMPLETE: u8 = 3;
 
 /// The flags.
 pub(crate) const FLAGS: &[Flag] = &[string("wal-dir", "", "The member's --wal-dir, if it has one")];

@@ -10,7 +10,7 @@
 //! | 0 | success |
 //! | 1 | the command failed, or the command or flag is unknown |
 //! | 2 | no connection: the settings are invalid, or the login failed |
-//! | 3 | the input of `txn` or `watch -i` is invalid |
+//! | 3 | the input of `txn` or `watch -i` is invalid, or `snapshot save` has saved a member without a leader |
 //! | 4 | a flag has a value that is not supported |
 //! | 5 | the server ended a watch |
 //! | 128 | wrong arguments |

@@ -42,6 +42,8 @@ use crate::mvcc::{Record, RevisionWalk, read_records_with};
 use crate::os::atomic_file::{self, Syncs};
 use crate::os::task;
 use crate::os::time_slice::TimeSlice;
+use crate::state::auth::rows;
+use crate::state::{AuthRow, AuthTable};
 use crate::values::ReadError;
 
 /// Size of a blob; etcd's value.
@@ -132,6 +134,14 @@ impl Save {
         let pin = pins.pin(start.floor());
         let held = Held::from(start.floor());
         Save { rest, start, state: Arc::clone(state), pin, held }
+    }
+
+    /// Enables authentication in the file, whichever users it has.
+    pub(crate) fn enable_auth(&mut self) {
+        let enabled =
+            AuthRow { table: AuthTable::Auth, key: rows::ENABLED.into(), value: vec![1].into() };
+        self.rest.auth.retain(|row| (row.table, &row.key) != (enabled.table, &enabled.key));
+        self.rest.auth.push(enabled);
     }
 
     /// The revision of the saved state.

@@ -206,7 +206,7 @@ impl Checkpoint {
     }
 
     /// Loads the users and roles, and notes in `missing` if some may be lost. If the rows are invalid, the result is
-    /// empty and has authentication disabled. `token_key` is the key that signs simple tokens.
+    /// empty. `token_key` is the key that signs simple tokens.
     fn load_auth(&self, token_key: Bytes, missing: &mut Vec<Missing>) -> AuthStore {
         let mut rows = Vec::new();
         let mut is_complete = true;
@@ -221,8 +221,7 @@ impl Checkpoint {
         let auth = AuthStore::from_rows(&rows, token_key).ok();
         let auth = auth.filter(|auth| auth.rows().iter().all(is_valid));
         if auth.is_none() || !is_complete {
-            let is_enabled = auth.as_ref().is_some_and(AuthStore::is_enabled);
-            missing.push(Missing::Auth { is_enabled });
+            missing.push(Missing::Auth);
         }
         auth.unwrap_or_default()
     }

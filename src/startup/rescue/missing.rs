@@ -29,11 +29,8 @@ pub enum Missing {
     History(i64),
     /// Leases may be lost or stale.
     Leases,
-    /// Users and roles may be lost or stale.
-    Auth {
-        /// Whether authentication is enabled in the file.
-        is_enabled: bool,
-    },
+    /// Users and roles may be lost or stale. The member may have had authentication, so the file has it enabled.
+    Auth,
     /// There is no raft log.
     Log {
         /// The directory in which the log was expected.
@@ -76,11 +73,10 @@ impl fmt::Display for Missing {
             ),
             Missing::History(revision) => write!(f, "the history before revision {revision}"),
             Missing::Leases => write!(f, "possibly leases. The keys of a lost lease do not expire"),
-            Missing::Auth { is_enabled } => write!(
+            Missing::Auth => write!(
                 f,
-                "possibly users, roles and their changes. Authentication is {} in the file: check it \
-                 before clients connect",
-                if *is_enabled { "enabled" } else { "disabled" }
+                "possibly users, roles and their changes. Authentication is enabled in the file, because the \
+                 member may have had it. To turn it off, restore with --disable-auth"
             ),
             Missing::Log { dir, revision } => write!(
                 f,

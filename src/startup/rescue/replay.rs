@@ -18,8 +18,8 @@ use crate::log::{Entry, LogId};
 use crate::mvcc::KeyRange;
 use crate::pb::etcdserverpb::compare::CompareTarget;
 use crate::pb::etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op};
-use crate::pb::kvorumpb::Command;
 use crate::pb::kvorumpb::command::Request;
+use crate::pb::kvorumpb::{AuthChange, Command, auth_change};
 use crate::pb::mvccpb::KeyValue;
 use crate::raft;
 use crate::state::members::Members;
@@ -68,9 +68,8 @@ impl Candidate {
 
     /// Records that leases, users and roles may be lost or stale.
     pub(super) fn record_stale_tables(&mut self) {
-        let auth = Missing::Auth { is_enabled: self.state.auth().is_enabled() };
-        self.missing.retain(|missing| *missing != Missing::Leases && *missing != auth);
-        self.missing.extend([Missing::Leases, auth]);
+        self.missing.retain(|missing| !matches!(missing, Missing::Leases | Missing::Auth));
+        self.missing.extend([Missing::Leases, Missing::Auth]);
     }
 
     /// Applies the entries that follow the state, and records in `missing` if some cannot be applied. Entries after the
@@ -85,7 +84,11 @@ impl Candidate {
                 let first_unapplied = self.state.applied().index.saturating_add(1);
                 for (_, entry) in log.entries.range(first_unapplied..) {
                     let request = command(entry).ok().flatten().and_then(|command| command.request);
-                    changed.extend(request.iter().flat_map(changed_by));
+                    let Some(request) = request else { continue };
+                    changed.extend(changed_by(&request));
+                    if enables_auth(&request) && !self.missing.contains(&Missing::Auth) {
+                        self.missing.push(Missing::Auth);
+                    }
                 }
                 Missing::Writes { revision: self.revision(), cause, changed }
             }
@@ -187,6 +190,10 @@ fn command(entry: &Entry) -> Result<Option<Command>, String> {
     let unknown =
         |_| format!("entry {} of the raft log needs a later version of kvorum", entry.index);
     protocol::decode(command).map(Some).map_err(unknown)
+}
+
+fn enables_auth(request: &Request) -> bool {
+    matches!(request, Request::Auth(AuthChange { change: Some(auth_change::Change::Enable(_)) }))
 }
 
 /// The operations of both branches of a transaction.

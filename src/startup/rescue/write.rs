@@ -28,7 +28,10 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     files::if_there(fs::remove_file(&part)).map_err(failed("remove", part.as_ref()))?;
-    let save = Save::new(&state, &Arc::default());
+    let mut save = Save::new(&state, &Arc::default());
+    if other_missing.contains(&Missing::Auth) {
+        save.enable_auth();
+    }
     // The closure maps each key version to the one that is written. `true` makes it a tombstone. The closure sees each
     // version twice, so `lost` is a map by revision.
     let written = save.write_file(path, |(revision, tombstone, kv)| {

@@ -3,13 +3,17 @@
 use std::path::Path;
 use std::thread;
 
+use bytes::Bytes;
+
 use super::StageError;
 use crate::etcd_files::bolt::read::Database;
 use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
 use crate::mvcc::{Revision, record_bytes};
 use crate::pb::etcdserverpb::AlarmType;
-use crate::state::{AuthTable, auth::rows};
+use crate::state::auth::rows;
+use crate::state::auth::store::ROOT;
+use crate::state::{AuthStore, AuthTable};
 use crate::storage::counted_bytes;
 use crate::version::ETCD_STORAGE_VERSION;
 
@@ -61,6 +65,12 @@ impl Source {
             self.contents.records + self.contents.leases.len() as u64,
             self.versions_bytes,
         )
+    }
+
+    /// Whether authentication is enabled although there is no user `root`, as after a rescue that has lost the users.
+    pub(in crate::startup) fn locks_out_root(&self) -> bool {
+        let auth = AuthStore::from_rows(&self.contents.auth, Bytes::new());
+        auth.is_ok_and(|auth| auth.is_enabled() && auth.user(ROOT).is_err())
     }
 
     /// Disables authentication. Users and roles remain.

@@ -103,7 +103,8 @@ fn the_steps_after_a_lost_quorum_keep_the_last_write_before_a_crash() {
     let commands = steps.lines().filter_map(|line| line.split_once("kubectl exec kvorum-2 -- "));
     let commands = Vec::from_iter(commands.map(|(_, command)| command));
     assert_eq!(commands.len(), 2);
-    commands.iter().for_each(|command| nodes[2].run(command));
+    nodes[2].run_to_exit_code(commands[0], 3);
+    nodes[2].run(commands[1]);
     nodes.iter_mut().for_each(Node::stop);
     let list = |key| between(&steps, key, "]").replace(',', "");
     nodes[2].run(&format!("{} {}", list("command: ["), list("args: [")));

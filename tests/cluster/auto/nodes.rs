@@ -154,11 +154,16 @@ impl Node {
 
     /// Runs a command line as in the node's container, and asserts that it succeeds.
     pub(super) fn run(&self, line: &str) {
+        self.run_to_exit_code(line, 0);
+    }
+
+    pub(super) fn run_to_exit_code(&self, line: &str, code: i32) {
         let words = line.strip_prefix("kvorum ").unwrap().split(' ');
         let mut command = Command::new(kvorum());
         command.args(words.map(|word| self.localize(word)));
         let output = command.env("ETCDCTL_ENDPOINTS", self.address(2379)).output().unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{line}: {errors}");
     }
 
     pub(super) fn etcdctl(&self, arguments: &[&str]) -> std::process::Output {

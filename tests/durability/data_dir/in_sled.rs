@@ -240,7 +240,7 @@ async fn a_rescue_without_the_compact_revision_serves_no_earlier_revision() {
     assert_eq!((rescued.revision, rescued.keys), (1, 0));
     let reports_all = matches!(
         rescued.missing[..],
-        [Missing::Leases, Missing::Auth { is_enabled: false }, Missing::Writes { revision: 1, .. }]
+        [Missing::Leases, Missing::Auth, Missing::Writes { revision: 1, .. }]
     );
     assert!(reports_all, "{rescued:?}");
     // No revision is left that the file could call compacted. The manual's restore bumps the revision.

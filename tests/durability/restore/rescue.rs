@@ -194,7 +194,7 @@ fn is_named(missing: &Missing, at: Revision) -> bool {
         Missing::Revisions { from, to } => (*from..=*to).contains(&at.main),
         Missing::History(revision) => at.main <= *revision,
         Missing::Log { revision, .. } | Missing::Writes { revision, .. } => at.main > *revision,
-        Missing::Leases | Missing::Auth { .. } => false,
+        Missing::Leases | Missing::Auth => false,
     }
 }
 
@@ -317,4 +317,27 @@ async fn damage_each_file(cache: &str, values: &str) {
     // sled has copies of most records, so only the loss of its file or of the log is certain to cost data.
     let least = if values == "db" { 2 } else { PLACES_PER_FILE };
     assert!(incomplete >= least, "only {incomplete} kinds of damage lost anything");
+}
+
+#[test]
+fn a_rescue_that_has_lost_the_users_leaves_authentication_on_until_the_operator_turns_it_off() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    let mut node = Node::start(&server::kvorum(), directory.path(), "first", &[]);
+    assert!(node.started.terminate().success());
+    let restored_auth = |file: &str, data: &str, disable_auth| {
+        let options = Restore { disable_auth, ..as_default(&path(file), &path(data), false) };
+        restore(&options, &mut |_, _| {})?;
+        let state = recover::open(&disk(&path(data)), &Bootstrap::default()).unwrap().state;
+        Ok::<_, RestoreError>(state.auth().is_enabled())
+    };
+    assert_eq!(rescue(&path("first"), None, &path("whole")).unwrap().missing, []);
+    assert!(!restored_auth("whole", "data", false).unwrap());
+
+    // The log of a restored member lacks the entries of its checkpoint.
+    fs::write(path("data/member/ckpt-1/db"), "").unwrap();
+    assert!(rescue(&path("data"), None, &path("part")).unwrap().missing.contains(&Missing::Auth));
+    let refused = restored_auth("part", "new", false).unwrap_err().to_string();
+    assert!(refused.contains("--disable-auth") && !path("new").exists(), "{refused}");
+    assert!(!restored_auth("part", "new", true).unwrap());
 }

@@ -76,7 +76,7 @@ fn a_rescue_leaves_out_records_that_no_snapshot_file_can_have() {
     let rescue = |table, new| sample.overwritten_with(&forged(&sample, table, new)).rescue();
     let user = sample.last_of(Table::User).with_message(|user: &mut User| user.name.clear());
     let missing = rescue(Table::User, user).unwrap_err();
-    assert!(missing.contains(&Missing::Auth { is_enabled: false }), "{missing:?}");
+    assert!(missing.contains(&Missing::Auth), "{missing:?}");
     let lease = sample.last_of(Table::Lease).with_message(|lease: &mut Lease| lease.id = 0);
     assert!(rescue(Table::Lease, lease).unwrap_err().contains(&Missing::Leases));
     // A restore replaces the members, so a rescue does not report them.

@@ -281,6 +281,11 @@ impl Client {
         timeout(self.settings.dial.timeout, check).await.unwrap_or(false)
     }
 
+    /// Whether the current endpoint says that it has no leader. A slow endpoint and a learner do not.
+    pub(crate) async fn lacks_leader(&self) -> bool {
+        self.endpoints.current().lacks_leader().await
+    }
+
     /// The status and the text of an HTTP route of the first endpoint.
     pub(crate) async fn get(&self, path: &str) -> Result<(u16, String), Failure> {
         let url = &self.endpoints.get(0).url;

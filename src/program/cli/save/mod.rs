@@ -2,11 +2,10 @@
 //! `etcdctl snapshot save`.
 //!
 //! Flags, their environment variables (`ETCDCTL_ENDPOINTS` for `--endpoints`), texts and exit codes
-//! are those of etcdctl.
+//! are those of etcdctl, except that the snapshot of a member without a leader ends with [`EXIT_INCOMPLETE`].
 
 mod without_quorum;
 
-use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -19,13 +18,16 @@ use tonic::Streaming;
 use super::arguments::Arguments;
 use super::client::{Client, failure};
 use super::progress::Progress;
+use super::rescue::EXIT_INCOMPLETE;
 use super::{EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
+use crate::program::stdout;
 
 /// Without `--command-timeout`, a server that answers has so long to begin the snapshot.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-const WITHOUT_QUORUM: &str = "Warning: this member has started without a quorum, so the snapshot can lack the last writes. \
-    Its data directory has all that it has received: after you stop it, give that to `kvorum snapshot rescue`";
+const WITHOUT_LEADER: &str = "this member has no leader, so the snapshot can lack the last writes. Save another \
+    member. If the quorum is lost, stop this one and give its data directory to `kvorum snapshot rescue`, which \
+    saves all that it has received";
 
 /// Runs the command. Blocks.
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
@@ -51,16 +53,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         let mut begun = None;
         if let Err(unreachable) = client.reach(wait).await {
             begun = Some(without_quorum::begin(&client, answer_timeout).await?.ok_or(unreachable)?);
-            let _ = writeln!(io::stderr(), "{WITHOUT_QUORUM}");
         }
+        let lacks_leader = begun.is_some() || client.lacks_leader().await;
         let saving = save(&client, begun, file);
         let saved = tokio::time::timeout(limit.unwrap_or(Duration::MAX), saving).await;
-        saved.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")))
+        let version = saved.unwrap_or_else(|_| Err(Failure::new("context deadline exceeded")))?;
+        Ok((version, lacks_leader))
     });
-    let version = saved.map_err(failed)?;
+    let (version, lacks_leader) = saved.map_err(failed)?;
     let mut said = format!("Snapshot saved at {}\n", file.display());
     if !version.is_empty() {
         said.push_str(&format!("Server version {version}\n"));
+    }
+    if lacks_leader {
+        stdout::write(said)?;
+        return Err(Failure::with_code(WITHOUT_LEADER, EXIT_INCOMPLETE));
     }
     Ok(said)
 }
