@@ -314,6 +314,11 @@ fn below(group: &str) -> impl Iterator<Item = (&'static str, &'static Command)> 
 
 /// Returns the output of a command, or `None` if the command line starts a server.
 pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> {
+    if let [word, command @ ..] = arguments
+        && word == etcdctl::job::WORD
+    {
+        return Some(etcdctl::job::supervise(command).map(|()| String::new()));
+    }
     let is_test =
         arguments.first().and_then(|word| word.to_str()).is_some_and(test_cluster::is_command);
     let (path, rest) =

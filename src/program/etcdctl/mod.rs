@@ -41,6 +41,7 @@ use std::io::{self, Write as _};
 
 use kvorum::config::wrapped;
 
+pub(crate) use self::lock::job;
 use self::output::{Output, Reply};
 pub(crate) use self::utility::contexts;
 use super::cli::arguments::{self, Arguments, Flag, did_you_mean, flags_len, variable};

@@ -203,16 +203,8 @@ impl Drop for Process {
 
 /// The command that starts a supervisor for these words.
 fn supervised(words: &[OsString], variables: &Variables) -> io::Result<Command> {
-    // On Linux, this also works after a build has replaced the file.
-    let own =
-        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    let mut command = Command::new(own);
-    command.arg0("kvorum").args([
-        "test-cluster",
-        supervisor::WORD,
-        &std::process::id().to_string(),
-        "--",
-    ]);
+    let mut command = supervisor::own_program()?;
+    command.args(["test-cluster", supervisor::WORD, &std::process::id().to_string(), "--"]);
     command.args(words);
     for (name, value) in variables {
         match value {

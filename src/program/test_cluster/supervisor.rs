@@ -66,9 +66,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         |error| Failure::with_code(format!("cannot supervise the command: {error}"), EXIT_TROUBLE);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(trouble)?;
-    // An old or restricted system lacks this. The group ends nevertheless.
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_child_subreaper(Some(getpid()));
+    adopt_orphans();
     let has_terminal = io::stdin().is_terminal();
     let code = runtime.block_on(async {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
@@ -103,18 +101,38 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         let status = std::process::ExitStatus::from_raw(status.as_raw());
         Ok::<_, Failure>(status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal)))
     })?;
-    let must_end = |child: Pid| !has_terminal || getpgid(Some(child)) == Ok(getpgrp());
-    let is_killed = |child: &Pid| must_end(*child) && kill_process(*child, Signal::KILL).is_ok();
-    // Their children become children of this process in turn. One that cannot be killed must not block the end.
-    while children().filter(is_killed).count() > 0 {
-        let _ = wait(WaitOptions::empty());
-        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
-    }
+    kill_children(|child| !has_terminal || getpgid(Some(child)) == Ok(getpgrp()));
     match code {
         Some(0) => Ok(()),
         code => {
             Err(Failure::with_code("", code.and_then(|code| code.try_into().ok()).unwrap_or(1)))
         }
+    }
+}
+
+/// The command that runs this program.
+pub(crate) fn own_program() -> io::Result<Command> {
+    // On Linux, this also works after a build has replaced the file.
+    let own =
+        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(own);
+    command.arg0("kvorum");
+    Ok(command)
+}
+
+/// Makes each descendant whose parent ends a child of this process, if the system can do that.
+pub(crate) fn adopt_orphans() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(getpid()));
+}
+
+/// Kills the children that `must_end` selects, and waits for them.
+pub(crate) fn kill_children(must_end: impl Fn(Pid) -> bool) {
+    let is_killed = |child: &Pid| must_end(*child) && kill_process(*child, Signal::KILL).is_ok();
+    // Their children become children of this process in turn. One that cannot be killed must not block the end.
+    while children().filter(is_killed).count() > 0 {
+        let _ = wait(WaitOptions::empty());
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
     }
 }
 
@@ -124,7 +142,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     unsafe_code,
     reason = "the standard library cannot create a session, or set the parent-death signal"
 )]
-fn detach(command: &mut Command, has_terminal: bool) {
+pub(crate) fn detach(command: &mut Command, has_terminal: bool) {
     let set = move || {
         // A restricted system lacks this.
         #[cfg(target_os = "linux")]

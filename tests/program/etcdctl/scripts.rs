@@ -117,14 +117,45 @@ fn a_lock_that_is_lost_under_its_command_is_an_error() {
     let lose = ["etcdctl del $ETCD_LOCK_KEY", "etcdctl lease revoke ${ETCD_LOCK_KEY#*/}"];
     for lose in lose {
         let lock = "etcdctl lock --ttl=600 job -- sh -c";
-        shell.expect(&format!("{lock} '{lose}'"), 1, "the lock was lost while");
-        shell.expect(&format!("{lock} '{lose}; exit 7'"), 7, "exit status 7");
+        shell.expect(&format!("{lock} '{lose}; sleep 600'"), 1, "the lock was lost while");
+        shell.expect(&format!("{lock} 'trap \"\" TERM; {lose}'"), 1, "the lock was lost while");
+        shell.expect(&format!("{lock} 'trap \"\" TERM; {lose}; exit 7'"), 7, "exit status 7");
     }
     let mut holder = shell.start("exec etcdctl lock --ttl=600 job");
     holder.wait_for_log("job/");
     shell.ok("etcdctl del --prefix job/");
     assert_eq!(holder.ended().code(), Some(1));
     shell.ok("etcdctl lock --ttl=600 job true");
+}
+
+#[test]
+fn the_command_of_a_lock_ends_with_all_its_processes_when_its_holder_does() {
+    let (server, shell) = single(&[]);
+    let start = |name: &str, ttl_secs: u32, prepare: &str| {
+        let job = format!("{prepare}; sleep 600 & echo $! > {name}; echo began; wait");
+        let holder =
+            shell.start(&format!("exec etcdctl lock --ttl={ttl_secs} {name} -- sh -c '{job}'"));
+        holder.wait_for_log("began");
+        holder
+    };
+    let runs = |name: &str| format!("kill -0 $(cat {name}) 2> /dev/null && echo runs");
+    let ignore = r#"trap "" TERM"#;
+
+    start("killed", 600, ignore).signal(rustix::process::Signal::KILL);
+    until_output(&shell, &runs("killed"), str::is_empty);
+
+    let mut holder = start("terminated", 600, r#"trap "exit 9" TERM"#);
+    assert_eq!(holder.terminate().code(), Some(9));
+    assert_eq!(shell.run(&runs("terminated")).1, "");
+
+    // A command that ends by itself may leave a daemon.
+    shell.ok("etcdctl lock daemon -- sh -c 'sleep 600 > /dev/null 2>&1 & echo $! > daemon'");
+    shell.ok("kill $(cat daemon)");
+
+    let mut holder = start("expired", 10, ignore);
+    server.freeze();
+    assert_eq!(holder.ended().code(), Some(1));
+    assert_eq!(shell.run(&runs("expired")).1, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,13 +4,15 @@
 //! and is then revoked, which deletes the key. The queue is that of the library. The server's Lock service would
 //! not do: its call cannot continue on another member, because the first one deletes the key when the connection breaks.
 
+pub(crate) mod job;
+
 use std::cell::Cell;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +22,6 @@ use kvorum::client::{Guard, Session, prefix_range};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::client::failure;
@@ -28,10 +29,13 @@ use super::kv::bytes;
 use super::lease::{grant_lease, revoke_lease};
 use super::{Call, Client, Command, Failure, bad_arguments};
 use crate::program::cli::arguments::{string, switch};
-use crate::program::signals::Signals;
+use crate::program::signals::{INTERRUPT, Signals};
 
 /// The time for revoking a lease that is lost. It expires soon anyway, and a script must learn of the loss.
 const REVOKE_TIME_IF_LOST: Duration = Duration::from_millis(300);
+/// A command has this part of the TTL between SIGTERM and SIGKILL. A session is lost a tenth of its TTL before its lease
+/// can expire, so the command ends in time.
+const GRACE_PART: u32 = 20;
 /// The TTL of a candidate's lease, as in etcdctl.
 const DEFAULT_TTL_SECS: i64 = 60;
 
@@ -56,6 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
 struct Contender {
     client: Client,
     lease: i64,
+    ttl: Duration,
     /// Time limit for requests that do not wait for others.
     limit: Duration,
     /// etcdctl's text if the lease or the key is lost during the wait.
@@ -67,11 +72,12 @@ impl Contender {
     fn begin(call: &Call, ttl_secs: i64, expired: &'static str) -> Result<Contender, Failure> {
         let mut client = call.connect()?;
         let ttl_secs = if ttl_secs > 0 { ttl_secs } else { DEFAULT_TTL_SECS };
-        let lease = grant_lease(&client, ttl_secs)?.id;
+        let granted = grant_lease(&client, ttl_secs)?;
+        let (lease, ttl) = (granted.id, Duration::from_secs(granted.ttl.unsigned_abs()));
         let limit = client.settings.command_timeout;
         // The lock may be free after any time.
         client.settings.command_timeout = Duration::MAX;
-        Ok(Contender { client, lease, limit, expired, is_lost: Cell::new(false) })
+        Ok(Contender { client, lease, ttl, limit, expired, is_lost: Cell::new(false) })
     }
 
     /// Waits until its key is the first one below `name`. Returns the guard, and a read of that key. A lock is an
@@ -109,11 +115,15 @@ impl Contender {
 
     /// Reads the key, because the guard learns of a deletion only a moment later. Waits for a server while the lease
     /// lasts, so that the lock can also be released. After a signal, it waits only for the command's timeout.
-    async fn is_held(&self, guard: &Guard, signals: &mut Signals) -> Result<bool, Failure> {
+    async fn is_held(
+        &self,
+        guard: &Guard,
+        signal: impl Future<Output = ()>,
+    ) -> Result<bool, Failure> {
         let given_up = async {
             tokio::select! {
                 () = self.lost(guard) => {}
-                _ = signals.next() => {}
+                () = signal => {}
             }
             tokio::time::sleep(self.limit).await;
         };
@@ -170,9 +180,17 @@ fn lock(call: &Call) -> Result<(), Failure> {
         let mut signals = signals()?;
         let held = async {
             let (guard, own) = contender.acquire(name.as_bytes(), b"", &mut signals).await?;
-            if let [program, arguments @ ..] = command {
-                let running = execute(program, arguments, guard.key(), &own);
-                return hold_during(&contender, &guard, program, running, &mut signals).await;
+            if let Some(program) = command.first() {
+                let revision = own.header.unwrap_or_default().revision.to_string();
+                let variables = [
+                    ("ETCD_LOCK_KEY", OsStr::from_bytes(guard.key())),
+                    ("ETCD_LOCK_REV", OsStr::new(&revision)),
+                ];
+                let (stopper, ended) =
+                    job::start(command, variables).map_err(|error| not_started(program, &error))?;
+                let ended = async { ended.await.map_err(|error| not_started(program, &error)) };
+                return hold_during(&contender, &guard, program, stopper, ended, &mut signals)
+                    .await;
             }
             call.print(&own)?;
             tokio::select! {
@@ -184,58 +202,65 @@ fn lock(call: &Call) -> Result<(), Failure> {
     })
 }
 
-/// Holds the lock until the program ends, which also gets the signals of the terminal.
+/// Holds the lock until the program ends, and stops the program if the lock is lost. Its exit code is that of this one.
 async fn hold_during(
     contender: &Contender,
     guard: &Guard,
     program: &OsString,
-    running: impl Future<Output = Result<(), Failure>>,
+    mut stopper: job::Stopper,
+    ended: impl Future<Output = Result<ExitStatus, Failure>>,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let mut running = pin!(running);
-    tokio::select! {
-        ended = &mut running => {
-            // Also after a failure, this waits for the server that must release the lock.
-            let is_held = contender.is_held(guard, signals).await;
-            ended?;
-            if is_held? {
-                return Ok(());
+    let lost = || {
+        Failure::new(format!(
+            "the lock was lost while {program:?} ran; check its work, and consider a longer --ttl"
+        ))
+    };
+    let mut ended = pin!(ended);
+    let mut has_signal = false;
+    loop {
+        tokio::select! {
+            status = &mut ended => {
+                // Also after a failure, this waits for the server that must release the lock.
+                let signal = async {
+                    if !has_signal {
+                        signals.next().await;
+                    }
+                };
+                let is_held = contender.is_held(guard, signal).await;
+                outcome(status?)?;
+                return if is_held? { Ok(()) } else { Err(lost()) };
+            }
+            () = contender.lost(guard) => break,
+            signal = signals.next() => {
+                has_signal = true;
+                // The terminal sends an interrupt to the program too.
+                if signal != INTERRUPT {
+                    stopper.terminate().await;
+                }
             }
         }
-        () = contender.lost(guard) => {
-            let _ = writeln!(io::stderr(), "Warning: the lock was lost; {program:?} still runs");
-            running.await?;
-        }
     }
-    Err(Failure::new(format!(
-        "the lock was lost while {program:?} ran, so another holder may have run at the same time; \
-         check its work, and consider a longer --ttl"
-    )))
+    stopper.terminate().await;
+    let stopped = timeout(contender.ttl / GRACE_PART, &mut ended).await;
+    drop(stopper);
+    let status = match stopped {
+        Ok(status) => status?,
+        Err(_) => ended.await?,
+    };
+    match outcome(status) {
+        Err(own) if status.code().is_some() => {
+            Err(Failure::with_code(format!("{}: {}", own.message, lost().message), own.exit_code))
+        }
+        _ => Err(lost()),
+    }
 }
 
-/// Runs a program. Its exit code is that of this one.
-async fn execute(
-    program: &OsString,
-    arguments: &[OsString],
-    key: &[u8],
-    locked: &RangeResponse,
-) -> Result<(), Failure> {
-    let revision = locked.header.unwrap_or_default().revision;
-    let mut command = std::process::Command::new(program);
-    command
-        .args(arguments)
-        .env("ETCD_LOCK_KEY", std::ffi::OsStr::from_bytes(key))
-        .env("ETCD_LOCK_REV", revision.to_string())
-        .stdin(Stdio::null());
-    let ended = spawn_blocking(move || command.status()).await;
-    let ended = ended.map_err(|error| Failure::new(format!("exec: {program:?}: {error}")))?;
-    match ended {
-        Ok(status) => outcome(status),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(Failure::new(format!("exec: {program:?}: executable file not found in $PATH")))
-        }
-        Err(error) => Err(Failure::new(format!("exec: {program:?}: {error}"))),
+fn not_started(program: &OsString, error: &io::Error) -> Failure {
+    if error.kind() == io::ErrorKind::NotFound {
+        return Failure::new(format!("exec: {program:?}: executable file not found in $PATH"));
     }
+    Failure::new(format!("exec: {program:?}: {error}"))
 }
 
 fn outcome(status: ExitStatus) -> Result<(), Failure> {
