@@ -105,6 +105,9 @@ pub enum Error {
     /// The storage quota is used up. Compact, then run `etcdctl alarm disarm`.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    /// Like [`Error::NoSpace`], from an etcd. It applies the writes that fill its quota, so this one may have happened.
+    #[error("etcdserver: mvcc: database space exceeded; the write may have been applied")]
+    NoSpaceAmbiguous,
     /// This member's disk has no space for the write. The text starts with the text of
     /// [`Error::NoSpace`] and names the disk and the next step. The member accepts writes again
     /// once the disk has space.
@@ -317,6 +320,9 @@ pub enum Error {
 }
 }
 
+/// The metadata key with which kvorum marks [`Error::NoSpace`]. Unlike etcd, it has not applied that write.
+pub(crate) const NOT_APPLIED_KEY: &str = "kvorum-not-applied";
+
 impl Error {
     /// Call this before a timer or a task is created for a caller, because tokio would panic without a runtime.
     pub(crate) fn check_runtime() -> Result<(), Error> {
@@ -378,6 +384,7 @@ impl Error {
                 | Error::TimeoutConnectionLost
                 | Error::MemberRemoved
                 | Error::Stopped
+                | Error::NoSpaceAmbiguous
                 | Error::Unreadable(_)
                 | Error::ResponseTooLarge { is_applied: true, .. }
                 | Error::Other(_)

@@ -16,7 +16,7 @@
 
 use tonic::{Code, Status};
 
-use crate::error::Error;
+use crate::error::{Error, NOT_APPLIED_KEY};
 
 /// The gRPC code of `error`.
 pub(crate) fn code(error: &Error) -> Code {
@@ -75,9 +75,10 @@ pub(crate) fn code(error: &Error) -> Code {
         Error::DeadlineExceeded => Code::DeadlineExceeded,
         // etcd has no such error: it never aborts a snapshot.
         Error::SnapshotGivenUp(_) => Code::Aborted,
-        Error::NoSpace | Error::DiskFull(_) | Error::ResponseTooLarge { .. } => {
-            Code::ResourceExhausted
-        }
+        Error::NoSpace
+        | Error::NoSpaceAmbiguous
+        | Error::DiskFull(_)
+        | Error::ResponseTooLarge { .. } => Code::ResourceExhausted,
         Error::Corrupt => Code::DataLoss,
 
         Error::NoLeader
@@ -113,7 +114,11 @@ pub(crate) fn code(error: &Error) -> Code {
 
 /// The gRPC status of `error`: its code and its exact text.
 pub(crate) fn status(error: Error) -> Status {
-    Status::new(code(&error), error.to_string())
+    let mut status = Status::new(code(&error), error.to_string());
+    if error == Error::NoSpace {
+        status.metadata_mut().insert(NOT_APPLIED_KEY, 1_u64.into());
+    }
+    status
 }
 
 /// The status of an error in the Lock and Election services: `Unknown` with the text. etcd
@@ -175,6 +180,11 @@ mod tests {
             (Error::LeaseNotFound, NotFound, "etcdserver: requested lease not found"),
             (Error::LeaseExists, FailedPrecondition, "etcdserver: lease already exists"),
             (Error::LeaseTtlTooLarge, OutOfRange, "etcdserver: too large lease TTL"),
+            (
+                Error::NoSpaceAmbiguous,
+                ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded; the write may have been applied",
+            ),
             (Error::NoSpace, ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
             (
                 Error::DiskFull("the disk of /data is almost full".to_owned()),

@@ -188,8 +188,7 @@ impl Client {
     /// ```
     ///
     /// When a member fails, hangs or is cut off, reads, watches and sessions continue on another one. A write is never
-    /// repeated if a server may have got it: its error is then [ambiguous](Error::is_ambiguous). etcd can also apply the
-    /// write that fills its quota, and return [`Error::NoSpace`].
+    /// repeated if a server may have got it: its error is then [ambiguous](Error::is_ambiguous).
     pub fn connect<const IS_LIST: bool>(endpoints: impl UrlList<IS_LIST>) -> Connect {
         Connect::new(endpoints.joined())
     }

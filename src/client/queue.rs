@@ -307,7 +307,10 @@ impl Place {
         };
         if is_lost {
             self.session.end();
-            return Err(Error::SessionLost);
+            // A new session would not help against a full quota.
+            if !matches!(created, Err(Error::NoSpaceAmbiguous)) {
+                return Err(Error::SessionLost);
+            }
         }
         created
     }

@@ -10,7 +10,7 @@ use tonic::{Status, Streaming};
 use crate::client::remote::{
     Call, Endpoints, Failed, Need, Policy, Purpose, Unusable, error_of, is_other_protocol,
 };
-use crate::error::Error;
+use crate::error::{Error, NOT_APPLIED_KEY};
 use crate::os::paused_clock;
 use crate::pb::etcdserverpb::request_op::Request;
 use crate::pb::etcdserverpb::{RangeRequest, TxnRequest};
@@ -152,6 +152,9 @@ pub(in crate::client) fn error_of_failed(failed: Failed) -> Error {
         Failed::Login(url, status) | Failed::Refused(url, status) => match error_of(&status) {
             // etcd and proxies can say this about a write that raft has already.
             Error::DeadlineExceeded => Error::Timeout,
+            Error::NoSpace if !status.metadata().contains_key(NOT_APPLIED_KEY) => {
+                Error::NoSpaceAmbiguous
+            }
             Error::Other(_) if is_other_protocol(&status) => {
                 Error::Unreachable(Unusable::of(&url, &status).for_library())
             }
@@ -164,6 +167,15 @@ pub(in crate::client) fn error_of_failed(failed: Failed) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_quota_is_ambiguous_unless_the_server_says_that_nothing_was_applied() {
+        let error = |status| error_of_failed(Failed::Refused("http://a:2379".into(), status));
+        let mut status = Status::resource_exhausted(Error::NoSpace.to_string());
+        assert!(error(status.clone()).is_ambiguous());
+        status.metadata_mut().insert(NOT_APPLIED_KEY, 1_u64.into());
+        assert_eq!(error(status), Error::NoSpace);
+    }
     use crate::pb::etcdserverpb::{PutRequest, RequestOp};
 
     /// A transaction that is retried after a lost response would be applied twice.
