@@ -16,6 +16,10 @@ pub(crate) fn restore_command(file: &Path) -> String {
 pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue \
     $DATA_DIR rescued.db`, with DATA_DIR set to the data directory";
 
+/// How to force a member whose flags have `--initial-cluster-state=auto`.
+pub(crate) const FORCE_WITH_AUTO: &str = "stop all nodes, and start only the one with the data once with \
+    --force-new-cluster, and with --initial-cluster-state=existing instead of auto, in the flag or its variable";
+
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown. Its data may
 /// be the only copy, so no text advises removing it.
 pub(crate) fn re_add(member: u64) -> String {

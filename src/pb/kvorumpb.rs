@@ -573,14 +573,6 @@ pub struct Responder {
     /// A majority has confirmed its leader. Only a linearizable request finds that out.
     #[prost(bool, tag = "4")]
     pub has_leader: bool,
-    /// It starts with --force-new-cluster, and has yet to decide whether that flag applies.
-    #[prost(bool, tag = "5")]
-    pub may_force: bool,
-    /// The last entry of its log, while it starts.
-    #[prost(uint64, tag = "6")]
-    pub last_term: u64,
-    #[prost(uint64, tag = "7")]
-    pub last_index: u64,
     /// The member of the last removal in its log, which need not be committed yet; 0 if it knows of none.
     #[prost(fixed64, tag = "8")]
     pub last_removed: u64,

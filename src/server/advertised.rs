@@ -103,7 +103,7 @@ fn stored_urls(engine: &Engine) -> Vec<String> {
     own.map(|member| member.peer_urls).unwrap_or_default()
 }
 
-pub(super) fn is_only_voter(engine: &Engine) -> bool {
+fn is_only_voter(engine: &Engine) -> bool {
     let members = engine.member_records();
     members.iter().all(|member| member.id == engine.member_id() || member.is_learner)
 }
@@ -139,7 +139,7 @@ async fn new_urls(
 
 /// With `auto`: the URLs at which the nodes expect each other, by name. In the other modes, `--initial-cluster` can be
 /// outdated, so the result is empty.
-pub(super) fn listed_urls(config: &Config) -> BTreeMap<String, Vec<String>> {
+fn listed_urls(config: &Config) -> BTreeMap<String, Vec<String>> {
     let is_auto = config.initial_cluster_state == ClusterState::Auto && config.join.is_empty();
     let mut listed = BTreeMap::new();
     if is_auto && config.initial_cluster.len() > 1 {

@@ -63,7 +63,6 @@ mod sockets;
 mod start;
 mod status;
 mod stop;
-mod stop_record;
 #[cfg(test)]
 mod version_tests;
 #[cfg(test)]
@@ -82,7 +81,6 @@ pub use self::discovery::srv::client_urls;
 pub(crate) use self::hooks::Hooks;
 pub(crate) use self::sockets::tls_settings as client_tls_settings;
 use self::stop::Stop;
-use self::stop_record::StopRecord;
 use crate::client::Client;
 use crate::config::{Config, ConfigErrors};
 use crate::engine::{Engine, Inconsistent};
@@ -202,7 +200,6 @@ pub struct Server {
     fatal: FatalCell,
     status: StatusChanges,
     stop: Stop,
-    stop_record: Option<StopRecord>,
     listeners: Vec<JoinHandle<()>>,
     /// Stops the peer listeners. They stop after the client listeners, because client calls in
     /// progress still need the peers.
@@ -379,14 +376,7 @@ impl Server {
     pub async fn shutdown(mut self) -> Result<(), Fatal> {
         let _slow = paused_clock::slow_down();
         self.closing.log("closing etcd server");
-        let (record, engine) = (self.stop_record.take(), &self.engine);
-        let recorded = async {
-            if let Some(record) = record {
-                record.write(engine).await;
-            }
-        };
-        // The record comes first, because no leader is known during a transfer. A slow disk must not delay that.
-        futures_util::future::join(recorded, engine.transfer_leadership()).await;
+        self.engine.transfer_leadership().await;
         self.stop.begin();
         for listener in self.listeners.drain(..) {
             // An error means that the listener's task panicked, so it has ended too.

@@ -98,8 +98,6 @@ enum Planted {
     CreatesBesideSilentNodes,
     TakesAnswersByAddress,
     ServesRestoredBesideSilentNodes,
-    ForcesBesideLeader,
-    ForcesAfterOrderedStop,
     QuickTurnsOvertake,
 }
 

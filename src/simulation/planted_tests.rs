@@ -223,15 +223,3 @@ fn finds_an_empty_node_that_answers_for_the_one_with_the_data() {
 fn finds_a_restored_member_that_serves_while_the_others_are_silent() {
     finds_a_second_cluster(Planted::ServesRestoredBesideSilentNodes, 4);
 }
-
-#[test]
-#[ignore = "takes long: just test-long"]
-fn finds_a_forced_start_that_splits_a_working_cluster() {
-    finds_a_second_cluster(Planted::ForcesBesideLeader, 3);
-}
-
-#[test]
-#[ignore = "takes long: just test-long"]
-fn finds_a_rolling_update_that_forces_a_node_whose_network_is_late() {
-    finds_a_second_cluster(Planted::ForcesAfterOrderedStop, 24);
-}

@@ -6,6 +6,7 @@
 //! `marker::path` is the path `snap/db` in a member directory. etcd has its database there, and kvorum has the
 //! *marker*, a short text file without data.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::directories::MemberDirs;
@@ -21,6 +22,8 @@ use crate::storage::DiskGenerations;
 
 /// The extension of the files that etcd has beside its database.
 const ETCD_SNAPSHOT_EXTENSION: &str = "snap";
+/// The mode bit of a directory that all users share.
+const STICKY: u32 = 0o1000;
 
 impl MemberDirs<'_> {
     /// Refuses to create an empty store here if there are signs of data. Changes nothing.
@@ -94,11 +97,23 @@ impl MemberDirs<'_> {
 }
 
 /// Finds a directory `member` beside the data directory, as after a restore into the root of a volume whose
-/// subdirectory is `--data-dir`. It is no reason to refuse a start, because it can belong to another server.
+/// subdirectory is `--data-dir`. It can also belong to another server.
 pub(crate) fn member_beside(data_dir: &Path) -> Option<PathBuf> {
     let data_dir = std::path::absolute(data_dir).ok()?;
     let beside = data_dir.parent()?.join("member");
     find_member_file(&beside).map(|_| beside)
+}
+
+/// Finds a member that was restored into another subdirectory of the data directory's parent, and has never started.
+/// A parent like `/tmp` is not searched, because its entries are unrelated.
+pub(crate) fn restored_beside(data_dir: &Path) -> Option<PathBuf> {
+    let data_dir = std::path::absolute(data_dir).ok()?;
+    let parent = data_dir.parent()?;
+    if parent.metadata().ok()?.mode() & STICKY != 0 {
+        return None;
+    }
+    let mut member_dirs = files::entries(parent).ok()?.into_iter().map(|dir| dir.join("member"));
+    member_dirs.find(|member_dir| overwritten::has_list(member_dir))
 }
 
 /// Finds a file that shows that `dir` has the content of a directory `member`. An unreadable directory is ignored,

@@ -35,4 +35,3 @@ pub(crate) mod repair;
 pub mod rescue;
 pub mod restore;
 pub mod stage;
-pub(crate) mod stopped_with_leader;

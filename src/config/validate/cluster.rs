@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::Check;
+use crate::advice::FORCE_WITH_AUTO;
 use crate::config::flag::DEFAULT_NAME;
 use crate::config::secrets::{HIDDEN, without_users};
 use crate::config::url::{self, Url};
@@ -152,6 +153,14 @@ impl Check<'_> {
             self.join();
         } else if is_auto {
             self.auto();
+        }
+        // All nodes share the flags of `auto`, and each one would continue as a cluster of its own.
+        if is_auto && config.force_new_cluster {
+            self.problem(
+                "force-new-cluster",
+                "--force-new-cluster cannot be combined with --initial-cluster-state=auto",
+                format!("remove --force-new-cluster. If the quorum is lost, {FORCE_WITH_AUTO}"),
+            );
         }
         if config.adds_itself() && !config.join_user.is_empty() && !config.join_user.contains(':') {
             self.problem("join-user", "--join-user has no password", "write it as name:password");

@@ -187,11 +187,6 @@ impl KnownDirectories {
         !self.stored.ids.conflicts(theirs).is_empty() && !self.stored.ids.overlaps(theirs)
     }
 
-    /// Whether `member`, which reports `theirs`, was in one cluster with this one, and has been forced since.
-    pub(crate) fn was_forced(&self, member: u64, theirs: &DirectoryIds) -> bool {
-        self.stored.ids.conflicts(theirs).contains(&member) && self.stored.ids.overlaps(theirs)
-    }
-
     /// Whether `new` must be on disk before it takes effect. That is the case if it changes the directory's `Usage` or
     /// replaces a known ID. IDs that are only added can be learned from the peers again.
     pub(super) fn must_be_durable(&self, new: &Stored) -> bool {

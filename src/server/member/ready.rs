@@ -18,7 +18,7 @@ use crate::raft;
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::published::Published;
 use crate::server::advertised::{Advertised, store_peer_urls};
-use crate::server::{StartError, events, join, stop_record};
+use crate::server::{StartError, events, join};
 
 /// Pause before the member publishes its name and client URLs again after a failure.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
@@ -142,7 +142,6 @@ impl Readiness {
                 // including a CORRUPT alarm that names this member.
                 Ok(()) => {
                     events::published(&self.engine, &config.name, client_urls);
-                    stop_record::remove(config).await;
                     store_peer_urls(&self.engine, config, &advertised).await;
                     self.engine.verify_alarm_at_start().await;
                     return self.fatal.get().map_or(Ok(()), |fatal| Err(fatal.into()));

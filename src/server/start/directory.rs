@@ -14,10 +14,9 @@ use crate::server::member::Prepared;
 use crate::server::member::settings::{bootstrap, random};
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, repair};
-use crate::startup::decision::{Directory, Flags, Force, Mode, OwnMember};
+use crate::startup::decision::{Directory, Flags, Mode, OwnMember};
 use crate::startup::recover::{self, Bootstrap, Recovery};
 use crate::startup::stage::RESTORED;
-use crate::startup::stopped_with_leader;
 
 /// What a start knows before it asks the other nodes.
 pub(super) struct Found {
@@ -60,7 +59,7 @@ pub(super) async fn read(
     }
     let (place, timeouts) = (prepared.place.clone(), peer_timeouts(config));
     // A member that continues without its peers must not get their data.
-    let may_repair = flags.force != Force::Always;
+    let may_repair = !flags.is_forced;
     let recovery =
         repair::open(place, for_opening, may_repair, &prepared.connector, timeouts, listeners)
             .await?;
@@ -71,24 +70,17 @@ pub(super) async fn read(
         let own_members = recovery.state.members().records();
         let applied_index = recovery.state.applied().index;
         let begins_with_restore = recovery.start.start == RESTORED;
-        let last_entry = recovery.start.last_entry();
         let last_removed = last_removal(&recovery.start.entries).map(|removal| removal.member);
         let member_dir = prepared.place.member_dir();
-        let peek = move || {
-            let dir = member_dir.as_deref();
-            let directories = Directories::peek(dir, identity.member_id, age, random);
-            (directories, dir.is_some_and(stopped_with_leader::exists))
-        };
-        let (directories, was_stopped_with_leader) = blocking(peek).await?;
+        let peek =
+            move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
+        let directories = blocking(peek).await?;
         found.directory = Directory::Member(OwnMember {
             identity,
             members: own_members,
             applied_index,
             directories,
             begins_with_restore,
-            is_imported,
-            was_stopped_with_leader,
-            last_entry,
             last_removed,
         });
     }

@@ -30,7 +30,6 @@ use self::serve::{Serving, Timing};
 use super::first_start::{PeerListeners, Traces};
 use super::member::{Member, Prepared};
 use super::sockets::Bound;
-use super::stop_record::StopRecord;
 use super::{Hooks, OpenSockets, Server, Start, StartError, events};
 use crate::config::Config;
 use crate::invariant;
@@ -99,7 +98,6 @@ pub(super) async fn server(
         fatal,
         status: served.status,
         stop,
-        stop_record: StopRecord::of(&config),
         listeners: ports.into_tasks(early),
         peers_stop: served.peers_stop,
         peer_listeners: served.peer_listeners,

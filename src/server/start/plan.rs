@@ -3,6 +3,7 @@
 //!
 //! A node with `auto` waits here without a timeout, as a member of a new cluster waits for a quorum.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -10,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::directory::Found;
 use super::questions::{Round, ask};
 use super::warnings::warn_of_member_beside;
+use crate::advice::FORCE_WITH_AUTO;
 use crate::config::Config;
 use crate::invariant::Must as _;
 use crate::server::blocking::blocking;
@@ -21,11 +23,11 @@ use crate::server::member::Prepared;
 use crate::server::sockets::advertised_peer_urls;
 use crate::server::{StartError, own_urls};
 use crate::startup::decision::{
-    self, Answer, Answers, Decision, Directory, Force, Mode, Objection, Refusal, decide,
+    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
 };
 use crate::startup::error::OpenError;
-use crate::startup::join;
 use crate::startup::recover::{self, Bootstrap, DataLocation, Recovery};
+use crate::startup::{join, leftovers};
 
 /// The nodes rarely start at the same moment, so the first warning waits this long.
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);
@@ -34,9 +36,6 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// With `auto`: how long a join may fail before the node asks all others again, because other nodes may run by then.
 /// This is longer than the five seconds for which a cluster refuses changes after an earlier join.
 const JOIN_SILENCE_MAX: Duration = Duration::from_secs(7);
-
-const FORCE_IS_FOR_ONE_NODE: &str =
-    "--force-new-cluster is for one start of one node, never for a template that all nodes share";
 
 /// What remains to be done with the data directory.
 pub(super) enum Plan {
@@ -64,6 +63,7 @@ pub(super) async fn make(
         found,
         node: StartingNode::new()?,
         has_signs_of_data: false,
+        member_in_volume: None,
         peer_urls: Vec::new(),
     };
     if is_empty {
@@ -90,6 +90,8 @@ struct Planner<'a> {
     node: StartingNode,
     /// Whether an empty directory has files that suggest that a member has run here.
     has_signs_of_data: bool,
+    /// With `auto`: a member beside the empty data directory, which probably has the data that the operator expects.
+    member_in_volume: Option<PathBuf>,
     /// The node's own, with the actual ports.
     peer_urls: Vec<String>,
 }
@@ -102,16 +104,15 @@ impl Planner<'_> {
             ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
                 .await?;
         loop {
-            round.answers.waited = began.elapsed();
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
                 Decision::Create => {
+                    // That member may be another node's, which has started meanwhile.
+                    self.find_member_in_volume().await?;
+                    if let Some(found) = &self.member_in_volume {
+                        return Err(self.error_for_unused(found).into());
+                    }
                     self.log_creation(&round.answers);
-                    // With `auto`, the others have just answered. So they are not gone.
-                    let force_new_cluster = self.found.flags.force == Force::Always;
-                    return Ok(Plan::Create(Bootstrap {
-                        force_new_cluster,
-                        ..self.found.bootstrap
-                    }));
+                    return Ok(Plan::Create(self.found.bootstrap));
                 }
                 Decision::StartAsAdded(id, cluster) => {
                     return Ok(Plan::Create(self.found.bootstrap.as_added(id, cluster)));
@@ -130,16 +131,6 @@ impl Planner<'_> {
                 Decision::Force => {
                     return Ok(Plan::Force(self.found.recovery.must("a member has its data")));
                 }
-                Decision::IgnoreForce(peer, reason) => {
-                    tracing::warn!(
-                        peer,
-                        "ignored --force-new-cluster, because {peer} {reason}. {FORCE_IS_FOR_ONE_NODE}. To force \
-                         this member anyway, stop the other nodes first"
-                    );
-                    self.ignore_force().await?;
-                    // The answers are still recent.
-                    continue;
-                }
                 Decision::Discard => self.discard().await?,
                 Decision::Wait(objections) if Instant::now() >= warn_at => {
                     self.log_wait(&objections, &round);
@@ -149,8 +140,9 @@ impl Planner<'_> {
                 Decision::Refuse(refusal) => return Err(self.error(refusal).into()),
             }
             sleep(backoff(began.elapsed())).await;
-            // The operator may have replaced the file.
+            // The operator may have replaced the file, or moved the member.
             self.identify_snapshot().await?;
+            self.find_member_in_volume().await?;
             self.update_answer();
             round =
                 ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
@@ -176,11 +168,39 @@ impl Planner<'_> {
             }
         }
         self.identify_snapshot().await?;
+        self.find_member_in_volume().await?;
         if mode != Mode::New {
             let place = self.place.clone();
             blocking(move || recover::check_writable(&place)).await??;
         }
         Ok(())
+    }
+
+    /// Updates `member_in_volume`.
+    async fn find_member_in_volume(&mut self) -> Result<(), StartError> {
+        let Found { flags, bootstrap, directory, .. } = &self.found;
+        let would_be_empty =
+            matches!(directory, Directory::Empty) && bootstrap.initial_snapshot.is_none();
+        if flags.mode == Mode::Auto
+            && would_be_empty
+            && let DataLocation::Disk { data_dir, .. } = self.place.clone()
+        {
+            let find = move || {
+                leftovers::member_beside(&data_dir)
+                    .or_else(|| leftovers::restored_beside(&data_dir))
+            };
+            self.member_in_volume = blocking(find).await?;
+        }
+        Ok(())
+    }
+
+    fn error_for_unused(&self, member_dir: &Path) -> OpenError {
+        OpenError::CorrectFlags(format!(
+            "cannot create an empty cluster: {} has no data, but {} beside it has. Move that directory into \
+             --data-dir, or correct --data-dir. If you do not need its data, move it elsewhere",
+            self.calls.config.data_dir.display(),
+            member_dir.display()
+        ))
     }
 
     /// Reads which data `--initial-snapshot` has now, if the other nodes compare it.
@@ -203,7 +223,9 @@ impl Planner<'_> {
         match directory {
             Directory::Member(own) => answer.directories = own.directories.advertised_ids(),
             // This says that the node only joins. The others then create no cluster.
-            Directory::Empty if self.has_signs_of_data => answer.cluster.cluster_id = 0,
+            Directory::Empty if self.has_signs_of_data || self.member_in_volume.is_some() => {
+                answer.cluster.cluster_id = 0;
+            }
             Directory::Empty => {}
         }
         self.node.set_answer(answer);
@@ -225,13 +247,6 @@ impl Planner<'_> {
             }
             Err(refused) => Err(refused.into()),
         }
-    }
-
-    async fn ignore_force(&mut self) -> Result<(), StartError> {
-        self.found.flags.force = Force::Ignored;
-        self.update_answer();
-        let place = self.place.clone();
-        Ok(blocking(move || recover::check_unforced(&place)).await??)
     }
 
     /// Closes the files of the member. The join moves them aside.
@@ -285,18 +300,10 @@ impl Planner<'_> {
                         "waiting to create or join the cluster: {peer} {objection}"
                     );
                 }
-                Directory::Member(_) if self.found.flags.force == Force::IfOthersAreGone => {
-                    tracing::warn!(
-                        peer,
-                        error,
-                        "waiting to force a new cluster: {peer} {objection}. {FORCE_IS_FOR_ONE_NODE}"
-                    );
-                }
                 Directory::Member(_) => tracing::warn!(
                     peer,
                     error,
-                    "waiting to serve the restored data: {peer} {objection}. If that node is gone for good, start \
-                     this one once with --force-new-cluster"
+                    "waiting to serve the restored data: {peer} {objection}. If that node is gone for good, {FORCE_WITH_AUTO}"
                 ),
             }
         }

@@ -10,9 +10,7 @@ use crate::server::blocking::blocking;
 use crate::server::join::Calls;
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, discovery};
-use crate::startup::decision::{
-    self, Answer, Answers, Directory, Flags, Force, Mode, Node, nodes_to_ask,
-};
+use crate::startup::decision::{self, Answer, Answers, Directory, Flags, Mode, Node, nodes_to_ask};
 use crate::startup::recover::Bootstrap;
 
 /// The results of one round.
@@ -75,10 +73,7 @@ async fn ask_each(
     directory: &Directory,
     nodes: &[&Node],
 ) -> Round {
-    // Only a forced member needs to know who has a leader, which can take a while to confirm.
-    let may_force = matches!(directory, Directory::Member(own) if flags.force_of(own) == Force::IfOthersAreGone);
-    let request =
-        MembersRequest { linearizable: may_force, has_leader: false, accepts_starting: true };
+    let request = MembersRequest { accepts_starting: true, ..MembersRequest::default() };
     let mut asked = Vec::new();
     for node in nodes {
         for url in &node.urls {
@@ -90,9 +85,6 @@ async fn ask_each(
         match result {
             Ok(answer) => round.answers.received.push(answer),
             Err(status) => {
-                if refusal::is_connection_refused(&status) {
-                    round.answers.refused.push(url.clone());
-                }
                 let error = format!("{url}: {}", refusal::reason(&status));
                 round.errors.entry(name.clone()).or_default().push(error);
             }

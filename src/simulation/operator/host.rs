@@ -46,7 +46,6 @@ pub(super) struct Directory {
     pub(super) disk: Disk,
     pub(super) stored: Stored,
     pub(super) is_restored: bool,
-    pub(super) was_stopped_with_leader: bool,
     /// Whether it has a file that prevents a start.
     pub(super) has_stop_file: bool,
     /// For the checks: the number of the cluster whose data it has. Each cluster that is created, restored or
@@ -68,7 +67,6 @@ impl Directory {
             stored: Stored::new(state.member_id(), random.next(), usage),
             disk: Disk::with(state, random),
             is_restored,
-            was_stopped_with_leader: false,
             has_stop_file: false,
             cluster: None,
             has_taken_part: false,
@@ -131,9 +129,6 @@ impl Host {
             applied_index: state.applied().index,
             directories: KnownDirectories::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
-            is_imported: false,
-            was_stopped_with_leader: directory.was_stopped_with_leader,
-            last_entry: log.last(),
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
         }))
     }
@@ -160,7 +155,6 @@ impl Host {
             self.advice = Some(Advice::Replace);
             return Ok(());
         }
-        directory.was_stopped_with_leader = false;
         let boot = random.next();
         let mut life =
             Life::begin(&directory.disk, boot, &TIMING, Planted::Nothing, false, random)?;
@@ -169,14 +163,6 @@ impl Host {
         let known = KnownDirectories::new(id, random.next(), directory.stored.clone());
         self.run = Some(Run { id, life, known, has_promised: false, links: BTreeMap::new() });
         Ok(())
-    }
-
-    /// Leaves what an ordered stop of a member with `auto` leaves in the directory.
-    pub(super) fn record_stop(&mut self) {
-        let (Some(run), Some(directory)) = (&self.run, &mut self.directory) else { return };
-        let has_other_voter =
-            run.members().iter().any(|other| other.id != run.id && !other.is_learner);
-        directory.was_stopped_with_leader = run.life.role().has_leader() && has_other_voter;
     }
 
     pub(super) fn store(&mut self, stored: Stored) {

@@ -3,8 +3,6 @@
 //! In Kubernetes a pod can get the former address of another pod, while DNS still has the stale record. So a response
 //! identifies its sender. The called URL is used only for an earlier kvorum, which does not, and for `--join`.
 
-use std::time::Duration;
-
 use super::inputs::Node;
 use super::outcome::Objection;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
@@ -24,14 +22,10 @@ pub(crate) struct Answer {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
     pub(crate) received: Vec<Answer>,
-    /// The URLs whose machine has refused the connection, because no server listens there.
-    pub(crate) refused: Vec<String>,
     /// For `existing`: the ID that the received member list has for this node. Finding it can need DNS.
     pub(crate) added_id: Option<u64>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub(crate) was_removed: bool,
-    /// The time since the first round began.
-    pub(crate) waited: Duration,
 }
 
 impl Answers {
@@ -49,11 +43,6 @@ impl Answers {
             Some(other) => Err(Objection::OtherNode(other.name.clone())),
             None => Err(Objection::Silent),
         }
-    }
-
-    /// Whether the machine of `node` says that no server runs at any of its URLs.
-    pub(super) fn is_down(&self, node: &Node) -> bool {
-        node.urls.iter().all(|url| self.refused.contains(url))
     }
 }
 

@@ -8,6 +8,8 @@
 //! published its client URLs, or if the ID of its data directory is known. A cluster is *established* if its unused
 //! voters are not a quorum. An *objection* is a reason not to create the member, such as a node that does not answer.
 
+use std::collections::BTreeSet;
+
 use super::answers::{Answer, Answers};
 use super::inputs::{Flags, Founder, Mode};
 use super::outcome::{Decision, Objection, Refusal};
@@ -84,6 +86,10 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
             established.push(answer);
         }
     }
+    // A join needs a quorum, which may depend on this voter.
+    if let Some(decision) = as_added_voter(flags, answers) {
+        return decision;
+    }
     // This case includes an established cluster in which this node is an initial member that is still unused.
     if objections.is_empty() {
         return Decision::Create;
@@ -95,6 +101,30 @@ fn create_or_join(flags: &Flags, founder: Founder, answers: &Answers) -> Decisio
             cluster_id: first.cluster.cluster_id,
         },
     }
+}
+
+/// Starts as the voter that `member add` has created with this node's URLs, if it has never run. Any member that has run
+/// may be the only one that knows otherwise, so all of them must answer.
+fn as_added_voter(flags: &Flags, answers: &Answers) -> Option<Decision> {
+    let with_data = Vec::from_iter(answers.received.iter().filter(|answer| !answer.is_empty()));
+    let newest = with_data.iter().max_by_key(|answer| answer.cluster.applied_index)?;
+    let own_urls = BTreeSet::from_iter(&flags.own.urls);
+    // Unlike an initial member, an added one has no name until it has run.
+    let added = newest
+        .voters()
+        .find(|voter| voter.name.is_empty() && BTreeSet::from_iter(&voter.peer_urls) == own_urls)?;
+    for answer in &with_data {
+        let last_removed = answer.cluster.responder.as_ref().map(|it| it.last_removed);
+        if answer.contradicts(newest) || answer.is_used(added) || last_removed == Some(added.id) {
+            return None;
+        }
+    }
+    let mut used = newest.cluster.members.iter().filter(|member| newest.is_used(member));
+    let has_answered = |id| with_data.iter().any(|answer| answer.member_id() == Some(id));
+    if newest.is_established() && used.all(|member| has_answered(member.id)) {
+        return Some(Decision::StartAsAdded(added.id, newest.cluster.clone()));
+    }
+    None
 }
 
 /// The reason, if any, why this node must not create itself as an initial member, given another node's response.

@@ -1,6 +1,6 @@
 //! The local inputs of the decision: the flags and the content of the data directory.
 
-use crate::log::{BOOTSTRAP, Identity, LogId};
+use crate::log::{BOOTSTRAP, Identity};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::KnownDirectories;
 use crate::startup::recover::Bootstrap;
@@ -19,19 +19,6 @@ pub(crate) enum Mode {
     Join,
     /// `--initial-cluster-state=auto`.
     Auto,
-}
-
-/// The effect of `--force-new-cluster` on this start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Force {
-    /// The flag is not set.
-    No,
-    /// The flag removes all other members, as in etcd.
-    Always,
-    /// With `auto`, the flag removes the other members only if they are gone.
-    IfOthersAreGone,
-    /// The other members are not gone. The flag now only ends the wait of a restored member.
-    Ignored,
 }
 
 /// A node that the flags name.
@@ -56,7 +43,8 @@ pub(crate) struct Founder {
 #[derive(Debug, Clone)]
 pub(crate) struct Flags {
     pub(crate) mode: Mode,
-    pub(crate) force: Force,
+    /// `--force-new-cluster`.
+    pub(crate) is_forced: bool,
     pub(crate) has_wal_dir: bool,
     pub(crate) own: Node,
     pub(crate) others: Vec<Node>,
@@ -78,12 +66,8 @@ impl Flags {
                 others.push(Node { name: name.clone(), urls: urls.clone() });
             }
         }
-        let force = match (bootstrap.force_new_cluster, mode) {
-            (false, _) => Force::No,
-            (true, Mode::Auto) => Force::IfOthersAreGone,
-            (true, _) => Force::Always,
-        };
-        Flags { mode, force, has_wal_dir: false, own, others, founder }
+        let is_forced = bootstrap.force_new_cluster;
+        Flags { mode, is_forced, has_wal_dir: false, own, others, founder }
     }
 
     /// The flags of a node that has these URLs in `--join`. All nodes can have the same list, with their own URLs in it.
@@ -94,14 +78,6 @@ impl Flags {
             urls.map(|url| Node { name: String::new(), urls: vec![url.clone()] }).collect();
         flags.own.urls = own_urls;
         flags
-    }
-
-    /// The effect of `--force-new-cluster` on this member.
-    pub(crate) fn force_of(&self, own: &OwnMember) -> Force {
-        match self.force {
-            Force::IfOthersAreGone if own.is_imported => Force::Always,
-            force => force,
-        }
     }
 
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
@@ -119,10 +95,6 @@ impl Flags {
                 answer.members.clone_from(&own.members);
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.identity.member_id;
-                // Nodes that all start with `--force-new-cluster` compare their last entries to choose one of them.
-                responder.may_force = self.force_of(own) == Force::IfOthersAreGone;
-                responder.last_term = own.last_entry.term;
-                responder.last_index = own.last_entry.index;
                 // An empty node does not create itself as a member whose removal is in the log.
                 responder.last_removed = own.last_removed.unwrap_or(0);
             }
@@ -166,11 +138,6 @@ pub(crate) struct OwnMember {
     pub(crate) directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub(crate) begins_with_restore: bool,
-    /// Whether this start has imported etcd's data, or has completed an interrupted import or restore.
-    pub(crate) is_imported: bool,
-    /// Whether its last run was stopped in order while it had a leader and other voters, as in a rolling update.
-    pub(crate) was_stopped_with_leader: bool,
-    pub(crate) last_entry: LogId,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub(crate) last_removed: Option<u64>,
 }

@@ -1,25 +1,18 @@
 //! The decisions of a member that has data.
 //!
-//! With `auto`, all nodes have the same flags and can start in any order. So `--force-new-cluster` reaches members
-//! for which it was not meant, and a restored member can start before the cluster of its snapshot.
+//! With `auto`, all nodes have the same flags and can start in any order. So a restored member can start before the
+//! cluster of its snapshot.
 //!
 //! A member is *forced* if `--force-new-cluster` makes it remove all other members. Each data directory has a random
 //! *directory ID*, which the peers remember, and which forcing replaces. `own` is the member in this node's directory,
 //! and its *peers* are the others in its member list. `with_data` has the nodes that the flags list and that have
-//! answered with data. A response has `may_force` if its sender has that flag too, and has yet to decide whether it
-//! applies. An *objection* is a reason to wait for a node.
-
-use std::time::Duration;
+//! answered with data. An *objection* is a reason to wait for a node.
 
 use super::answers::{Answer, Answers};
-use super::inputs::{Flags, Force, Mode, Node, OwnMember};
-use super::outcome::{Decision, NotForced, Objection, Refusal};
-use crate::pb::kvorumpb::{MemberRecord, Responder};
+use super::inputs::{Flags, Mode, Node, OwnMember};
+use super::outcome::{Decision, Objection, Refusal};
+use crate::pb::kvorumpb::MemberRecord;
 use crate::state::reconfig::quorum;
-
-/// How long a node must be unreachable before a forced member treats it as gone. The network of a new container can be
-/// late, and other forced nodes may be starting.
-const GONE_AFTER: Duration = Duration::from_secs(3);
 
 /// The listed nodes that have data, with their answers. Some may still be starting.
 type NodesWithData<'a> = [(&'a Node, &'a Answer)];
@@ -35,11 +28,6 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
             with_data.push((node, answer));
         }
     }
-    if flags.force_of(own) == Force::IfOthersAreGone
-        && let Some(decision) = ignore_or_delay_force(flags, own, answers, &with_data)
-    {
-        return decision;
-    }
     // The start is refused if a listed node is in another cluster, and this node is meant to be in that one. Peers are
     // not checked here, because they are checked when they connect.
     for (node, answer) in &with_data {
@@ -52,7 +40,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
             return Decision::Refuse(Refusal::OtherCluster(answer.url.clone()));
         }
     }
-    if matches!(flags.force, Force::Always | Force::IfOthersAreGone) {
+    if flags.is_forced {
         return Decision::Force;
     }
     // This field is set only for the learner of an interrupted join that the cluster has removed since.
@@ -60,7 +48,7 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
         return Decision::Discard;
     }
     // A newly restored member waits while another node may still have the cluster that its snapshot came from.
-    if flags.mode == Mode::Auto && flags.force == Force::No && own.is_restored() {
+    if flags.mode == Mode::Auto && own.is_restored() {
         let objections = objections_to_restored(flags, own, answers);
         if !objections.is_empty() {
             return Decision::Wait(objections);
@@ -97,74 +85,6 @@ fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
     let their_id = answer.cluster.cluster_id;
     // The ID 0 means that the node would create no cluster.
     answer.is_empty() && their_id != 0 && their_id != founder.identity.cluster_id
-}
-
-/// Decides whether `--force-new-cluster` is ignored or must wait. Returns `None` if the member may be forced now.
-fn ignore_or_delay_force(
-    flags: &Flags,
-    own: &OwnMember,
-    answers: &Answers,
-    with_data: &NodesWithData<'_>,
-) -> Option<Decision> {
-    let mut objections = Vec::new();
-    for (node, answer) in with_data {
-        if let Some(reason) = reason_not_to_force(flags, own, answer, with_data) {
-            return Some(Decision::IgnoreForce(node.name.clone(), reason));
-        }
-        // The other node may have missed this node's response, and may force too. Wait until it has decided.
-        if answer.cluster.responder.as_ref().is_some_and(|responder| responder.may_force) {
-            objections.push((node.name.clone(), Objection::MayForce));
-        }
-    }
-    for node in &flags.others {
-        let Err(objection) = answers.of(node) else { continue };
-        if own.was_stopped_with_leader && !answers.is_down(node) {
-            // The cluster worked when this member left it, so the fault is more likely in this node's network or DNS.
-            objections.push((node.name.clone(), Objection::MayServe));
-        } else if answers.waited < GONE_AFTER {
-            // In the first seconds, a node that does not answer may only be late.
-            objections.push((node.name.clone(), objection));
-        }
-    }
-    if objections.is_empty() { None } else { Some(Decision::Wait(objections)) }
-}
-
-/// The reason, if any, to ignore `--force-new-cluster`, given another node's response.
-fn reason_not_to_force(
-    flags: &Flags,
-    own: &OwnMember,
-    answer: &Answer,
-    with_data: &NodesWithData<'_>,
-) -> Option<NotForced> {
-    let responder = answer.cluster.responder.as_ref();
-    if responder.is_some_and(|responder| responder.has_leader) {
-        return Some(NotForced::HasLeader);
-    }
-    // An election may be in progress, or may need this member's vote.
-    if has_quorum(own, answer, with_data) {
-        return Some(NotForced::HasMajority);
-    }
-    // A forced member has a leader only when it has applied its log. Until then, its new directory ID reveals it.
-    if answer.member_id().is_some_and(|id| own.directories.was_forced(id, &answer.directories)) {
-        return Some(NotForced::WasForced);
-    }
-    // A rolling update gives the flag to one survivor first, whichever the operator has chosen.
-    // Forcing this member would lose the entries that the other one has applied beyond the end of this log.
-    if is_own_cluster(own, answer) && answer.cluster.applied_index > own.last_entry.index {
-        return Some(NotForced::HasNewerData);
-    }
-    if responder.is_some_and(|responder| responder.may_force && has_priority(responder, flags, own))
-    {
-        return Some(NotForced::HasNewerLog);
-    }
-    None
-}
-
-/// Whether `other` wins if both members are forced. The more up-to-date log wins, as in a raft election, and the name
-/// breaks a tie.
-fn has_priority(other: &Responder, flags: &Flags, own: &OwnMember) -> bool {
-    let theirs = (other.last_term, other.last_index, &other.name);
-    theirs > (own.last_entry.term, own.last_entry.index, &flags.own.name)
 }
 
 /// Whether a quorum of the voters that `answer` lists is reachable, counting this member.

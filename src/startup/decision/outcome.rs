@@ -1,5 +1,6 @@
 //! The decisions, and their reasons with the texts for the log.
 
+use crate::advice::FORCE_WITH_AUTO;
 use crate::pb::kvorumpb::MembersResponse;
 
 /// The result of [`decide`](super::decide).
@@ -18,8 +19,6 @@ pub(crate) enum Decision {
     Restart,
     /// Continue as the member in the directory, and remove all other members.
     Force,
-    /// Decide again without `--force-new-cluster`, because of the node with this name.
-    IgnoreForce(String, NotForced),
     /// Discard the member in the directory, and decide again as a node without data.
     Discard,
     /// Wait and retry, because of the nodes with these names.
@@ -52,37 +51,14 @@ pub(crate) enum Objection {
     )]
     OnlyJoins,
     #[error(
-        "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or start \
-         that node alone once with --force-new-cluster"
+        "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or \
+         {FORCE_WITH_AUTO}"
     )]
     HasData,
     #[error(
         "is a member of another cluster than the other nodes; stop the members whose data you do not need"
     )]
     OtherCluster,
-    #[error("starts with --force-new-cluster too, and has yet to give way; see its log")]
-    MayForce,
-    #[error(
-        "does not answer, and may still serve, because this member had a leader when it was stopped. If the other \
-         nodes are gone for good, start this node alone once with --force-new-cluster, and with \
-         --initial-cluster-state=existing instead of auto, in the flag or its variable"
-    )]
-    MayServe,
-}
-
-/// Why `--force-new-cluster` has no effect. The text follows the name of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotForced {
-    #[error("has a leader")]
-    HasLeader,
-    #[error("is in a cluster of which a majority runs")]
-    HasMajority,
-    #[error("was forced before")]
-    WasForced,
-    #[error("has newer data, so that node must start with the flag")]
-    HasNewerData,
-    #[error("starts with that flag too, and its log is at least as new")]
-    HasNewerLog,
 }
 
 /// Why a start fails.

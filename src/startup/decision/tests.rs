@@ -1,19 +1,15 @@
 //! Each row of the table. The nodes are `m1`, `m2`, …, their URLs `u1`, `u2`, … and their member IDs 1, 2, …. The one
 //! that starts is `m1`.
 
-use std::time::Duration;
-
 use super::inputs::Founder;
 use super::member::belongs_in;
-use super::outcome::NotForced;
 use super::*;
-use crate::log::{Identity, LogId};
+use crate::log::Identity;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::{DirectoryIds, KnownDirectories, Stored, Usage};
 
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
 const THREE: [u64; 3] = [1, 2, 3];
-const FIVE: [u64; 5] = [1, 2, 3, 4, 5];
 /// The directories of a cluster that has run.
 const KNOWN: &str = "1=a,2=b,3=c";
 
@@ -24,16 +20,18 @@ fn node(id: u64) -> Node {
 fn flags(mode: Mode, listed: &[u64]) -> Flags {
     let others = listed[1..].iter().copied().map(node).collect();
     let founder = Some(Founder { identity: IDENTITY, first_index: 1, snapshot_id: None });
-    Flags { mode, force: Force::No, has_wal_dir: false, own: node(1), others, founder }
+    Flags { mode, is_forced: false, has_wal_dir: false, own: node(1), others, founder }
 }
 
 fn forced(mode: Mode, listed: &[u64]) -> Flags {
-    let force = if mode == Mode::Auto { Force::IfOthersAreGone } else { Force::Always };
-    Flags { force, ..flags(mode, listed) }
+    Flags { is_forced: true, ..flags(mode, listed) }
 }
 
 fn records(ids: &[u64]) -> Vec<MemberRecord> {
-    let record = |&id: &u64| MemberRecord { id, peer_urls: node(id).urls, ..Default::default() };
+    let record = |&id: &u64| {
+        let Node { name, urls } = node(id);
+        MemberRecord { id, name, peer_urls: urls, ..Default::default() }
+    };
     ids.iter().map(record).collect()
 }
 
@@ -46,9 +44,6 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         applied_index: 9,
         directories: KnownDirectories::new(1, 0, stored),
         begins_with_restore: false,
-        is_imported: false,
-        was_stopped_with_leader: false,
-        last_entry: LogId { index: 9, term: 2 },
     }
 }
 
@@ -103,7 +98,7 @@ fn at(id: u64, answer: Answer) -> Answer {
 
 fn decided(flags: &Flags, directory: &Directory, received: Vec<Answer>) -> Decision {
     let added_id = Some(IDENTITY.member_id);
-    let answers = Answers { received, added_id, waited: Duration::MAX, ..Answers::default() };
+    let answers = Answers { received, added_id, ..Answers::default() };
     decide(flags, directory, &answers)
 }
 
@@ -258,95 +253,42 @@ fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_
     for mode in [Mode::New, Mode::Existing, Mode::Join] {
         assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Restart, "{mode:?}");
     }
-    assert_eq!(decided(&forced(Mode::Auto, &THREE), &alone(), vec![]), Decision::Force);
-    // The flag ends the wait also if the restored peers are a majority, so that it forces nothing.
-    let ignored = Flags { force: Force::Ignored, ..flags(Mode::Auto, &THREE) };
-    assert_eq!(decided(&ignored, &restored(&[1, 2], Usage::Unused), vec![]), Restart);
 }
 
 #[test]
-fn with_auto_a_member_is_forced_only_if_no_listed_node_can_have_a_leader() {
-    use Decision::Force;
-    use NotForced::{HasLeader, HasMajority, HasNewerData, HasNewerLog, WasForced};
-    let ignores = |reason| Decision::IgnoreForce("m2".to_owned(), reason);
-    let peer = |id| member(id, &FIVE, KNOWN);
-    let leads = with_responder(peer(2), |responder| responder.has_leader = true);
-    let rival = |last_term, last_index| {
-        with_responder(peer(2), |responder| {
-            *responder = Responder { may_force: true, last_term, last_index, ..responder.clone() };
-        })
-    };
-    let earlier = |id| of_earlier_version(peer(id));
-    for (case, answers, expected) in [
-        ("all are silent", vec![], Force),
-        ("the others are empty", vec![empty(2), empty(3)], Force),
-        ("a minority runs", vec![peer(2)], Force),
-        ("one has two addresses", vec![peer(2), at(3, peer(2))], Force),
-        ("one has a leader", vec![leads], ignores(HasLeader)),
-        ("a majority needs this one", vec![peer(2), peer(3)], ignores(HasMajority)),
-        ("of an earlier version", vec![earlier(2), earlier(3)], ignores(HasMajority)),
-        ("one was just forced", vec![member(2, &FIVE, "1=a,2=f")], ignores(WasForced)),
-        (
-            "one is ahead",
-            vec![with(peer(2), |cluster| cluster.applied_index = 10)],
-            ignores(HasNewerData),
-        ),
-        ("a rival has a later term", vec![rival(3, 5)], ignores(HasNewerLog)),
-        ("a rival has the same log", vec![rival(2, 9)], ignores(HasNewerLog)),
-        ("a rival is behind", vec![rival(2, 8)], waits_for(2, Objection::MayForce)),
-    ] {
-        let directory = used(&FIVE, KNOWN);
-        let decision = decided(&forced(Mode::Auto, &FIVE), &directory, answers.clone());
-        assert_eq!(decision, expected, "{case}");
-        for mode in [Mode::New, Mode::Existing, Mode::Join] {
-            let decision = decided(&forced(mode, &FIVE), &directory, answers.clone());
-            assert_eq!(decision, Force, "{case}, {mode:?}");
+fn a_forced_member_removes_its_peers_whatever_they_answer() {
+    for mode in [Mode::New, Mode::Existing, Mode::Join] {
+        for answers in [vec![], vec![member(2, &THREE, KNOWN), member(3, &THREE, KNOWN)]] {
+            let decision = decided(&forced(mode, &THREE), &used(&THREE, KNOWN), answers);
+            assert_eq!(decision, Decision::Force, "{mode:?}");
         }
     }
 }
 
 #[test]
-fn with_auto_a_forced_member_asks_a_silent_node_more_than_once() {
-    let (flags, directory) = (forced(Mode::Auto, &THREE), used(&THREE, KNOWN));
-    let first_round =
-        |received| decide(&flags, &directory, &Answers { received, ..Answers::default() });
-    assert_eq!(first_round(vec![empty(2)]), waits_for(3, Objection::Silent));
-    assert_eq!(first_round(vec![empty(2), empty(3)]), Decision::Force);
-}
-
-#[test]
-fn with_auto_a_member_that_was_stopped_with_a_leader_takes_no_silent_node_for_gone() {
-    use Decision::{Force, IgnoreForce, Restart};
-    let stopped = OwnMember { was_stopped_with_leader: true, ..own(&THREE, KNOWN, Usage::Used) };
-    let stopped = Directory::Member(stopped);
-    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
-    let waits = || waits_for(3, Objection::MayServe);
-    for (case, received, refused, expected) in [
-        ("one is silent", vec![empty(2)], &[][..], waits()),
-        ("another has its address", vec![empty(2), at(3, empty(2))], &[], waits()),
-        ("one is down, one is silent", vec![], &["u2"], waits()),
-        ("both are down", vec![], &["u2", "u3"], Force),
-        ("both are empty", vec![empty(2), empty(3)], &[], Force),
-        ("one has a leader", vec![leads], &[], IgnoreForce("m2".to_owned(), NotForced::HasLeader)),
+fn with_auto_a_node_starts_as_an_added_voter_only_if_that_has_never_run() {
+    let adding = |id, members, directories| {
+        with(of_other_cluster(member(id, members, directories)), |cluster| {
+            cluster.members[0].name.clear();
+        })
+    };
+    let of_two = || adding(2, &[1, 2], "2=b");
+    let of_three = |id| adding(id, &THREE, "2=b,3=c");
+    let as_added = |answer: Answer| Decision::StartAsAdded(1, answer.cluster);
+    let learner = with(of_two(), |cluster| cluster.members[0].is_learner = true);
+    let removing = with_responder(of_two(), |responder| responder.last_removed = 1);
+    for (case, answers, expected) in [
+        ("the quorum needs it", vec![of_two()], as_added(of_two())),
+        ("all members answer", vec![of_three(2), of_three(3)], as_added(of_three(3))),
+        ("a silent member may know it", vec![of_three(2)], joins(&[2], 8)),
+        ("it has voted", vec![adding(2, &THREE, KNOWN), of_three(3)], joins(&[2, 3], 8)),
+        ("it has published", vec![published(of_two())], joins(&[2], 8)),
+        ("it is being removed", vec![removing], joins(&[2], 8)),
+        ("it is a learner", vec![learner], joins(&[2], 8)),
     ] {
-        let refused = refused.iter().map(|url| (*url).to_owned()).collect();
-        let answers = Answers { received, refused, waited: Duration::MAX, ..Answers::default() };
-        assert_eq!(decide(&forced(Mode::Auto, &THREE), &stopped, &answers), expected, "{case}");
+        let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
+        assert_eq!(decision, expected, "{case}");
     }
-    assert_eq!(decided(&flags(Mode::Auto, &THREE), &stopped, vec![]), Restart);
-    for mode in [Mode::New, Mode::Existing, Mode::Join] {
-        assert_eq!(decided(&forced(mode, &THREE), &stopped, vec![]), Force, "{mode:?}");
-    }
-}
-
-#[test]
-fn with_auto_a_member_that_was_imported_with_the_flag_is_always_forced() {
-    let imported = OwnMember { is_imported: true, ..own(&THREE, KNOWN, Usage::Used) };
-    let (imported, forcing) = (Directory::Member(imported), forced(Mode::Auto, &THREE));
-    let leads = with_responder(member(2, &THREE, KNOWN), |responder| responder.has_leader = true);
-    assert_eq!(decided(&forcing, &imported, vec![leads]), Decision::Force);
-    assert!(!forcing.answer(&imported).responder.unwrap().may_force);
-    assert_eq!(decided(&flags(Mode::Auto, &THREE), &imported, vec![]), Decision::Restart);
 }
 
 #[test]
@@ -366,6 +308,7 @@ fn members_that_were_forced_separately_are_different_clusters() {
 fn the_removed_learner_of_an_interrupted_join_is_discarded() {
     let mut learner = own(&THREE, "1=a", Usage::Unused);
     learner.members[0].is_learner = true;
+    learner.members[0].name.clear();
     let (directory, auto) = (Directory::Member(learner), flags(Mode::Auto, &THREE));
     assert_eq!(interrupted_join(&auto, &directory), Some(1));
     assert_eq!(interrupted_join(&auto, &used(&THREE, KNOWN)), None);
@@ -377,13 +320,12 @@ fn the_removed_learner_of_an_interrupted_join_is_discarded() {
 }
 
 #[test]
-fn a_member_asks_its_peers_only_before_it_is_forced() {
+fn a_member_does_not_ask_its_peers() {
     let asked = |flags: Flags| {
         let nodes = nodes_to_ask(&flags, &used(&[1, 2], KNOWN));
         Vec::from_iter(nodes.into_iter().map(|node| node.name.clone()))
     };
     assert_eq!(asked(flags(Mode::Auto, &THREE)), ["m3"]);
-    assert_eq!(asked(forced(Mode::Auto, &THREE)), ["m2", "m3"]);
     assert_eq!(asked(forced(Mode::New, &THREE)), [""; 0]);
 }
 

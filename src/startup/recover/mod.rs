@@ -459,16 +459,6 @@ pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recov
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
 
-/// Checks the stop files again, for a member that was opened with [`Bootstrap::force_new_cluster`] but continues
-/// without [`force`]. Opening it has ignored the stop file that the flag overrides.
-///
-/// # Errors
-/// [`OpenError::Stopped`], or an I/O error.
-pub(crate) fn check_unforced(location: &DataLocation) -> Result<(), OpenError> {
-    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
-    refuse_if_stop_file_exists(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
-}
-
 /// Refuses to start a member that has a stop file. Its operator must first decide which data to keep, so a supervisor
 /// must not simply restart it.
 fn refuse_if_stop_file_exists(dirs: &MemberDirs<'_>, is_forced: bool) -> Result<(), OpenError> {

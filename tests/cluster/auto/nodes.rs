@@ -122,19 +122,6 @@ impl Node {
         assert!(self.process.terminate().success());
     }
 
-    /// Stops the node until that has happened outside an election.
-    pub(super) fn stop_with_leader(&mut self) {
-        until_blocking("a stop with a leader", || {
-            self.stop();
-            if self.volume.join("data/member/stopped-with-leader").exists() {
-                return Some(());
-            }
-            self.start(&template());
-            self.assert_has_the_key();
-            None
-        });
-    }
-
     pub(super) fn lose_volume(&mut self) {
         self.process.kill();
         fs::remove_dir_all(&self.volume).unwrap();

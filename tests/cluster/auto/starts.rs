@@ -4,11 +4,14 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::nodes::{Node, assert_one_cluster, create, lists, nodes, roll, template, template_with};
+use super::nodes::{Node, assert_one_cluster, create, lists, nodes, template, template_with};
 use crate::common::cluster::get_page;
 use crate::common::ports::free_port;
 use crate::common::wait::{until, until_blocking};
 use crate::common::{again, http};
+
+/// The flags that force a member whose other flags have `auto`.
+const FORCE: [&str; 2] = ["--force-new-cluster", "--initial-cluster-state=existing"];
 
 #[test]
 fn the_stateful_set_waits_for_all_nodes_and_replaces_a_lost_volume() {
@@ -94,6 +97,8 @@ fn two_empty_nodes_of_the_compose_file_wait_for_the_one_with_the_data() {
     }
     nodes[..2].iter().for_each(|node| node.process.wait_for_log("kvorum-2 does not answer"));
     commands[2].push("--force-new-cluster".to_owned());
+    let environment =
+        Vec::from_iter(environment.iter().map(|line| line.replace("=auto", "=existing")));
     nodes[2].start_with(&commands[2], &environment);
     assert_one_cluster(&mut nodes);
 }
@@ -133,7 +138,7 @@ fn a_restored_member_waits_for_the_nodes_that_it_lists() {
 
     // The others are gone for good.
     nodes[1].process.kill();
-    for command in [template_with(&["--force-new-cluster"]), template()] {
+    for command in [template_with(&FORCE), template()] {
         nodes[0].start(&command);
         nodes[0].assert_has_the_key();
         nodes[0].stop();
@@ -141,89 +146,32 @@ fn a_restored_member_waits_for_the_nodes_that_it_lists() {
 }
 
 #[test]
-fn a_rolling_update_with_the_force_flag_changes_no_member() {
+fn the_force_flag_in_a_template_is_refused_and_changes_no_member() {
     let directory = tempfile::tempdir().unwrap();
     let mut nodes = nodes(&directory, 3);
     create(&mut nodes);
     let members = nodes[0].members();
-    roll(&mut nodes, &template_with(&["--force-new-cluster"]));
-    for node in &mut nodes {
-        assert!(node.process.log().contains("ignored --force-new-cluster"));
-        assert_eq!(node.members(), members);
-    }
+    nodes[2].process.kill();
+    nodes[2].start(&template_with(&["--force-new-cluster"]));
+    assert!(!nodes[2].process.ended().success());
+    let log = nodes[2].process.log();
+    assert!(FORCE.iter().all(|flag| log.contains(flag)), "{log}");
+    nodes[2].start(&template());
+    assert_eq!(nodes[2].members(), members);
 }
 
 #[test]
-fn the_force_flag_in_a_rolling_update_recovers_beside_empty_nodes() {
+fn a_node_starts_as_the_voter_that_was_added_for_it() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
-    nodes[1..].iter_mut().for_each(Node::lose_volume);
-    nodes[1..].iter_mut().for_each(|node| node.start(&template()));
-
-    let forcing = template_with(&["--force-new-cluster"]);
-    roll(&mut nodes[..1], &forcing);
-    assert_one_cluster(&mut nodes);
-    roll(&mut nodes[1..], &forcing);
-    roll(&mut nodes, &template());
-    assert_one_cluster(&mut nodes);
-}
-
-/// A template with `--force-new-cluster` in which the names of the other nodes lead nowhere.
-fn forcing_without_network(directory: &tempfile::TempDir) -> Vec<String> {
-    let nowhere = directory.path().join("nowhere");
-    let list = format!(
-        "--initial-cluster=kvorum-0=http://kvorum-0:2380,kvorum-1=unix://{0}1,kvorum-2=unix://{0}2",
-        nowhere.display()
+    let mut nodes = nodes(&directory, 2);
+    let first = "--initial-cluster=kvorum-0=http://kvorum-0:2380";
+    nodes[0].start(&template_with(&[first]));
+    nodes[0].put();
+    nodes[0].run(
+        "kvorum etcdctl member add kvorum-1 --peer-urls=http://kvorum-1:2380 --command-timeout=60s",
     );
-    template_with(&["--force-new-cluster", &list])
-}
-
-#[test]
-fn a_member_that_was_stopped_with_a_leader_is_not_forced_beside_silent_nodes() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
-    let mut forcing = forcing_without_network(&directory);
-    nodes[0].stop_with_leader();
-    // A restart does not end the wait.
-    for _ in 0..2 {
-        nodes[0].start(&forcing);
-        nodes[0].process.wait_for_log("kvorum-2 does not answer, and may still serve");
-        nodes[0].process.kill();
-    }
-    // This is the step that the log advises.
-    let step = "--initial-cluster-state=existing";
-    assert!(nodes[0].process.log().contains(step));
-    nodes[1..].iter_mut().for_each(|node| node.process.kill());
-    forcing.push(step.to_owned());
-    nodes[0].start(&forcing);
-    assert_one_cluster(&mut nodes[..1]);
-
-    // The only member has nobody to wait for.
-    roll(&mut nodes[..1], &forcing_without_network(&directory));
-}
-
-#[test]
-fn the_survivor_of_a_crash_is_forced_beside_silent_nodes() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
-    // An earlier stop in order does not count.
-    roll(&mut nodes[..1], &template());
-    nodes.iter_mut().for_each(|node| node.process.kill());
-    nodes[0].start(&forcing_without_network(&directory));
-    assert_one_cluster(&mut nodes[..1]);
-}
-
-#[test]
-fn a_member_that_was_stopped_with_a_leader_is_forced_if_the_others_refuse_the_connection() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut nodes = nodes(&directory, 3);
-    create(&mut nodes);
-    nodes.iter_mut().for_each(Node::stop);
-    nodes[0].start(&template_with(&["--force-new-cluster"]));
-    assert_one_cluster(&mut nodes[..1]);
+    nodes[1].start(&template_with(&[&format!("{first},kvorum-1=http://kvorum-1:2380")]));
+    assert_one_cluster(&mut nodes);
 }
 
 #[test]
@@ -233,7 +181,7 @@ fn members_that_were_forced_separately_do_not_both_serve() {
     create(&mut nodes);
     nodes.iter_mut().for_each(|node| node.process.kill());
     for node in &mut nodes[..2] {
-        node.start(&template_with(&["--force-new-cluster"]));
+        node.start(&template_with(&FORCE));
         node.assert_has_the_key();
         node.stop();
     }
@@ -250,7 +198,7 @@ fn a_member_that_a_forced_one_has_removed_joins_as_its_log_says() {
     let mut nodes = nodes(&directory, 3);
     create(&mut nodes);
     nodes.iter_mut().for_each(|node| node.process.kill());
-    nodes[0].start(&template_with(&["--force-new-cluster"]));
+    nodes[0].start(&template_with(&FORCE));
     nodes[0].assert_has_the_key();
     nodes[1].start(&template());
     nodes[1].process.ended();
@@ -295,6 +243,30 @@ fn an_empty_node_warns_of_a_member_in_the_root_of_its_volume() {
     nodes[0].run(&format!("kvorum snapshot restore {} --data-dir=/var/lib/etcd", backup.display()));
     nodes[0].start(&template());
     nodes[0].process.wait_for_log(WARNING);
+}
+
+#[test]
+fn no_empty_cluster_is_created_beside_a_member_in_another_directory_of_a_volume() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut nodes = nodes(&directory, 3);
+    create(&mut nodes);
+    let backup = nodes[0].backup();
+    for wrong in ["", "/other"] {
+        nodes.iter_mut().for_each(Node::lose_volume);
+        let restore = format!("kvorum snapshot restore {}", backup.display());
+        nodes[0].run(&format!("{restore} --data-dir=/var/lib/etcd{wrong}"));
+        nodes.iter_mut().for_each(|node| node.start(&template()));
+        assert!(!nodes[0].process.ended().success());
+        assert!(nodes[0].process.log().contains("Move that directory into --data-dir"));
+        assert!(nodes.iter().all(|node| !node.volume.join("data/member").exists()));
+
+        let volume = nodes[0].volume.display().to_string();
+        std::fs::create_dir_all(format!("{volume}/data")).unwrap();
+        std::fs::rename(format!("{volume}{wrong}/member"), format!("{volume}/data/member"))
+            .unwrap();
+        nodes[0].start(&template());
+        assert_one_cluster(&mut nodes);
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Nodes with `--initial-cluster-state=auto`, as in a StatefulSet. They are killed and lose their directories in any
-//! round, and can return with the address of another node, or before DNS knows them. Then the operator restores
-//! one of them, or gives `--force-new-cluster` to all. The rules:
+//! round, and can return with the address of another node, or before DNS knows them. Then the operator may restore
+//! one of them. The rules:
 //!
 //! - No second cluster begins while a directory has data of the first.
 //! - If a majority of the voters has kept its directories, all nodes serve again without the operator, and have all
@@ -38,8 +38,6 @@ pub(super) struct Auto<'a> {
     down_for: Vec<u64>,
     /// For how many more rounds DNS is wrong about each node.
     stale_for: Vec<u64>,
-    /// For how many more rounds the calls of each starting node get no answer.
-    offline_for: Vec<u64>,
     /// The key of the last write, until it is acknowledged.
     pending_key: Option<String>,
 }
@@ -52,16 +50,7 @@ impl Auto<'_> {
         }
         let starting = hosts.iter().map(|_| None).collect();
         let (down_for, stale_for) = (vec![0; hosts.len()], vec![0; hosts.len()]);
-        let offline_for = vec![0; hosts.len()];
-        let mut auto = Auto {
-            operator,
-            planted,
-            starting,
-            down_for,
-            stale_for,
-            offline_for,
-            pending_key: None,
-        };
+        let mut auto = Auto { operator, planted, starting, down_for, stale_for, pending_key: None };
         let random = &mut auto.operator.site.random;
         let (rounds, faults_per_1000) = (random.below(FAULTY_ROUNDS_MAX), 5 + random.below(80));
         for _ in 0..rounds {
@@ -74,8 +63,7 @@ impl Auto<'_> {
         auto.heal()?;
         match auto.operator.site.random.below(4) {
             0 => auto.restore_one()?,
-            1 => auto.force_all()?,
-            2 => auto.reschedule_all()?,
+            1 | 2 => auto.reschedule_all()?,
             _ => return Ok(()),
         }
         auto.heal()
@@ -172,36 +160,6 @@ impl Auto<'_> {
         Ok(())
     }
 
-    /// A rolling update gives `--force-new-cluster` to each node, and another one removes it. The cluster may have
-    /// lost its majority before. The network of a node that had a leader can be late. Any other forced node takes a
-    /// silent one for gone, so it reaches all.
-    fn force_all(&mut self) -> Result<(), Failure> {
-        while self.stale_for.iter().any(|rounds| *rounds > 0) {
-            self.round()?;
-        }
-        if self.operator.site.random.chance(500) {
-            let survivor = self.any_host();
-            self.lose_directories_except(survivor);
-        }
-        for has_flag in [true, false] {
-            for host in self.hosts().rev() {
-                self.operator.done.push(format!("restart m{host}, with the flag: {has_flag}"));
-                self.operator.site.hosts[host].record_stop();
-                self.kill(host);
-                let node = &mut self.operator.site.hosts[host];
-                node.flags.force_new_cluster = has_flag;
-                let had_leader = node.directory.iter().any(|of| of.was_stopped_with_leader);
-                if had_leader {
-                    self.offline_for[host] = self.any_delay();
-                }
-                let rounds = self.operator.site.random.below(60);
-                self.pass(rounds)?;
-                self.wait_until_started(host)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Waits until the member of a node runs, or until it has read an empty directory.
     fn wait_until_started(&mut self, host: usize) -> Result<(), Failure> {
         for _ in 0..ROUNDS_MAX {
@@ -211,7 +169,7 @@ impl Auto<'_> {
             }
             self.round()?;
         }
-        require(false, "a member starts, with or without --force-new-cluster")
+        require(false, "a forced member starts")
     }
 
     fn pass(&mut self, rounds: u64) -> Result<(), Failure> {
@@ -224,7 +182,6 @@ impl Auto<'_> {
 
     fn round(&mut self) -> Result<(), Failure> {
         for host in self.hosts() {
-            self.offline_for[host] = self.offline_for[host].saturating_sub(1);
             self.stale_for[host] = self.stale_for[host].saturating_sub(1);
             if self.stale_for[host] == 0 {
                 self.operator.site.dns[host] = Some(host);

@@ -1,17 +1,15 @@
 //! The start of a node with `auto`, one call at a time. So its first answers can be outdated when it decides.
 
 use std::mem;
-use std::time::Duration;
 
 use super::Auto;
 use crate::pb::kvorumpb::member_change::Change;
 use crate::pb::kvorumpb::{JoinRequest, MemberRecord};
-use crate::simulation::operator::host::{self, TIMING, urls};
+use crate::simulation::operator::host::{self, urls};
 use crate::simulation::operator::site::{host_of, require};
 use crate::simulation::{Failure, Planted};
 use crate::startup::decision::{
-    Answer, Answers, Decision, Directory, Flags, Force, Mode, decide, interrupted_join,
-    nodes_to_ask,
+    Answer, Answers, Decision, Directory, Flags, Mode, decide, interrupted_join, nodes_to_ask,
 };
 use crate::startup::recover::Bootstrap;
 use crate::state::reconfig::join::{JoinStep, next_step, obstacle};
@@ -21,8 +19,6 @@ pub(super) struct Starting {
     flags: Flags,
     directory: Directory,
     activity: Activity,
-    /// The time since it has begun to ask.
-    waited: Duration,
 }
 
 enum Activity {
@@ -42,14 +38,14 @@ impl Auto<'_> {
     /// Lets a node whose member does not run take one step.
     pub(super) fn step(&mut self, host: usize) -> Result<(), Failure> {
         let Some(mut node) = self.starting[host].take() else {
-            let flags = Flags::new(Mode::Auto, &self.operator.site.hosts[host].flags);
+            let flags = &self.operator.site.hosts[host].flags;
+            let mode = if flags.force_new_cluster { Mode::Existing } else { Mode::Auto };
+            let flags = Flags::new(mode, flags);
             let directory = self.operator.site.hosts[host].read_directory()?;
             let activity = Activity::Asking(0, Answers::default());
-            self.starting[host] =
-                Some(Starting { flags, directory, activity, waited: Duration::ZERO });
+            self.starting[host] = Some(Starting { flags, directory, activity });
             return Ok(());
         };
-        node.waited += TIMING.tick;
         let next = match &mut node.activity {
             Activity::Joining(id) => {
                 let id = *id;
@@ -66,7 +62,7 @@ impl Auto<'_> {
                         return Ok(());
                     }
                     None => {
-                        let answers = Answers { waited: node.waited, ..mem::take(answers) };
+                        let answers = mem::take(answers);
                         self.decide(host, node, answers)?
                     }
                 }
@@ -77,9 +73,6 @@ impl Auto<'_> {
     }
 
     fn call(&mut self, host: usize, url: &str) {
-        if self.offline_for[host] > 0 {
-            return;
-        }
         let answer = self.answer_at(url);
         if let Some(Starting { activity: Activity::Asking(_, answers), .. }) =
             &mut self.starting[host]
@@ -121,10 +114,6 @@ impl Auto<'_> {
                 let activity = Activity::Joining(self.operator.site.random.next());
                 return Ok(Some(Starting { activity, ..node }));
             }
-            Decision::IgnoreForce(..) => {
-                node.flags.force = Force::Ignored;
-                return self.decide(host, node, answers);
-            }
             Decision::Discard => {
                 self.operator.site.hosts[host].directory = None;
                 return Ok(Starting { directory: Directory::Empty, ..node }.ask_again());
@@ -158,15 +147,6 @@ impl Auto<'_> {
             }
             (Planted::ServesRestoredBesideSilentNodes, Directory::Member(own)) => {
                 own.begins_with_restore = false
-            }
-            (Planted::ForcesBesideLeader, Directory::Member(own))
-                if flags.force == Force::IfOthersAreGone =>
-            {
-                own.was_stopped_with_leader = false;
-                answers.received.clear()
-            }
-            (Planted::ForcesAfterOrderedStop, Directory::Member(own)) => {
-                own.was_stopped_with_leader = false
             }
             _ => {}
         }

@@ -12,7 +12,7 @@ use super::rig::{Rig, TRUNCATES};
 use super::rules::Rule;
 use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
-use crate::common::wait::{soon, until, until_blocking};
+use crate::common::wait::{soon, until};
 use crate::crash::layouts::{cache_flag, is_in};
 
 /// Three members that are not started yet.
@@ -78,21 +78,6 @@ async fn a_write_is_acknowledged_only_after_a_majority_has_synced_it() {
         }
     }
     members.iter_mut().for_each(Rig::wait_until_synced);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_record_of_a_stop_with_a_leader_and_its_removal_are_synced() {
-    let mut members = members(&["--initial-cluster-state=auto"]);
-    serve(&mut members);
-    let record = members[0].node.data_dir().join("member/stopped-with-leader");
-    // A stop during an election leaves no record.
-    until_blocking("a stop with a leader", || {
-        members[0].stop();
-        let was_recorded = record.exists();
-        serve(&mut members[..1]);
-        was_recorded.then_some(())
-    });
-    assert!(!record.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
