@@ -4,7 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::error::{Lost, OpenError};
-use crate::log::{Identity, Options, Recovered, SEGMENT_BYTES_DEFAULT};
+use super::overwritten;
+use super::stage::RESTORED;
+use crate::log::{Identity, Log, Options, Recovered, SEGMENT_BYTES_DEFAULT};
+use crate::peer::directories;
 
 /// The directories of a member.
 pub(super) struct MemberDirs<'a> {
@@ -45,6 +48,36 @@ impl<'a> MemberDirs<'a> {
             return Err(OpenError::PutBack { lost: Lost::NewCheckpoint, problem });
         }
         Ok(())
+    }
+
+    /// Checks the log of a checkpoint that is as a restore has written it. The log of the member before the restore can
+    /// have the same IDs, and its entries would be applied to the restored data.
+    pub(super) fn check_log_is_of_restore(&self, log: &Recovered) -> Result<(), OpenError> {
+        let conflicts = log.term(RESTORED.index).is_some_and(|term| term != RESTORED.term);
+        if log.is_empty_at(RESTORED) || !conflicts && self.may_have_run()? {
+            return Ok(());
+        }
+        Err(OpenError::CorrectFlags(format!(
+            "the raft log in {} is from before the restore of {}: start with the --wal-dir of that restore, or \
+             without one if it had none. To use this log directory, move its content away, and restore again with \
+             it as --wal-dir",
+            self.log_dir.display(),
+            self.data_dir.display()
+        )))
+    }
+
+    /// Whether a restored member may have written to the log in `log_dir`. Its first start removes the list of the
+    /// restore, and stores a directory ID. An earlier version does only the latter. But that file can also be left from a
+    /// member over which the restored one was copied, together with its log.
+    fn may_have_run(&self) -> Result<bool, OpenError> {
+        if !overwritten::has_list(&self.member_dir) {
+            return Ok(true);
+        }
+        let default_log_dir = self.member_dir.join("wal");
+        let has_unused_log = default_log_dir.canonicalize().ok()
+            != self.log_dir.canonicalize().ok()
+            && Log::exists(&default_log_dir)?;
+        Ok(self.member_dir.join(directories::FILE_NAME).exists() && !has_unused_log)
     }
 
     pub(super) fn data_dir_error(&self, error: io::Error) -> OpenError {

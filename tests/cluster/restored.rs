@@ -44,53 +44,39 @@ async fn restore(cluster: &Cluster, at: usize, file: PathBuf) {
     snapshot(cluster, arguments).await;
 }
 
-/// Who is in doubt, as far as a member knows; `None` if it does not answer.
-async fn corrupt(member: &TestServer) -> Option<Vec<u64>> {
-    let answer = member.maintenance().alarm(pb::AlarmRequest::default()).await.ok()?;
-    let alarms = answer.into_inner().alarms.into_iter();
-    let alarms = alarms.filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
-    Some(alarms.map(|alarm| alarm.member_id).collect())
-}
-
-/// Raft's logs are empty and alike; the states below them are not. The first writes show it: of
-/// two members nobody knows who is wrong, of three the one that is alone is.
+/// Raft's logs are empty and alike; the states below them are not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_were_restored_from_different_files_do_not_serve() {
+async fn members_that_were_restored_from_different_files_refuse_each_other() {
     let mut source = Cluster::new(&server::kvorum(), 1, &[], false);
     source.start_all().await;
-    let mut files = Vec::new();
     for value in ["older", "newer"] {
         source[0].put("k", value).await.unwrap();
         save(&source, value).await;
-        files.push(source.directory.path().join(value));
     }
-    let [older, newer] = &files[..] else { panic!("{files:?}") };
-    for restored_from in [&[older, newer][..], &[newer, newer, older]] {
-        let mut cluster = Cluster::new(&server::kvorum(), restored_from.len(), &[], false);
-        for (at, file) in restored_from.iter().enumerate() {
-            restore(&cluster, at, (*file).clone()).await;
-        }
-        for member in &mut cluster.members {
-            member.spawn();
-        }
-        let is_alone = cluster.members.len() == 2;
-        let named = until("the difference to be told", || async {
-            corrupt(&cluster[0]).await.filter(|named| !named.is_empty())
-        })
-        .await;
-        let refused = cluster[0].put("k", "refused").await.unwrap_err();
-        assert_eq!(refused.message(), "etcdserver: corrupt cluster");
-        if is_alone {
-            assert_eq!(named, [0], "the cluster");
-            let others = || async { corrupt(&cluster[1]).await.filter(|named| *named == [0]) };
-            until("the other to tell it", others).await;
-        } else {
-            let request = pb::MemberListRequest::default();
-            let members = cluster[0].members().member_list(request).await.unwrap().into_inner();
-            let wrong = members.members.iter().find(|member| named.contains(&member.id)).unwrap();
-            assert_eq!((named.len(), &wrong.peer_ur_ls[..]), (1, &[cluster[2].peer_url()][..]));
-            assert!(!cluster[2].ended().success());
-        }
+    let file = |name| source.directory.path().join(name);
+    let mut cluster = Cluster::new(&server::kvorum(), 3, &[], false);
+    for (at, name) in ["older", "newer", "newer"].into_iter().enumerate() {
+        restore(&cluster, at, file(name)).await;
+    }
+    (0..2).for_each(|at| cluster[at].spawn());
+    for at in 0..2 {
+        cluster[at].wait_for_log("restored from different files");
+        assert!(!cluster[at].log().contains("elected leader"));
+    }
+    // The members with the same data are a quorum, and still refuse the other one after a restart.
+    cluster[2].spawn();
+    cluster.etcdctl_until(1, &["put", "later", "v"]).await;
+    (0..3).for_each(|at| cluster[at].kill());
+    cluster[0].forget_log();
+    (0..3).for_each(|at| cluster[at].spawn());
+    cluster[0].wait_for_log("restored from different files");
+
+    cluster[0].kill();
+    fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+    restore(&cluster, 0, file("newer")).await;
+    cluster[0].spawn();
+    for at in 0..3 {
+        assert_eq!(cluster.etcdctl_until(at, &["get", "k"]).await.out, "k\nnewer\n");
     }
 }
 

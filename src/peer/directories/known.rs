@@ -69,6 +69,13 @@ pub(crate) enum Refused {
         .0.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", "), re_add(0)
     )]
     Mismatch(Vec<u64>),
+    /// The two members began with different data.
+    #[error(
+        "kvorum: snapshot mismatch: the two members were restored from different files, or with different \
+         --initial-cluster or --bump-revision. Stop the members that have the wrong data, move their data \
+         directories aside, and restore them like the others"
+    )]
+    OtherSnapshot,
     /// This member has run before with another directory, and has not used this one. The member stops.
     #[error(
         "member {0:x} has already been bootstrapped with another data directory: check --data-dir. If that \
@@ -159,6 +166,13 @@ impl KnownDirectories {
             && self.stored.ids.conflicts(theirs).contains(&self.own)
     }
 
+    /// Returns the state to store if the member still has exactly the restored data that `snapshot` identifies.
+    pub(super) fn restored_from(&self, snapshot: u64) -> Stored {
+        let mut new = self.stored.clone();
+        new.ids.snapshot = Some(snapshot);
+        new
+    }
+
     /// Returns the state to store at a start with `--force-new-cluster`. The directory gets a new ID, because its log
     /// no longer matches those of the old members. So it exchanges nothing with them, even before it has applied their
     /// removal.
@@ -166,7 +180,7 @@ impl KnownDirectories {
         let mut ids = self.stored.ids.clone();
         // A member without any IDs cannot recognize the old members. They then get the usual rejection of a removed
         // member.
-        if ids != DirectoryIds::default() {
+        if !ids.is_empty() {
             ids = ids.without(self.own);
             ids.add(self.own, self.random);
         }
@@ -188,18 +202,26 @@ impl KnownDirectories {
     }
 
     /// Whether `new` must be on disk before it takes effect. That is the case if it changes the directory's `Usage` or
-    /// replaces a known ID. IDs that are only added can be learned from the peers again.
+    /// its snapshot, or replaces a known ID. IDs that are only added can be learned from the peers again.
     pub(super) fn must_be_durable(&self, new: &Stored) -> bool {
-        self.stored.usage != new.usage || !self.stored.ids.conflicts(&new.ids).is_empty()
+        self.stored.usage != new.usage
+            || self.stored.ids.snapshot != new.ids.snapshot
+            || !self.stored.ids.conflicts(&new.ids).is_empty()
     }
 
     /// Merges a caller's IDs with the known ones. The result must be stored before the call is handled.
     ///
     /// # Errors
-    /// [`Refused::Mismatch`].
+    /// [`Refused::Mismatch`], [`Refused::OtherSnapshot`].
     pub(crate) fn receive(&self, theirs: &DirectoryIds) -> Result<Stored, Refused> {
         let mut new = self.stored.clone();
         new.ids.learn(theirs).map_err(Refused::Mismatch)?;
+        match (new.ids.snapshot, theirs.snapshot) {
+            (Some(own), Some(theirs)) if own != theirs => return Err(Refused::OtherSnapshot),
+            // This member will get the caller's data. A used one has its own, whatever a stray caller says.
+            (None, snapshot) if self.is_unused() => new.ids.snapshot = snapshot,
+            _ => {}
+        }
         new.ids.limit(IDS_MAX, |id| id == self.own || contains_member(&self.members, id));
         Ok(new)
     }

@@ -10,6 +10,9 @@
 //! vote or an acknowledgement. Its links open their streams again for that. Until then, a failed start can be retried
 //! with an empty directory.
 //!
+//! Restored members begin with equal logs, whichever data they have, so raft cannot tell them apart. So the IDs include
+//! one of the restored data, and two members with different ones refuse each other too.
+//!
 //! The IDs are in a file, not in the raft log. So a member knows the directory of a peer before it counts
 //! that peer's first vote, and while its own checkpoint is damaged.
 //!
@@ -144,9 +147,14 @@ impl Directories {
     /// Checks that another member's IDs do not conflict with the known ones. Merges and stores nothing.
     ///
     /// # Errors
-    /// [`Refused::Mismatch`].
+    /// [`Refused::Mismatch`], [`Refused::OtherSnapshot`].
     pub(crate) fn check(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
         self.known().receive(theirs).map(drop)
+    }
+
+    /// Stores the ID of the restored data that this member has.
+    pub(crate) async fn set_snapshot(&self, id: u64) -> Result<(), Refused> {
+        self.update(&|known| Ok(known.restored_from(id))).await
     }
 
     /// Stores the new ID that this directory gets at a start with `--force-new-cluster`.

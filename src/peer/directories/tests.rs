@@ -222,3 +222,21 @@ async fn a_forced_member_recognizes_only_the_unforced_members_of_its_own_cluster
     connect(&new(1, 12), &created_again).await.unwrap();
     assert!(!is_split(&forced, &created_again));
 }
+
+#[test]
+fn members_from_different_snapshots_refuse_each_other_and_only_an_unused_one_adopts_a_snapshot() {
+    let ids = |text| DirectoryIds::parse(text).unwrap();
+    let known = |text, usage| KnownDirectories::new(1, 0, Stored { ids: ids(text), usage });
+    let received = |text, usage, theirs| {
+        known(text, usage).receive(&ids(theirs)).map(|stored| stored.ids.to_string())
+    };
+    for usage in [Usage::Unused, Usage::Used] {
+        assert!(matches!(received("0=5,1=a", usage, "0=6"), Err(Refused::OtherSnapshot)));
+        assert_eq!(received("0=5,1=a", usage, "0=5,2=b").unwrap(), "0=5,1=a,2=b,");
+        assert_eq!(received("0=5,1=a", usage, "2=b").unwrap(), "0=5,1=a,2=b,");
+    }
+    assert_eq!(received("1=a", Usage::Unused, "0=5").unwrap(), "0=5,1=a,");
+    assert_eq!(received("1=a", Usage::Used, "0=5").unwrap(), "1=a,");
+    // Two restores of one file are still two clusters.
+    assert!(known("0=5,1=a", Usage::Used).is_unrelated(&ids("0=5,1=b")));
+}

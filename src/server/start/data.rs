@@ -16,6 +16,7 @@ use crate::server::member::{Data, Prepared};
 use crate::server::sockets::own_peer_urls;
 use crate::snapshot::transfer::RESUME_MAX;
 use crate::startup::recover::{self, DataLocation, Recovery};
+use crate::startup::stage::RESTORED;
 
 /// Creates or forces the member, if that is the plan, and opens its other files.
 pub(super) async fn carry_out(
@@ -55,6 +56,11 @@ pub(super) async fn carry_out(
         (Directories::open(dir, fsync, member_id, age, random), Proofs::open(dir, is_new))
     };
     let (directories, proofs) = blocking(open_files).await?;
+    if recovery.state.applied() == RESTORED {
+        // At this index, the rolling hash covers exactly the restored data.
+        let stored = directories.set_snapshot(recovery.state.rolling_hash()).await;
+        stored.map_err(|error| Fatal::new(error.to_string()))?;
+    }
     if is_forced {
         directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }

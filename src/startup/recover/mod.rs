@@ -39,6 +39,7 @@
 //! | a checkpoint, but neither `CURRENT` nor a log  | the log had acknowledged entries          |
 //! | other files of a member, or misplaced ones     | the store would be empty                  |
 //! | a log of another member or cluster             | the log or the checkpoint is misplaced    |
+//! | a log from before the restore of a checkpoint  | its entries belong to other data          |
 //! | a log that ends before the applied index       | the missing entries were acknowledged     |
 //! | a log that starts after the applied index      | the checkpoint is an old copy             |
 //!
@@ -537,6 +538,9 @@ impl MemberDirs<'_> {
         let (mut log, mut recovered) = Log::open_unread(self.log_options(identity, reaches))?;
         // `counting` returns the path of the current checkpoint, which is needed only for an error text.
         let checkpoint = generations.counting().unwrap_or_else(|| self.member_dir.clone());
+        if state.applied() == stage::RESTORED && !installed && recovered.identity == identity {
+            self.check_log_is_of_restore(&recovered)?;
+        }
         self.check_log_matches_checkpoint(&recovered, &checkpoint, identity, applied)?;
         if installed {
             complete_install(&mut log, &mut recovered, state.applied())?;

@@ -115,8 +115,7 @@ impl NewMember {
     }
 
     /// The head of the checkpoint. Its rolling hash covers everything that all members restored
-    /// from one file have in common. So a member that was restored from another file is detected at
-    /// once.
+    /// from one file have in common. Members that begin with different hashes refuse each other.
     fn head(&self, contents: &Contents) -> CheckpointHead {
         let mut rolling = contents.rolling;
         let mut revision = contents.revision();

@@ -15,6 +15,7 @@
 //! `tests/api/auth/moved.rs` tests that users and roles move with the data. `tests/durability/crash/snapshot.rs` tests
 //! saves, restores and imports that are killed.
 
+mod history;
 mod rescue;
 
 use std::fs;
