@@ -32,8 +32,10 @@ impl ProtocolVersion {
     pub const FIRST: ProtocolVersion = ProtocolVersion(1);
     /// Users and roles, the cluster version and downgrades.
     pub const AUTH: ProtocolVersion = ProtocolVersion(2);
+    /// Gaps in the revisions, after a restore.
+    pub const GAPS: ProtocolVersion = ProtocolVersion(3);
     /// The protocol version of this build.
-    pub const OWN: ProtocolVersion = ProtocolVersion::AUTH;
+    pub const OWN: ProtocolVersion = ProtocolVersion::GAPS;
 }
 
 /// A version without its patch level, like the cluster version.

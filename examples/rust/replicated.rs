@@ -15,8 +15,6 @@ const TTL_SECS: i64 = 5;
 const STEP: Duration = Duration::from_millis(500);
 /// The elected process writes a backup after so many counts.
 const BACKUP_EVERY: i64 = 10;
-/// A restore raises the revision by this number, so that no fencing token is given twice.
-const BUMP_REVISION: u64 = 1_000_000_000;
 const USAGE: &str = "give NAME PEER_URL [join PEER_URLS | restore FILE], or NAME connect ENDPOINTS";
 
 /// Starts a member, or connects to etcd. The rest of the program is the same for both.
@@ -26,7 +24,7 @@ async fn start(name: &str, arguments: &[&str]) -> Result<(Client, Option<Server>
         ["connect", endpoints] => return Ok((Client::connect(endpoints).await?, None)),
         [url] => member(url)?,
         [url, "join", peers] => member(url)?.join(peers)?,
-        [url, "restore", file] => member(url)?.restore(file, BUMP_REVISION),
+        [url, "restore", file] => member(url)?.restore(file, 0),
         _ => return Err(USAGE.into()),
     };
     let server = Server::start(config).await?;

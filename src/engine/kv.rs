@@ -60,8 +60,7 @@ impl Engine {
         let (key, range_end) = (request.key.clone(), request.range_end.clone());
         let access = Access::Read(&key, &range_end);
         // `run_scan` checks `access`, creates the scan with `begin`, and calls `step` until the range is complete.
-        let begin =
-            |store: &Store| RangeScan::new(request, store.revision(), store.compact_revision());
+        let begin = |store: &Store| RangeScan::of(request, store);
         let scanned = self.run_scan(access, begin, RangeScan::at, RangeScan::step).await;
         let read = match scanned {
             Ok(scan) => self.read_records(ListAnswer { range: scan.finish(), may_encode }).await,

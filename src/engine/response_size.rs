@@ -68,8 +68,7 @@ impl Engine {
     /// Scans a range, and returns the memory that its records need; 0 if the scan fails. The caller has checked the
     /// client's permission for the keys.
     async fn range_bytes(&self, range: RangeRequest) -> usize {
-        let begin =
-            |store: &Store| RangeScan::new(range, store.revision(), store.compact_revision());
+        let begin = |store: &Store| RangeScan::of(range, store);
         // The write itself reports errors, such as a compacted revision.
         let scanned = self.run_scan(Access::User, begin, RangeScan::at, RangeScan::step).await;
         scanned.map_or(0, |scan| scan.finish().cost())

@@ -24,6 +24,7 @@
 
 mod by_revision;
 mod chain;
+mod gaps;
 mod hash;
 mod history;
 mod keys;
@@ -42,6 +43,7 @@ use bytes::Bytes;
 use crate::values::Kv;
 
 pub use by_revision::RevisionWalk;
+pub use gaps::Gaps;
 pub use hash::HashKv;
 pub(crate) use record::read_records_with;
 pub use record::{Record, StoredRecord, key_of, read_records, record_bytes};

@@ -17,7 +17,7 @@ use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, Place};
 
 /// Limit of revisions and versions, which later writes must be able to increase.
-const NUMBER_MAX: i64 = i64::MAX / 2;
+pub(super) const NUMBER_MAX: i64 = i64::MAX / 2;
 
 /// Why a store cannot be built from its records: some are damaged or missing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -46,10 +46,10 @@ use super::chain::Chain;
 use super::history::{Entry, History};
 use super::record::{encode, record, size_bytes};
 use super::tree::Tree;
-use super::{Change, KeyRange, RangeEnd, Revision, StoredRecord, Version};
+use super::{Change, Gaps, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
 use crate::invariant::{Must as _, invariant};
-use crate::pb::kvorumpb::KeyUsage;
+use crate::pb::kvorumpb::{KeyUsage, RevisionGap};
 use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, Place};
 
@@ -58,6 +58,7 @@ pub struct Store {
     pub(super) tree: Tree<Chain>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
+    gaps: Gaps,
     history: History,
     size_bytes: u64,
     /// The part of `size_bytes` that no reader can see: see [`Store::size_in_use_bytes`].
@@ -88,6 +89,7 @@ impl Store {
             tree: Tree::new(),
             revision: 1,
             compact_revision: -1,
+            gaps: Gaps::default(),
             history: History::new(),
             size_bytes: 0,
             spared_bytes: 0,
@@ -119,6 +121,22 @@ impl Store {
     /// watched; -1 before the first compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
+    }
+
+    /// The revisions that the store has left out, or will leave out before its next write.
+    pub fn gaps(&self) -> &Gaps {
+        &self.gaps
+    }
+
+    /// Sets the gaps of a store that was built from its records.
+    pub(crate) fn set_gaps(&mut self, gaps: Gaps) {
+        self.gaps = gaps;
+    }
+
+    /// Gives the next write the revision `next`, unless that is not in the future.
+    pub(crate) fn skip_to(&mut self, next: i64) {
+        let gap = RevisionGap { after: self.revision, next: next.max(self.revision + 1) };
+        self.gaps = Gaps::new(self.gaps.all().iter().copied().chain([gap]));
     }
 
     /// The logical size of all records, old versions included, in bytes: the revision key and value
@@ -327,7 +345,8 @@ impl Store {
 
     /// Starts a write. All its changes get the same main revision.
     pub fn write(&mut self) -> WriteTxn<'_> {
-        WriteTxn { main: self.revision + 1, next_sub: 0, changes: Vec::new(), store: self }
+        let main = self.gaps.next_revision(self.revision);
+        WriteTxn { main, next_sub: 0, changes: Vec::new(), store: self }
     }
 
     /// Marks everything below `revision` as compacted. Watchers and [`Store::hash_kv`] respect this

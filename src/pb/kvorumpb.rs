@@ -133,6 +133,20 @@ pub struct CommandHeader {
     pub boot: u64,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
+    /// On the first commands of a restored member: the next write gets the revision `next`. Ignored if the store has a gap
+    /// at or after `after` already, which is the revision of the snapshot.
+    #[prost(message, optional, tag = "4")]
+    pub gap: ::core::option::Option<RevisionGap>,
+}
+/// Revisions that the store leaves out, because the history that a restore has discarded may have had them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionGap {
+    /// The last revision before the gap.
+    #[prost(int64, tag = "1")]
+    pub after: i64,
+    /// The revision of the first write after the gap.
+    #[prost(int64, tag = "2")]
+    pub next: i64,
 }
 /// Leases that the leader saw expire. Ignored when the entry's term is not
 /// `term`: then the leader that decided this is no longer the leader.
@@ -253,6 +267,12 @@ pub struct CheckpointHead {
     /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
     #[prost(uint64, tag = "14")]
     pub versions_set_at: u64,
+    /// In ascending order.
+    #[prost(message, repeated, tag = "15")]
+    pub gaps: ::prost::alloc::vec::Vec<RevisionGap>,
+    /// The revision of the snapshot from which the member was restored, if a gap is to follow it; otherwise 0.
+    #[prost(int64, tag = "16")]
+    pub restored_revision: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {

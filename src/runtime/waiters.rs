@@ -127,7 +127,7 @@ impl Waiters {
     /// A header for the next command of this member.
     pub(crate) fn next_header(&self) -> CommandHeader {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        CommandHeader { member: self.member, boot: self.boot, sequence }
+        CommandHeader { member: self.member, boot: self.boot, sequence, gap: None }
     }
 
     /// Distinguishes the ReadIndex contexts of this run from all others.

@@ -1,6 +1,6 @@
 //! The state's history for the watch hub, read under the state's lock.
 //!
-//! All methods block, except `revision` and `compact_revision`.
+//! All methods block, except those that return a revision.
 
 use std::sync::Arc;
 
@@ -33,6 +33,10 @@ impl History for StateHistory {
 
     fn compact_revision(&self) -> i64 {
         self.state.outline().compact_revision
+    }
+
+    fn resume_revision(&self, start: i64) -> Option<i64> {
+        self.state.outline().gaps.resume_revision(start)
     }
 
     fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {

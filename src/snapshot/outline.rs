@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::lease::Lessor;
 use crate::log::LogId;
+use crate::mvcc::Gaps;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::pb::kvorumpb::Identity;
 use crate::state::auth::access;
@@ -21,6 +22,8 @@ pub(crate) struct Outline {
     pub applied: LogId,
     pub revision: i64,
     pub compact_revision: i64,
+    pub gaps: Gaps,
+    pub restored_revision: i64,
     pub keys_total: u64,
     pub size_in_use_bytes: u64,
     pub alarms: Vec<AlarmMember>,
@@ -46,6 +49,8 @@ impl Outline {
             applied: state.applied(),
             revision: store.revision(),
             compact_revision: store.compact_revision(),
+            gaps: store.gaps().clone(),
+            restored_revision: state.restored_revision(),
             keys_total: store.keys_total(),
             size_in_use_bytes: store.size_in_use_bytes(),
             alarms: state.alarms(AlarmType::None),

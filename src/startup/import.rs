@@ -348,6 +348,7 @@ fn plan_member(
         log_start,
         hard_state: HardState { term: wal.term.max(log_start.term), vote: 0, commit: last_index },
         bumped: None,
+        skips_revisions: false,
         entries,
     })
 }

@@ -33,8 +33,8 @@ pub struct Restore {
     pub cluster_token: String,
     /// `--skip-hash-check`.
     pub skip_hash_check: bool,
-    /// `--bump-revision`, with `--mark-compacted`; 0 if neither is set.
-    pub bump_revision: u64,
+    /// `--bump-revision`, with `--mark-compacted`. Without it, the first write gets a far higher revision.
+    pub bump_revision: Option<u64>,
     /// `--disable-auth`.
     pub disable_auth: bool,
 }
@@ -111,8 +111,10 @@ pub fn restore(
         cluster_id: members.cluster_id(),
         member_id: member_id(urls, &restore.cluster_token),
     };
-    let bumped = source.bumped(restore.bump_revision)?;
-    let member = NewMember { bumped, ..NewMember::restored(identity, members.records()) };
+    let bumped = source.bumped(restore.bump_revision.unwrap_or(0))?;
+    let skips_revisions = restore.bump_revision.is_none();
+    let member =
+        NewMember { bumped, skips_revisions, ..NewMember::restored(identity, members.records()) };
     let records = source.contents.records;
     // The member is built in a staging directory, which `finish` renames to `member`.
     let mut staging = StagingDirectory::begin(&claim)?;

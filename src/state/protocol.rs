@@ -52,10 +52,12 @@ macro_rules! assert_exhaustive {
 }
 
 // All that a command can contain. Add a name here only together with a case in `required` for requests
-// that use it. `Command::identity` needs none: it has no effect until authentication is enabled.
+// that use it. `Command::identity` needs none: it has no effect until authentication is enabled. Neither does
+// `CommandHeader::gap`: only a member whose state has `ProtocolVersion::GAPS` in use proposes it.
 assert_exhaustive! {
     Command { request header identity }
-    CommandHeader { member boot sequence }
+    CommandHeader { member boot sequence gap }
+    RevisionGap { after next }
     Identity { user auth_revision }
     PutRequest { key value lease prev_kv ignore_value ignore_lease }
     DeleteRangeRequest { key range_end prev_kv }

@@ -517,3 +517,38 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
     drop(clock);
     server.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn the_revisions_that_a_restore_skips_do_not_count_as_history() {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup.db");
+    let first = Server::start(Config::in_memory()).await.unwrap();
+    for _ in 0..20 {
+        first.engine().put(put("k", "v")).await.unwrap();
+    }
+    first.client().save_snapshot(&backup).await.unwrap();
+    first.shutdown().await.unwrap();
+
+    let clock = FrozenClock::new();
+    let config = Config {
+        auto_compaction_mode: config::AutoCompactionMode::Revision,
+        auto_compaction_retention: "10".to_owned(),
+        ..Config::in_memory().restore(backup, 0)
+    };
+    let server = Server::start(config).await.unwrap();
+    let engine = server.engine();
+    for _ in 0..4 {
+        engine.put(put("k", "v")).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+    clock.advance(Duration::from_secs(301)).await;
+    let began = Instant::now();
+    while engine.range(RangeRequest { revision: 14, ..get("k") }).await.is_ok() {
+        assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for a compaction");
+        std::thread::sleep(Duration::from_millis(1));
+        tokio::task::yield_now().await;
+    }
+    engine.range(RangeRequest { revision: 15, ..get("k") }).await.unwrap();
+    drop(clock);
+    server.shutdown().await.unwrap();
+}

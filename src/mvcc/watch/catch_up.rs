@@ -24,7 +24,7 @@ const READ_WATCHERS: usize = 256;
 /// Maximum number of watcher ids that a stream remembers after compaction cancelled the watchers,
 /// until the client cancels them too. Beyond this limit, it forgets the lowest ids, and clients can
 /// use them again.
-const ENDED_WATCHERS: usize = 1 << 16;
+pub(super) const ENDED_WATCHERS: usize = 1 << 16;
 
 impl<O: Outbox> Watchers<O> {
     /// Advances the position by one read of history, after the registry missed changes. Returns

@@ -12,6 +12,11 @@ pub(crate) trait History {
     /// The revision of the last compaction; less than 1 before the first.
     fn compact_revision(&self) -> i64;
 
+    /// See [`Gaps::resume_revision`](crate::mvcc::Gaps::resume_revision).
+    fn resume_revision(&self, _start: i64) -> Option<i64> {
+        None
+    }
+
     /// The changes from revision `from` on: all of them, or as many whole revisions as
     /// `max_changes` and `max_bytes` allow, but at least one. `from` may be one more than the
     /// latest revision; the page is then empty.

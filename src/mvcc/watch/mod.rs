@@ -46,6 +46,7 @@ mod fan_out;
 mod history;
 mod index;
 mod large;
+mod lost;
 mod slab;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -37,7 +37,11 @@ pub(crate) const FLAGS: &[Flag] = &[
         "skip-hash-check",
         "Ignore snapshot integrity hash value (required if copied from data directory)",
     ),
-    uint("bump-revision", "0", "How much to increase the latest revision after restore"),
+    uint(
+        "bump-revision",
+        "0",
+        "How much to increase the latest revision after restore; when not set, the first write gets a far higher one",
+    ),
     switch(
         "mark-compacted",
         "Mark the latest revision after restore as the point of scheduled compaction \
@@ -52,7 +56,7 @@ pub(crate) const FLAGS: &[Flag] = &[
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     let file = PathBuf::from(arguments.only("snapshot restore requires exactly one argument")?);
     let bump = arguments.get("bump-revision");
-    let bump_revision = bump.parse().map_err(|_| {
+    let bump_revision: u64 = bump.parse().map_err(|_| {
         Failure::new(format!("invalid argument {bump:?} for \"--bump-revision\" flag"))
     })?;
     if (bump_revision > 0) != arguments.is_set("mark-compacted") {
@@ -75,7 +79,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         initial_cluster,
         cluster_token: arguments.get("initial-cluster-token").to_owned(),
         skip_hash_check,
-        bump_revision,
+        bump_revision: arguments.given("bump-revision").and(Some(bump_revision)),
         disable_auth: arguments.is_set("disable-auth"),
     };
     let restored = restore::restore(&restore, &mut |done, of| progress.set(done, of));

@@ -230,7 +230,7 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
 }
 
 /// Writes the first checkpoint from a snapshot file and the members of the first state. Unless `bump_revision` is 0,
-/// the revision is raised by that amount, and all earlier revisions count as compacted.
+/// the revision is raised by that amount, and all earlier revisions count as compacted. Otherwise the first write raises it.
 fn fill_from_snapshot(
     snapshot: &Source,
     bump_revision: u64,
@@ -238,8 +238,11 @@ fn fill_from_snapshot(
     storage: &mut dyn Storage,
 ) -> Result<(), OpenError> {
     let bumped = snapshot.bumped(bump_revision).map_err(OpenError::InitialSnapshot)?;
-    let member =
-        NewMember { bumped, ..NewMember::restored(identity(first), first.members().records()) };
+    let member = NewMember {
+        bumped,
+        skips_revisions: bumped.is_none(),
+        ..NewMember::restored(identity(first), first.members().records())
+    };
     // `drop` ignores the progress reports.
     member.write_checkpoint(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::source::Source;
 use super::{StageError, StagingDirectory, entry_names};
-use crate::etcd_files::decode::{self, Contents, DecodeError};
+use crate::etcd_files::decode::{self, DecodeError};
 use crate::etcd_files::marker;
 use crate::log::{
     BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore as _, Options,
@@ -44,6 +44,8 @@ pub struct NewMember {
     pub hard_state: HardState,
     /// The new revision if it was bumped. All revisions before it are compacted.
     pub bumped: Option<Revision>,
+    /// Whether the first write gets a far higher revision than the database has ([`Gaps`](crate::mvcc::Gaps)).
+    pub skips_revisions: bool,
     /// The log entries after `log_start`. They are committed, and the first start applies them.
     pub entries: Vec<Entry>,
 }
@@ -58,6 +60,7 @@ impl NewMember {
             log_start: RESTORED,
             hard_state: HardState::of_start(RESTORED),
             bumped: None,
+            skips_revisions: false,
             entries: Vec::new(),
         }
     }
@@ -105,7 +108,7 @@ impl NewMember {
         let auth = contents.auth.iter().cloned();
         let auth = auth.map(|row| ((row.table, row.key), Some(row.value)));
         let rest = Delta {
-            head: self.head(contents),
+            head: self.head(source),
             members: self.members.clone(),
             dirty: Dirty { leases: leases.collect(), auth: auth.collect(), ..Dirty::default() },
         };
@@ -116,7 +119,8 @@ impl NewMember {
 
     /// The head of the checkpoint. Its rolling hash covers everything that all members restored
     /// from one file have in common. Members that begin with different hashes refuse each other.
-    fn head(&self, contents: &Contents) -> CheckpointHead {
+    fn head(&self, source: &Source) -> CheckpointHead {
+        let Source { contents, gaps, .. } = source;
         let mut rolling = contents.rolling;
         let mut revision = contents.revision();
         let mut compact_revision = contents.compact_revision;
@@ -154,6 +158,8 @@ impl NewMember {
             token_key: bytes::Bytes::new(),
             downgrade_target: String::new(),
             versions_set_at: 0,
+            gaps: gaps.clone(),
+            restored_revision: if self.skips_revisions { revision } else { 0 },
         }
     }
 }

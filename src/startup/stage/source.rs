@@ -11,6 +11,7 @@ use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
 use crate::mvcc::{Revision, record_bytes};
 use crate::pb::etcdserverpb::AlarmType;
+use crate::pb::kvorumpb::RevisionGap;
 use crate::state::auth::rows;
 use crate::state::auth::store::ROOT;
 use crate::state::{AuthStore, AuthTable};
@@ -25,6 +26,8 @@ pub struct Source {
     pub contents: Contents,
     /// The total size of the key versions.
     versions_bytes: u64,
+    /// The gaps that earlier restores have left in the history.
+    pub(super) gaps: Vec<RevisionGap>,
 }
 
 impl Source {
@@ -47,7 +50,7 @@ impl Source {
             Some(Err(panic)) => std::panic::resume_unwind(panic),
             None => {}
         }
-        let (database, mut contents, versions_bytes) = checked?;
+        let Checked { database, mut contents, versions_bytes, gaps } = checked?;
         // Drop CORRUPT alarms: they say that members differ, but members restored from one file are
         // equal.
         contents.alarms.retain(|alarm| alarm.alarm != AlarmType::Corrupt as i32);
@@ -56,7 +59,7 @@ impl Source {
         {
             return Err(StageError::Newer { path: path.to_owned(), found: found.clone() });
         }
-        Ok(Source { file, database, contents, versions_bytes })
+        Ok(Source { file, database, contents, versions_bytes, gaps })
     }
 
     /// The bytes that the records are charged against a [`SledLimit`](crate::storage::SledLimit).
@@ -83,16 +86,38 @@ impl Source {
     }
 }
 
-/// Reads the database of a file and checks all its content. Also returns the size of its versions.
-fn check(file: &SnapshotFile) -> Result<(Database, Contents, u64), FileError> {
+/// A file has no list of its gaps, so they are found between its records. A rescue can leave smaller ones.
+const GAP_REVISIONS_MIN: i64 = 1000;
+
+/// The fields of a [`Source`] that come from the first pass.
+struct Checked {
+    database: Database,
+    contents: Contents,
+    versions_bytes: u64,
+    gaps: Vec<RevisionGap>,
+}
+
+/// Reads the database of a file and checks all its content.
+fn check(file: &SnapshotFile) -> Result<Checked, FileError> {
     let database = file.database()?;
+    let is_wide = |gap: &RevisionGap| gap.next - gap.after > GAP_REVISIONS_MIN;
     let mut versions_bytes = 0;
-    let contents = decode::read(&database, |_, _, kv| {
+    let mut gaps = Vec::new();
+    let mut last_revision = 1;
+    let contents = decode::read(&database, |revision, _, kv| {
         versions_bytes += record_bytes(kv.len());
+        let gap = RevisionGap { after: last_revision, next: revision.main };
+        if is_wide(&gap) {
+            gaps.push(gap);
+        }
+        last_revision = revision.main;
         Ok::<_, DecodeError>(())
     });
     let contents = contents.map_err(|error| file.content_error(error))?;
-    Ok((database, contents, versions_bytes))
+    // Before the compact revision, records are missing because of the compaction.
+    gaps.iter_mut().for_each(|gap| gap.after = gap.after.max(contents.compact_revision));
+    gaps.retain(is_wide);
+    Ok(Checked { database, contents, versions_bytes, gaps })
 }
 
 /// The highest revision that a restore may produce. It leaves more revisions than a cluster can

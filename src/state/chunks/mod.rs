@@ -60,7 +60,7 @@ impl Chunks {
         // A negative limit means no limit. etcd then sends everything in one message.
         let is_split = request.limit >= 0 && is_in_key_order(&request);
         let keys = if is_split { FIRST_KEYS } else { usize::MAX };
-        let scan = RangeScan::new(request, store.revision(), store.compact_revision())?;
+        let scan = RangeScan::of(request, store)?;
         Ok(Chunks { scan, keys, target_bytes: max_request_bytes })
     }
 

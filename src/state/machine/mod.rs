@@ -59,6 +59,8 @@ pub struct StateMachine {
     versions: Versions,
     alarms: BTreeSet<(u64, i32)>,
     auth: AuthStore,
+    /// See [`StateMachine::restored_revision`].
+    restored_revision: i64,
     applied: LogId,
     rolling: RollingHash,
     dirty: Dirty,
@@ -78,6 +80,7 @@ impl StateMachine {
             versions: Versions { cluster: cluster_version, ..Versions::default() },
             alarms: BTreeSet::new(),
             auth: AuthStore::default(),
+            restored_revision: 0,
             applied: BOOTSTRAP,
             rolling: RollingHash::default(),
             dirty: Dirty { rest: true, ..Dirty::default() },
@@ -170,6 +173,12 @@ impl StateMachine {
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.members.get(self.member_id).is_some_and(|member| member.is_learner)
+    }
+
+    /// The revision of the snapshot from which the member was restored, if a [gap](crate::mvcc::Gaps) is to follow it;
+    /// otherwise 0. Members can differ in this, so it affects only what they propose.
+    pub fn restored_revision(&self) -> i64 {
+        self.restored_revision
     }
 
     /// The last applied entry.
@@ -267,6 +276,13 @@ impl StateMachine {
 
     /// Checks a command against the alarms and the client's permissions, and then makes its changes.
     fn execute(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
+        // Each restored member proposes a gap, and the first one counts.
+        if let Some(gap) = command.header.and_then(|header| header.gap)
+            && !self.store.gaps().has_any_from(gap.after)
+        {
+            self.store.skip_to(gap.next);
+            self.dirty.rest = true;
+        }
         let Some(request) = command.request else { return Ok(Response::Done) };
         self.admit(command.identity.as_ref(), &request)?;
         match request {

@@ -37,6 +37,9 @@ impl StateMachine {
 
     /// The protocol version in use, which a member must support to apply the log.
     pub fn protocol(&self) -> ProtocolVersion {
+        if self.restored_revision > 0 || !self.store.gaps().all().is_empty() {
+            return ProtocolVersion::GAPS;
+        }
         // The existence of users does not imply `AUTH`: a member with protocol version `FIRST` keeps the users that
         // it imports from etcd. So the engine sets the versions before the first change of users, as a marker.
         if self.versions.set_at > 0 || self.auth.is_enabled() {

@@ -211,7 +211,7 @@ fn check_revision(store: &impl Reads, revision: i64) -> Result<(), Error> {
         Ok(())
     } else if revision > store.revision() {
         Err(Error::FutureRevision)
-    } else if revision < store.compact_revision() {
+    } else if revision < store.compact_revision() || store.is_lost(revision) {
         Err(Error::Compacted)
     } else {
         Ok(())

@@ -49,6 +49,15 @@ pub(crate) struct RangeScan {
 }
 
 impl RangeScan {
+    /// Starts a range on `store`.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision`.
+    pub(crate) fn of(request: RangeRequest, store: &impl Reads) -> Result<RangeScan, Error> {
+        let scan = RangeScan::new(request, store.revision(), store.compact_revision())?;
+        if store.is_lost(scan.at) { Err(Error::Compacted) } else { Ok(scan) }
+    }
+
     /// Starts a range on a store whose newest revision is `current_revision`. The response header
     /// contains this revision. It is also the revision to read, unless the request specifies
     /// another.

@@ -19,6 +19,10 @@ pub(crate) trait Reads {
     fn revision(&self) -> i64;
     /// The oldest revision that is guaranteed to be readable.
     fn compact_revision(&self) -> i64;
+    /// Whether `revision` belongs to a history that a restore has discarded.
+    fn is_lost(&self, _revision: i64) -> bool {
+        false
+    }
     /// The version of `key` at the newest revision.
     fn get(&self, key: &[u8]) -> Option<&Version>;
     /// Calls `visit` for up to `max` live versions in key order. Returns the key at which to
@@ -56,6 +60,10 @@ impl Reads for Store {
 
     fn compact_revision(&self) -> i64 {
         self.compact_revision()
+    }
+
+    fn is_lost(&self, revision: i64) -> bool {
+        self.gaps().is_lost(revision)
     }
 
     fn get(&self, key: &[u8]) -> Option<&Version> {

@@ -106,8 +106,7 @@ fn the_steps_after_a_lost_quorum_keep_the_last_write_before_a_crash() {
     nodes[2].run_to_exit_code(commands[0], 3);
     nodes[2].run(commands[1]);
     nodes.iter_mut().for_each(Node::stop);
-    let list = |key| between(&steps, key, "]").replace(',', "");
-    nodes[2].run(&format!("{} {}", list("command: ["), list("args: [")));
+    nodes[2].run(&between(&steps, "command: [", "]").replace(',', ""));
     let moved = template_with(&[between(&steps, "5. Set `", "`")]);
     nodes.iter_mut().for_each(|node| node.start(&moved));
     assert_one_cluster(&mut nodes);

@@ -226,7 +226,7 @@ impl Rig {
 
     fn restoring(&self, data: &str, wal: Option<&Path>) -> Command {
         let mut command = Command::new(kvorum());
-        command.args(["snapshot", "restore"]).arg(self.path("saved"));
+        command.args(["snapshot", "restore", "--bump-revision=0"]).arg(self.path("saved"));
         command.arg("--data-dir").arg(self.path(data));
         command.args(wal_flag(wal));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());

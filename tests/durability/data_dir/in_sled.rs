@@ -205,7 +205,8 @@ async fn a_damaged_value_matters_only_if_it_is_needed() {
     assert!(error.contains("is damaged") && error.contains("snapshot rescue"), "{error}");
     assert!(fs::read(checkpoint(&data_dir).join("db")).unwrap() == damaged, "sled has changed it");
     let rescued = rescue(&data_dir, None, &dir.path().join("saved")).unwrap();
-    let lost = Missing::Value { key: "replaced".into(), revision: 3, is_current: true };
+    let (.., compacted) = expected;
+    let lost = Missing::Value { key: "replaced".into(), revision: compacted - 1, is_current: true };
     assert_eq!((rescued.keys, rescued.missing), (201, vec![lost]));
 }
 
@@ -243,8 +244,10 @@ async fn a_rescue_without_the_compact_revision_serves_no_earlier_revision() {
         [Missing::Leases, Missing::Auth, Missing::Writes { revision: 1, .. }]
     );
     assert!(reports_all, "{rescued:?}");
-    // No revision is left that the file could call compacted. The manual's restore bumps the revision.
-    for (bump_revision, error) in [(0, Error::FutureRevision), (1000, Error::Compacted)] {
+    // No revision is left that the file could call compacted.
+    for (bump_revision, error) in
+        [(0, Error::FutureRevision), (2 * revision.unsigned_abs(), Error::Compacted)]
+    {
         let counts = count_at(&empty, bump_revision, &[compacted - 1, revision]).await;
         assert_eq!(counts, [Err(error.clone()), Err(error)]);
     }

@@ -149,7 +149,7 @@ fn restore_saved(error: &str, dir: &Path) -> PathBuf {
         initial_cluster: vec![("default".into(), vec!["http://localhost:2380".into()])],
         cluster_token: "restored".into(),
         skip_hash_check: false,
-        bump_revision: 0,
+        bump_revision: None,
         disable_auth: false,
     };
     assert!(restored.file.starts_with(dir), "{error}");

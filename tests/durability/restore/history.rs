@@ -1,5 +1,8 @@
 //! A restored member does not continue the history that its snapshot lacks.
 
+use kvorum::Error;
+use kvorum::client::Compare;
+
 use super::*;
 use crate::common::wait::WAIT_TIMEOUT;
 
@@ -52,4 +55,83 @@ async fn a_log_from_before_the_restore_is_refused() {
         node = site.start(&data, &[&new]);
         assert_eq!(connect(&node).await.get("k").await.unwrap().unwrap().value, "saved");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn no_client_takes_a_write_after_a_restore_for_one_that_it_has_seen() {
+    for cache in ["--value-cache-bytes=0", "--value-cache-bytes=1"] {
+        let site = Site(tempfile::tempdir().unwrap());
+        let mut node = site.start("first", &[cache]);
+        let client = connect(&node).await;
+        client.put("k", "earlier").await.unwrap();
+        let saved = client.put("k", "saved").await.unwrap().revision;
+        let hash = node.hash_kv(0).await;
+        site.save(&node, "backup");
+        let mut lost = client.put("k", "lost").await.unwrap().revision;
+        // The second restore of the file must also skip the revisions of the first one.
+        for data in ["second", "third"] {
+            node.started.kill();
+            site.snapshot(&format!("restore backup --data-dir={data}"));
+            // The gap does not depend on the start that has proposed it.
+            site.start(data, &[cache]).started.kill();
+            node = site.start(data, &[cache]);
+            let client = connect(&node).await;
+            assert_eq!(node.hash_kv(0).await, hash);
+            assert_eq!(first_event(&client, lost + 1).await, Err(Error::Compacted));
+            let mut resumed = client.watch("k").start_revision(saved + 1).await.unwrap();
+            let new = client.put("k", "new").await.unwrap().revision;
+            assert_eq!(resumed.recv().await.unwrap().revision, new);
+            assert!(new > lost + 1, "{new} after {lost}");
+            assert_gap(&client, saved, lost, new).await;
+
+            assert!(node.started.terminate().success());
+            node = site.start(data, &[cache]);
+            let client = connect(&node).await;
+            assert_gap(&client, saved, lost, new).await;
+            site.save(&node, &format!("{data}-backup"));
+            site.snapshot(&format!("restore {data}-backup --data-dir={data}-copy"));
+            let copy = site.start(&format!("{data}-copy"), &[cache]);
+            assert_gap(&connect(&copy).await, saved, lost, new).await;
+
+            lost = client.put("k", "lost").await.unwrap().revision;
+            assert_eq!(lost, new + 1);
+        }
+    }
+}
+
+/// The revision of the first event of a watch on the key.
+async fn first_event(client: &kvorum::Client, start_revision: i64) -> Result<i64, Error> {
+    Ok(client.watch("k").start_revision(start_revision).await?.recv().await?.revision)
+}
+
+/// Checks a store whose key had the revisions `saved` and `lost` before a restore, and has `new` since.
+async fn assert_gap(client: &kvorum::Client, saved: i64, lost: i64, new: i64) {
+    assert_eq!(first_event(client, lost + 1).await, Err(Error::Compacted));
+    assert_eq!(first_event(client, saved).await, Ok(saved));
+    for start_revision in [saved + 1, new - 1, new] {
+        assert_eq!(first_event(client, start_revision).await, Ok(new));
+    }
+    for (revision, value) in [(saved - 1, "earlier"), (saved, "saved"), (new - 1, "saved")] {
+        assert_eq!(client.get("k").revision(revision).await.unwrap().unwrap().value, value);
+    }
+    assert_eq!(client.get("k").revision(lost).await.unwrap_err(), Error::Compacted);
+    let read = client.txn().then(client.get("k").revision(lost)).await;
+    assert_eq!(read.unwrap_err(), Error::Compacted);
+    let unchanged = client.txn().when(Compare::mod_revision("k").equal(lost)).await;
+    assert!(!unchanged.unwrap().succeeded);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_initial_snapshot_skips_revisions_and_an_explicit_bump_does_not() {
+    let site = Site(tempfile::tempdir().unwrap());
+    site.save(&site.start("first", &[]), "backup");
+    site.snapshot("restore backup --data-dir=zero --bump-revision=0");
+    site.snapshot("restore backup --data-dir=bumped --bump-revision=100 --mark-compacted");
+    let first_write = async |data, more: &[&str]| {
+        let node = site.start(data, more);
+        connect(&node).await.put("k", "v").await.unwrap().revision
+    };
+    assert_eq!(first_write("zero", &[]).await, 2);
+    assert_eq!(first_write("bumped", &[]).await, 101);
+    assert!(first_write("initial", &["--initial-snapshot=backup"]).await > 1_000_000_000);
 }

@@ -282,7 +282,12 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
         assert_eq!(ours, stage.succeeds(&stage.judges.etcdutl, &arguments));
     }
     stage.restore(&["saved", "--data-dir", "from-saved"]);
-    stage.restore(&["etcd/member/snap/db", "--data-dir", "from-db", "--skip-hash-check"]);
+    stage.restore(&[
+        "etcd/member/snap/db",
+        "--data-dir=from-db",
+        "--skip-hash-check",
+        "--bump-revision=0",
+    ]);
     for data in ["from-saved", "from-db"] {
         let mut kvorum = stage.kvorum(data, &[]);
         assert_eq!(kvorum.hash_kv(0).await, hash);
@@ -292,7 +297,7 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
         let mut kv = KvClient::new(kvorum.channel());
         let put = PutRequest { key: "new".into(), ..PutRequest::default() };
         let header = kv.put(put).await.unwrap().into_inner().header.unwrap();
-        assert_eq!(header.revision, last + 1);
+        assert_eq!(header.revision == last + 1, data == "from-db", "{}", header.revision);
         assert!(kvorum.started.terminate().success());
         let again = stage.kvorum(data, &[]);
         assert_eq!(again.hash_kv(last).await.0, hash.0);
@@ -736,7 +741,7 @@ fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) -> Restore {
         initial_cluster: vec![("default".to_owned(), vec!["http://localhost:2380".to_owned()])],
         cluster_token: "etcd-cluster".to_owned(),
         skip_hash_check,
-        bump_revision: 0,
+        bump_revision: None,
         disable_auth: false,
     }
 }

@@ -65,13 +65,13 @@ async fn put(node: &Node, key: &'static str, value: Vec<u8>) -> i64 {
 impl Stage {
     /// Creates `data` from the member `first`. Its log then lacks the entries of its checkpoint.
     fn restore_first(&self) {
-        self.restore(&["first", "--data-dir", "data"]);
+        self.restore(&["first", "--data-dir", "data", "--bump-revision=0"]);
     }
 
     /// Stops the member `data`, and puts its first checkpoint back. Only its log has the writes then.
     fn stop_with_first_checkpoint(&self, mut node: Node) {
         assert!(node.started.terminate().success());
-        self.restore(&["first", "--data-dir", "again"]);
+        self.restore(&["first", "--data-dir", "again", "--bump-revision=0"]);
         fs::remove_dir_all(self.path("data/member/ckpt-1")).unwrap();
         fs::rename(self.path("again/member/ckpt-1"), self.path("data/member/ckpt-1")).unwrap();
     }
