@@ -204,4 +204,6 @@ pub(super) struct Unused {
 pub(super) enum Cause {
     BesideFile,
     WrongName,
+    /// Its key or section is in the file again, or it is in a second document.
+    Dropped,
 }

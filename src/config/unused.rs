@@ -1,7 +1,9 @@
 //! Refuses the start if a setting that restricts access or names the data would be ignored.
 //!
-//! A setting is *unused* if it is given beside a configuration file, or if its name is misspelled or in the wrong
-//! section. Most unused settings only get a warning. Those of [`CRITICAL`] prevent the start, unless the server gets the
+//! A setting is *unused* if it is given beside a configuration file, if its name is misspelled or in the wrong
+//! section, or if a later part of the file hides it.
+//!
+//! Most unused settings only get a warning. Those of [`CRITICAL`] prevent the start, unless the server gets the
 //! same flag in another way, or already has its data.
 
 use std::path::Path;
@@ -163,11 +165,15 @@ impl Unused {
                 format!("set {} in that file, or remove {what}", in_file(key)),
             ),
             Cause::WrongName => ("is unknown", format!("write {right} instead, or remove it")),
+            Cause::Dropped => (
+                "is ignored, because it or its section is repeated, or it follows a `---`",
+                "write one document, with each key and each section once".to_owned(),
+            ),
         };
         Problem {
             flag: self.flag.to_owned(),
             value: match self.cause {
-                Cause::BesideFile => shown(self.flag, &self.value),
+                Cause::BesideFile | Cause::Dropped => shown(self.flag, &self.value),
                 // It may be the secret of another program.
                 Cause::WrongName => HIDDEN.to_owned(),
             },

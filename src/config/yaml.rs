@@ -65,6 +65,8 @@ pub(super) struct File {
     pub(super) leaves: Vec<Leaf>,
     /// One sentence for each ignored part of the file.
     pub(super) unused: Vec<String>,
+    /// The leaves of those parts.
+    pub(super) dropped: Vec<Leaf>,
 }
 
 /// Reads a file. The error has the line and, if possible, the probable cause.
@@ -101,10 +103,12 @@ fn read_plainly(text: &str) -> Result<File, String> {
         anchors: BTreeMap::new(),
         nodes: 0,
         aliased_bytes: 0,
+        sections: Vec::new(),
         unused: Vec::new(),
+        dropped: Vec::new(),
     };
     let root = reader.first_document()?;
-    let mut file = File { leaves: Vec::new(), unused: reader.unused };
+    let mut file = File { leaves: Vec::new(), unused: reader.unused, dropped: reader.dropped };
     match root {
         Yaml::Section(entries) => walk("", entries, &mut file.leaves),
         Yaml::Scalar(scalar) if scalar.text.is_empty() => {}
@@ -141,7 +145,10 @@ struct Reader<'a> {
     anchors: BTreeMap<usize, Yaml>,
     nodes: usize,
     aliased_bytes: usize,
+    /// The keys above the value that is being read.
+    sections: Vec<String>,
     unused: Vec<String>,
+    dropped: Vec<Leaf>,
 }
 
 impl<'a> Reader<'a> {
@@ -185,6 +192,7 @@ impl<'a> Reader<'a> {
                         "line {}: a second document begins; only the first one is used",
                         span.start.line()
                     ));
+                    self.drop_later_documents();
                     break;
                 }
                 Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd => {}
@@ -192,6 +200,21 @@ impl<'a> Reader<'a> {
             }
         }
         Ok(first.unwrap_or_else(|| Yaml::Section(Vec::new())))
+    }
+
+    /// Notes their leaves, up to the first error. As in etcd, such an error does not matter.
+    fn drop_later_documents(&mut self) {
+        while let Ok((event, span)) = self.next() {
+            match event {
+                Event::StreamEnd => return,
+                Event::DocumentStart(_) | Event::DocumentEnd => {}
+                event => match self.node(event, &span, 0) {
+                    Ok(Yaml::Section(entries)) => walk("", entries, &mut self.dropped),
+                    Ok(_) => {}
+                    Err(_) => return,
+                },
+            }
+        }
     }
 
     /// Reads the value that starts with this event. `DEPTH_MAX` limits the recursion.
@@ -247,7 +270,9 @@ impl<'a> Reader<'a> {
                 return Err(format!("line {line}: a key has more than {KEY_BYTES_MAX} bytes"));
             }
             let (event, span) = self.next()?;
+            self.sections.push(key.text.clone());
             let value = self.node(event, &span, depth + 1)?;
+            self.sections.pop();
             if key.is_plain && key.text == "<<" {
                 let merged = merged(value).ok_or_else(|| {
                     format!("line {line}: << takes a section, or a list of sections")
@@ -278,6 +303,7 @@ impl<'a> Reader<'a> {
                 "line {}: ignored the value of {}, because line {} also sets it",
                 unused.1, unused.0, earlier.1
             ));
+            walk(&self.sections.join("."), vec![unused], &mut self.dropped);
         }
     }
 }

@@ -58,7 +58,7 @@ impl Builder {
                 let fix = "write YAML: one `flag-name: value` per line";
                 yaml::read(&text).map_err(|message| (message, fix))
             });
-        let yaml::File { mut leaves, unused } = match file {
+        let yaml::File { mut leaves, unused, dropped } = match file {
             Ok(file) => file,
             Err((message, fix)) => {
                 return self.problems.push(Problem {
@@ -72,6 +72,12 @@ impl Builder {
         };
         self.notices.push(Notice::FileLoaded { path: path.clone() });
         unused.into_iter().for_each(|message| self.advise("config-file", message));
+        for Leaf { key, value, .. } in dropped {
+            if let Some(flag) = flag_of_key(&key) {
+                let (value, origin) = (written(&value), Origin::File { path: path.clone(), key });
+                self.unused.push(Unused { flag, value, origin, cause: Cause::Dropped });
+            }
+        }
         if leaves.is_empty() {
             let message = "the configuration file is empty: all flags have their defaults";
             self.advise("config-file", message.to_owned());

@@ -148,3 +148,18 @@ fn a_server_in_memory_refuses_directories_that_it_does_not_use() {
     assert_starts("--in-memory --name=a", "", &[]);
     assert_starts("--in-memory --data-dir=d --auto-tls", "", &[]);
 }
+
+#[test]
+fn a_repeated_section_or_a_second_document_hides_no_critical_key() {
+    let first = "client-transport-security: {trusted-ca-file: ca}\n";
+    let second = "client-transport-security: {cert-file: c, key-file: k}\n";
+    assert_refused("", &format!("{first}{second}"), &[], "its section is repeated");
+    assert_refused(
+        "",
+        "name: a\n---\nname: b\n---\ndata-dir: d",
+        &[],
+        "the key data-dir is ignored",
+    );
+    assert_starts("", &format!("{first}{TLS_FILE}"), &[]);
+    assert_starts("", "data-dir: a\ndata-dir: b\n---\nname: [", &[]);
+}
