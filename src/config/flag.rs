@@ -541,8 +541,8 @@ flags! {
         /// Start a member without data from this snapshot file, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
-        /// Raise the revision of --initial-snapshot by this number and mark it as compacted, so that
-        /// watchers and fencing tokens do not go back.
+        /// Raise the revision of --initial-snapshot by this number and mark it as compacted, as Kubernetes
+        /// needs. With 0, the history stays, and the first write gets a far higher revision.
         "initial-snapshot-bump-revision" initial_snapshot_bump_revision: u64 = 0, Same, Works;
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.

@@ -125,8 +125,8 @@ impl Config {
 
     /// Starts with the data of a [backup](crate::Client::save_snapshot), if the member has no data and joins no cluster.
     ///
-    /// `bump_revision` raises the revision. Make it larger than the growth of the revision since the backup, including that
-    /// by earlier restores. Otherwise [fencing tokens](crate::client::Guard::revision) repeat, and watchers miss the restore.
+    /// With a `bump_revision` of 0, the first write gets a far higher revision, so no [fencing token](crate::client::Guard::revision)
+    /// repeats and no watcher misses it. Any other number is added to the revision and compacts the history, as in etcd.
     #[must_use]
     pub fn restore(self, file: impl Into<PathBuf>, bump_revision: u64) -> Config {
         Config {
