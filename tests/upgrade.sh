@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
 if [ $# = 0 ]; then
-    set -- 33c6825 2844bf6 5e64a32 995dd34 da76c87 4965974 daadb898 b376116e
+    set -- 33c6825 2844bf6 5e64a32 995dd34 da76c87 4965974 daadb898 b376116e c83b16f6
     [ "${KVORUM_UPGRADE:-}" != recent ] || shift $(($# - 2))
 fi
 out=$PWD/target/upgrade
