@@ -118,7 +118,7 @@ async fn watches_with_large_keys_are_refused_and_others_still_work() {
     for number in 0..=LARGE {
         let response = soon("a response", responses.message()).await.unwrap().unwrap();
         let is_refused = response.cancel_reason.contains("ResourceExhausted");
-        assert_eq!(is_refused, (127..LARGE).contains(&number), "watch {number}");
+        assert_eq!(is_refused, (63..LARGE).contains(&number), "watch {number}");
     }
     server.put("k", "v").await.unwrap();
     assert_eq!(soon("an event", responses.message()).await.unwrap().unwrap().events.len(), 1);

@@ -23,13 +23,12 @@ impl Budget {
 
     /// Counts a new watcher, or returns the reason for its refusal.
     pub(super) fn add(&mut self, range: &KeyRange) -> Result<(), String> {
-        let keys_bytes = keys_bytes(range);
-        let (bytes_max, advice) = if keys_bytes > LARGE_KEYS_BYTES {
+        let (bytes_max, advice) = if keys_bytes(range) > LARGE_KEYS_BYTES {
             (WITH_LARGE_BYTES_MAX.min(self.bytes_max / 2), "watch a shorter key or prefix")
         } else {
             (self.bytes_max, "give the member more memory")
         };
-        let used_bytes = self.used_bytes + WATCHER_BYTES + keys_bytes;
+        let used_bytes = self.used_bytes + watcher_bytes(range);
         if used_bytes > bytes_max {
             return Err(format!(
                 "rpc error: code = ResourceExhausted desc = kvorum: the watches of this member would \
@@ -42,8 +41,13 @@ impl Budget {
     }
 
     pub(super) fn remove(&mut self, range: &KeyRange) {
-        self.used_bytes -= WATCHER_BYTES + keys_bytes(range);
+        self.used_bytes -= watcher_bytes(range);
     }
+}
+
+/// The hub has a second copy of the keys, for the check of their permission.
+fn watcher_bytes(range: &KeyRange) -> usize {
+    WATCHER_BYTES + 2 * keys_bytes(range)
 }
 
 fn keys_bytes(range: &KeyRange) -> usize {
@@ -64,7 +68,7 @@ mod tests {
     #[test]
     fn large_watchers_leave_room_for_others_and_an_ended_one_returns_its_memory() {
         let mut budget = Budget::new(8 << 20);
-        let (large, small) = (key((1 << 20) - WATCHER_BYTES), key(WATCHER_BYTES));
+        let (large, small) = (key(((1 << 20) - WATCHER_BYTES) / 2), key(WATCHER_BYTES / 2));
         let admitted = |budget: &mut Budget, range| {
             std::iter::repeat_with(|| budget.add(range)).take_while(Result::is_ok).count()
         };
