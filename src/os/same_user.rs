@@ -10,6 +10,7 @@ use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::parent_id;
 use std::sync::Once;
 
 use rustix::io::Errno;
@@ -70,8 +71,9 @@ impl SameUser {
             ),
         };
         let ancestor = match ancestor {
-            Ancestor::Own => std::process::id(),
-            Ancestor::Parent => std::os::unix::process::parent_id(),
+            // An orphan's parent is the first process, from which all others descend.
+            Ancestor::Parent if parent_id() > 1 => parent_id(),
+            Ancestor::Parent | Ancestor::Own => std::process::id(),
         };
         can_tell.then(|| SameUser { address, ancestor, warning: Once::new() })
     }
@@ -202,7 +204,7 @@ mod tests {
     fn a_child_is_a_descendant_and_the_parent_is_not() {
         let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
         assert!(is_descendant(child.id(), std::process::id()));
-        assert!(!is_descendant(std::os::unix::process::parent_id(), std::process::id()));
+        assert!(!is_descendant(parent_id(), std::process::id()));
         child.wait().unwrap();
     }
 }
