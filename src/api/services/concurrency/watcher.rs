@@ -21,7 +21,12 @@ impl Watcher {
 
     /// Returns the next response, or `None` if the start revision is compacted.
     pub(crate) async fn next(&mut self) -> Result<Option<WatchResponse>, Failure> {
-        let response = self.stream.responses.recv().await.ok_or(Error::Stopped)?;
+        let responses = &mut self.stream.responses;
+        let Some(response) = responses.recv().await else {
+            let error =
+                if responses.needs_new_login() { Error::InvalidAuthToken } else { Error::Stopped };
+            return Err(error.into());
+        };
         match response {
             WatchResponse { canceled: false, .. } => Ok(Some(response)),
             WatchResponse { compact_revision: 1.., .. } => Ok(None),
