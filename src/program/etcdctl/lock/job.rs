@@ -14,7 +14,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::net::UnixStream as StdStream;
 use std::os::unix::process::ExitStatusExt as _;
@@ -33,6 +33,9 @@ use crate::program::test_cluster::supervisor::{adopt_orphans, detach, kill_child
 
 /// The first argument of the supervisor. The command follows.
 pub(crate) const WORD: &str = "supervise-lock";
+
+const CANNOT_STOP: &str = "cannot stop the command, because it has changed its user, so it may run \
+    without the lock; stop it yourself, and run etcdctl as that user next time";
 
 /// The wait status of the command, or the negated error number if it has not started.
 type Report = i32;
@@ -130,8 +133,11 @@ async fn run(command: &mut Command, socket: &mut UnixStream) -> io::Result<Repor
             read = socket.read_u8(), if is_socket_open => {
                 is_stopping = true;
                 is_socket_open = read.is_ok();
-                // This fails if the command has just ended, or has changed its user.
-                let _ = kill_process(command, if is_socket_open { Signal::TERM } else { Signal::KILL });
+                let signal = if is_socket_open { Signal::TERM } else { Signal::KILL };
+                // Any other error means that the command has just ended.
+                if kill_process(command, signal) == Err(Errno::PERM) {
+                    let _ = writeln!(io::stderr(), "Warning: {CANNOT_STOP}");
+                }
             }
             _ = child_ended.recv() => {}
         }
