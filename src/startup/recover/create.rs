@@ -218,7 +218,7 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
         return Ok(None);
     }
     // `false` is `skip_hash_check`, so the file's checksum is verified.
-    Source::open(path, false).map(Some).map_err(|error| match error {
+    let source = Source::open(path, false).map_err(|error| match error {
         // The original error text names `--skip-hash-check`, which the server does not have.
         StageError::File(FileError::HashMissing { path, .. }) => OpenError::CorrectFlags(format!(
             "cannot start from --initial-snapshot: {} is incomplete, or is not a snapshot file. Give a \
@@ -226,7 +226,15 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
             path.display()
         )),
         error => OpenError::InitialSnapshot(error),
-    })
+    })?;
+    if source.locks_out_root() {
+        return Err(OpenError::CorrectFlags(format!(
+            "cannot start from --initial-snapshot: {} has authentication and no user root, so nobody \
+             could manage the store. Restore it with `kvorum snapshot restore --disable-auth`",
+            path.display()
+        )));
+    }
+    Ok(Some(source))
 }
 
 /// Writes the first checkpoint from a snapshot file and the members of the first state. Unless `bump_revision` is 0,

@@ -340,4 +340,11 @@ fn a_rescue_that_has_lost_the_users_leaves_authentication_on_until_the_operator_
     let refused = restored_auth("part", "new", false).unwrap_err().to_string();
     assert!(refused.contains("--disable-auth") && !path("new").exists(), "{refused}");
     assert!(!restored_auth("part", "new", true).unwrap());
+
+    let flags = ["--initial-snapshot=part"];
+    let mut started =
+        server::TestServer::new(&server::kvorum(), directory.path(), "initial", &flags);
+    started.spawn();
+    assert!(started.healthy_or_ended().is_err());
+    assert!(started.log().contains("--disable-auth"), "{}", started.log());
 }
