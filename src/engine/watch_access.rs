@@ -41,10 +41,18 @@ impl Check for WatchAccess {
         Ok(())
     }
 
-    fn has_new_password(&self) -> bool {
-        let Some(Login { user, password_hash }) = &self.login else { return false };
+    fn needs_new_login(&self) -> bool {
         let auth = &self.engine.outline().auth;
-        auth.is_enabled() && auth.user(user).is_ok_and(|user| user.password != *password_hash)
+        if !auth.is_enabled() {
+            return false;
+        }
+        match &self.login {
+            Some(Login { user, password_hash }) => {
+                auth.user(user).is_ok_and(|user| user.password != *password_hash)
+            }
+            // A client with a password gets no token while authentication is off.
+            None => !matches!(self.engine.identity(), Ok(Some(found)) if !found.user.is_empty()),
+        }
     }
 
     fn may_continue(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String> {

@@ -4,8 +4,9 @@
 //! is set, no outbox has room, so watchers fall behind instead of getting events. The hub's next turn clears it, checks
 //! all watches again, and lets the remaining ones continue.
 //!
-//! A new password ends the whole stream instead. It may be the old password again, and clients resume the watches of a
-//! stream that has ended, with a new login. They do not resume a cancelled watch.
+//! A stream ends as a whole instead if a new login may help: its user has a new password, or it has no user and
+//! authentication was enabled. Clients resume the watches of a stream that has ended, with a new login. They do not
+//! resume a cancelled watch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -21,8 +22,8 @@ pub(crate) trait Check: Send {
     /// For a new watch.
     fn may_create(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String>;
 
-    /// Whether the user of the stream has got a new password since its login.
-    fn has_new_password(&self) -> bool;
+    /// Whether the stream needs a user and has none, or its user has got a new password since its login.
+    fn needs_new_login(&self) -> bool;
 
     /// For an open watch, after users or roles have changed.
     fn may_continue(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String>;
@@ -82,6 +83,11 @@ impl Permissions {
         }
     }
 
+    fn needs_new_login(&self) -> bool {
+        let watches = self.0.lock();
+        !watches.open.is_empty() && watches.check.needs_new_login()
+    }
+
     /// Checks all watches again. Returns those that must be cancelled.
     fn recheck(&self) -> Vec<i64> {
         let Watches { check, open, denied, .. } = &mut *self.0.lock();
@@ -104,7 +110,7 @@ impl Feed {
 }
 
 impl Responses {
-    /// Whether the stream has ended because its user has got a new password.
+    /// Whether the stream has ended because its client must log in again.
     pub(crate) fn needs_new_login(&self) -> bool {
         self.gate.needs_new_login.load(Ordering::SeqCst)
     }
@@ -120,7 +126,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let streams = self.streams.iter().map(|(id, stream)| (*id, stream.outbox.clone()));
         for (id, outbox) in BTreeMap::from_iter(streams) {
             if let Some(permissions) = &outbox.permissions {
-                if permissions.0.lock().check.has_new_password() {
+                if permissions.needs_new_login() {
                     outbox.gate.needs_new_login.store(true, Ordering::SeqCst);
                     self.close_stream(id);
                     continue;

@@ -301,7 +301,7 @@ impl Check for UntilRevoked {
         Ok(())
     }
 
-    fn has_new_password(&self) -> bool {
+    fn needs_new_login(&self) -> bool {
         false
     }
 

@@ -100,7 +100,7 @@ async fn a_watch_ends_with_the_password_or_the_user() {
         rig.enable().await;
         let mut old = watch(&rig.anyone.login("app", "app's").await, &["a"]).await;
         rig.root().await.done("Auth/UserChangePassword", new_password("app")).await;
-        let text = "kvorum: the user of this watch has a new password: log in again";
+        let text = "kvorum: authentication was enabled, or the password has changed: log in again";
         refused(old.next().await, Code::Unavailable, text);
 
         let mut new = watch(&rig.anyone.login("app", "new").await, &["a"]).await;
@@ -118,7 +118,8 @@ async fn a_watch_without_a_user_ends_when_authentication_is_enabled() {
     rig.anyone.done("KV/Put", put("a")).await;
     assert_event(&mut watches, 1).await;
     rig.enable().await;
-    assert_cancelled(&mut watches, 1, "user name is empty").await;
+    let text = "kvorum: authentication was enabled, or the password has changed: log in again";
+    refused(watches.next().await, Code::Unavailable, text);
 }
 
 #[tokio::test]

@@ -94,7 +94,8 @@ impl Stream for Responses {
             spans.answered(response);
         }
         if response.is_none() && self.responses.needs_new_login() {
-            let text = "kvorum: the user of this watch has a new password: log in again";
+            let text =
+                "kvorum: authentication was enabled, or the password has changed: log in again";
             return Poll::Ready(Some(Err(Status::unavailable(text))));
         }
         Poll::Ready(Some(response.ok_or_else(|| status(Error::Stopped))))
