@@ -95,9 +95,12 @@ async fn control(
     }
     let page = request.headers().get(ORIGIN);
     let origin = access.allow_origin(page);
-    if origin.is_none() && page.is_some_and(|page| !access.is_own_origin(page, &request)) {
-        let text = "requests of web pages from this origin are not allowed: add it to --cors";
-        return error(StatusCode::FORBIDDEN, text);
+    if origin.is_none()
+        && let Some(page) = page
+        && !access.is_own_origin(page, &request)
+    {
+        let text = format!("requests from the origin {page:?} are not allowed: add it to --cors");
+        return error(StatusCode::FORBIDDEN, &text);
     }
     let mut response = if request.method() == Method::OPTIONS {
         StatusCode::OK.into_response()
