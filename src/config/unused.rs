@@ -55,7 +55,11 @@ pub(super) fn flag_of_variable(variable: &str) -> Option<&'static str> {
 
 /// The critical flag that an unknown key of a configuration file is meant for. It may be in any section.
 pub(super) fn flag_of_key(key: &str) -> Option<&'static str> {
-    let name = last_part(key);
+    let name = match last_part(key) {
+        // Its name before etcd 3.4.
+        "ca-file" => "trusted-ca-file",
+        name => name,
+    };
     let is_for_peers = key.to_ascii_lowercase().contains("peer");
     let flags = CRITICAL.iter().filter_map(|(flag, _)| Flag::named(flag));
     let mut with_key = flags.filter_map(|flag| Some((flag.name, flag.yaml_path()?)));
@@ -128,10 +132,10 @@ impl Builder {
         value: &str,
         exists: impl Fn(&Path) -> bool,
     ) -> bool {
-        if self.origins.contains_key(flag) {
-            return false;
-        }
         let is_new = self.config.in_memory || !exists(&self.config.member_dir());
+        if self.origins.contains_key(flag) {
+            return flag == "data-dir" && is_new && exists(&Path::new(value).join("member"));
+        }
         match flag {
             "data-dir" if self.config.data_dir == Path::new(value) => false,
             // If both directories have a member, only the operator knows which one is right.

@@ -72,7 +72,7 @@ fn a_directory_beside_a_file_is_refused_unless_the_data_is_found() {
             assert_refused(words, "log-level: warn", members, "set data-dir at the top level");
         }
         assert_starts(words, "log-level: warn", &["default.etcd"]);
-        assert_starts(words, "data-dir: other", &["v"]);
+        assert_starts(words, "data-dir: other", &[]);
     }
     assert_starts("--data-dir=default.etcd", "log-level: warn", &[]);
     assert_refused("--name=a", "log-level: warn", &["a.etcd"], "directory of that name");
@@ -162,4 +162,17 @@ fn a_repeated_section_or_a_second_document_hides_no_critical_key() {
     );
     assert_starts("", &format!("{first}{TLS_FILE}"), &[]);
     assert_starts("", "data-dir: a\ndata-dir: b\n---\nname: [", &[]);
+}
+
+#[test]
+fn an_empty_data_directory_does_not_replace_one_with_data() {
+    assert_refused("", "data-dir: old\ndata-dir: new", &["old"], "the data that it names");
+    assert_refused("--data-dir=old", "data-dir: new", &["old"], "the data that it names");
+    assert_starts("--data-dir=old", "data-dir: new", &["old", "new"]);
+}
+
+#[test]
+fn the_old_key_of_the_ca_is_refused() {
+    let file = "client-transport-security: {cert-file: c, key-file: k, ca-file: ca}";
+    assert_refused("", file, &[], "write trusted-ca-file in the section client-transport-security");
 }
