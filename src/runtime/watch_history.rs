@@ -36,7 +36,9 @@ impl History for StateHistory {
     }
 
     fn resume_revision(&self, start: i64) -> Option<i64> {
-        self.state.outline().gaps.resume_revision(start)
+        let state = self.state.outline();
+        // A compaction can name a revision of a gap, and clients then continue there.
+        if start == state.compact_revision { None } else { state.gaps.resume_revision(start) }
     }
 
     fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {

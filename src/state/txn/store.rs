@@ -63,7 +63,8 @@ impl Reads for Store {
     }
 
     fn is_lost(&self, revision: i64) -> bool {
-        self.gaps().is_lost(revision)
+        // A compaction can name a revision of a gap, and clients then continue there.
+        revision != self.compact_revision() && self.gaps().is_lost(revision)
     }
 
     fn get(&self, key: &[u8]) -> Option<&Version> {

@@ -135,3 +135,18 @@ async fn an_initial_snapshot_skips_revisions_and_an_explicit_bump_does_not() {
     assert_eq!(first_write("bumped", &[]).await, 101);
     assert!(first_write("initial", &["--initial-snapshot=backup"]).await > 1_000_000_000);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_compaction_to_a_revision_of_the_gap_can_be_read_and_watched_from() {
+    let site = Site(tempfile::tempdir().unwrap());
+    let first = site.start("first", &[]);
+    connect(&first).await.put("k", "saved").await.unwrap();
+    site.save(&first, "backup");
+    site.snapshot("restore backup --data-dir=second");
+    let node = site.start("second", &[]);
+    let client = connect(&node).await;
+    let new = client.put("k", "new").await.unwrap().revision;
+    client.compact(new - 1000).await.unwrap();
+    assert_eq!(client.get("k").revision(new - 1000).await.unwrap().unwrap().value, "saved");
+    assert_eq!(first_event(&client, new - 1000).await, Ok(new));
+}
