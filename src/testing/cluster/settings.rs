@@ -190,22 +190,30 @@ impl Settings {
     }
 
     /// Applies [`Builder::flags`](super::Builder::flags).
-    fn with_flags(&self, config: Config) -> Result<Config, Error> {
+    fn with_flags(&self, mut config: Config) -> Result<Config, Error> {
         let flags = self.flags.iter().filter(|flag| flag.starts_with('-'));
-        let mut names = flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next());
+        let names = flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next());
         let is_ignored = |name: &&str| !self.has_processes() && PROCESS_FLAGS.contains(name);
         if let Some(name) = names.clone().find(is_ignored) {
             return Err(Error::Invalid(format!(
                 "--{name} is for a whole process, and the members share one; leave it out, or use --program kvorum"
             )));
         }
-        if let Some(name) = names.find(|name| OWN_FLAGS.contains(name)) {
+        if let Some(name) = names.clone().find(|name| OWN_FLAGS.contains(name)) {
             return Err(Error::Invalid(format!(
                 "the cluster sets --{name} of its members; leave it out"
             )));
         }
         if self.flags.is_empty() {
             return Ok(config);
+        }
+        // The caller chooses the URLs afterwards, with TLS if there is a certificate. The check must not see plain ones.
+        let is_given = |flag: &str| names.clone().any(|name| name == flag);
+        if config.cert_file.is_some() || is_given("cert-file") {
+            config.listen_client_urls = vec![url(0, true)?];
+        }
+        if config.peer_cert_file.is_some() || is_given("peer-cert-file") {
+            config.listen_peer_urls = vec![url(0, true)?];
         }
         match config::parse([config.arguments(), self.flags.clone()].concat(), []) {
             // This field has no flag.
