@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use kvorum::config::decode_text;
 use kvorum::os::input::{SETTINGS_BYTES_MAX, read_file};
 
-use super::flags::values_of;
+use super::user_flags::values_of;
 
 /// A name in kvorum's certificate of the API server. A client that asks for it gets that certificate.
 pub(super) const SERVER_NAME: &str = "kubernetes.default.svc.cluster.local";
