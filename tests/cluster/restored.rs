@@ -65,7 +65,7 @@ async fn members_that_were_restored_from_different_files_refuse_each_other() {
     }
     // The members with the same data are a quorum, and still refuse the other one after a restart.
     cluster[2].spawn();
-    cluster.etcdctl_until(1, &["put", "later", "v"]).await;
+    until("a write", || async { cluster[1].put("later", "v").await.ok() }).await;
     (0..3).for_each(|at| cluster[at].kill());
     cluster[0].forget_log();
     (0..3).for_each(|at| cluster[at].spawn());
@@ -76,7 +76,8 @@ async fn members_that_were_restored_from_different_files_refuse_each_other() {
     restore(&cluster, 0, file("newer")).await;
     cluster[0].spawn();
     for at in 0..3 {
-        assert_eq!(cluster.etcdctl_until(at, &["get", "k"]).await.out, "k\nnewer\n");
+        let found = until("a read", || async { cluster[at].read("k").await.ok() }).await;
+        assert_eq!(found.unwrap().value, "newer");
     }
 }
 

@@ -1,10 +1,11 @@
 //! JSON clients that close their connection, or only its sending side.
 
+use kvorum::Config;
 use serde_json::json;
 
 use super::{done, lock, queue, unlock};
 use crate::common::json_call::JsonCall;
-use crate::rig::{soon, start, until};
+use crate::rig::{soon, start, start_with, until};
 
 /// The member waits equally long for each half-closed client. So a client that has closed its connection later leaves
 /// first only if the member tells the two apart.
@@ -37,7 +38,9 @@ async fn a_client_that_has_closed_leaves_the_queue_and_one_that_still_reads_gets
 
 #[tokio::test]
 async fn a_put_and_an_unlock_are_applied_although_their_client_reads_no_response() {
-    let rig = start().await;
+    // A port that kvorum chooses cannot tell the user of a connection that is closed already, and refuses it.
+    let listen_client_urls = vec!["http://127.0.0.1:0".parse().unwrap()];
+    let rig = start_with(Config { listen_client_urls, ..Config::in_memory() }).await;
     let address = rig.server.client_urls()[0].authority().to_owned();
     // The key is "k".
     drop(JsonCall::send(&address, "kv/put", &json!({ "key": "aw==" })).await);

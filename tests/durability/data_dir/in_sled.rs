@@ -6,6 +6,7 @@ use std::path::Path;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::random::Rng;
 use kvorum::startup::rescue::{Missing, rescue};
+use kvorum::startup::restore::{Restore, restore};
 use kvorum::{Config, Error, Server};
 
 use crate::common::wait::until;
@@ -13,6 +14,7 @@ use crate::data_dir::rig::{
     checkpoint, config, configs, copy_dir, everything, hash, named, put, put_until_truncated, soon,
     start,
 };
+use crate::restore::as_default;
 
 /// The limit of [`limited`], and the size of the values that are written to reach it.
 const LIMIT_BYTES: u64 = 100_000;
@@ -212,7 +214,16 @@ async fn a_damaged_value_matters_only_if_it_is_needed() {
 
 /// Restores a snapshot file, and counts its keys at each of these revisions.
 async fn count_at(file: &Path, bump_revision: u64, revisions: &[i64]) -> Vec<Result<i64, Error>> {
-    let server = Server::start(Config::in_memory().restore(file, bump_revision)).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    // A rescue that has lost the users leaves authentication on.
+    let options = Restore {
+        bump_revision: Some(bump_revision),
+        disable_auth: true,
+        ..as_default(file, &data_dir, false)
+    };
+    restore(&options, &mut |_, _| {}).unwrap();
+    let server = Server::start(config(&data_dir)).await.unwrap();
     let mut counts = Vec::new();
     for &revision in revisions {
         let (key, range_end) = (vec![0].into(), vec![0].into());

@@ -732,7 +732,7 @@ fn disk(data_dir: &Path) -> DataLocation {
     DataLocation::Disk { data_dir: data_dir.to_owned(), wal_dir: None, fsync: false }
 }
 
-fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) -> Restore {
+pub(crate) fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) -> Restore {
     Restore {
         file: file.to_owned(),
         data_dir: data_dir.to_owned(),
