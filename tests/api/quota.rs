@@ -105,7 +105,8 @@ impl Clients {
 }
 
 /// Fills a quota of 2 MiB and finds the way out; what every step led to.
-async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
+/// At least `room` puts of 64 KiB must fit, at first and after the recovery.
+async fn fill_and_recover(program: &Path, room: usize) -> Vec<(&'static str, String)> {
     let server = TestServer::start(program, &["--quota-backend-bytes=2097152"]);
     let mut clients = Clients::new(&server);
     let mut steps = Vec::new();
@@ -123,8 +124,7 @@ async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
         puts += 1;
         assert!(puts < 100, "the quota does not end anything");
     };
-    // etcd looks at its file, which grows in steps and at its own time.
-    assert!(puts >= 24, "only {puts} puts of 64 KiB fit into 2 MiB");
+    assert!(puts >= room, "only {puts} puts of 64 KiB fit into 2 MiB");
     step("put that is too much", refusal);
     step("alarms", format!("{:?}", clients.alarm(AlarmAction::Get).await));
     step("health", clients.get_http("/health"));
@@ -168,7 +168,7 @@ async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
     step("grant after", told(clients.lease.lease_grant(grant).await));
     step("health after", clients.get_http("/health"));
     // Room for as much again as what was compacted.
-    for _ in 0..20 {
+    for _ in 0..room {
         clients.put("big", vec![7; 64 << 10]).await.unwrap();
     }
     steps
@@ -176,7 +176,7 @@ async fn fill_and_recover(program: &Path) -> Vec<(&'static str, String)> {
 
 judge::also_with_etcd!(async a_full_database_refuses_and_recovers_as_etcd_does);
 async fn a_full_database_refuses_and_recovers_as_etcd_does(judges: Option<judge::Judges>) {
-    let ours = fill_and_recover(&kvorum()).await;
+    let ours = fill_and_recover(&kvorum(), 24).await;
     let answer = |what: &str| &ours.iter().find(|(name, _)| *name == what).unwrap().1;
     let refused = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
     assert_eq!(answer("put that is too much"), refused);
@@ -186,7 +186,9 @@ async fn a_full_database_refuses_and_recovers_as_etcd_does(judges: Option<judge:
         assert_eq!(answer(allowed), "ok", "{allowed}");
     }
     if let Some(judges) = judges {
-        assert_eq!(ours, fill_and_recover(&judges.etcd).await);
+        // etcd measures its file, and each commit copies pages. It commits on a timer, so slower
+        // puts take more room.
+        assert_eq!(ours, fill_and_recover(&judges.etcd, 8).await);
     }
 }
 
