@@ -73,13 +73,23 @@ async fn assert_deletes(watch: &mut Streaming<WatchResponse>, count: usize) {
     assert_values(events.map(|event| event.prev_kv.unwrap()), count);
 }
 
-/// Requests a range, and does not read the response.
+/// Requests a range, and does not read the response. Waits for the memory of the previous response,
+/// which the server may free only after its client has read it.
 async fn unread(server: &TestServer, range: RangeRequest) -> impl Sized + use<> {
     let mut grpc = tonic::client::Grpc::new(server.channel());
-    grpc.ready().await.unwrap();
-    let (request, path) = (tonic::Request::new(range), "/etcdserverpb.KV/Range".parse().unwrap());
-    let codec = tonic_prost::ProstCodec::<RangeRequest, RangeRequest>::default();
-    grpc.server_streaming(request, path, codec).await.unwrap()
+    let admitted = soon("the memory of the previous response", async {
+        loop {
+            grpc.ready().await.unwrap();
+            let path = "/etcdserverpb.KV/Range".parse().unwrap();
+            let codec = tonic_prost::ProstCodec::<RangeRequest, RangeRequest>::default();
+            match grpc.server_streaming(tonic::Request::new(range.clone()), path, codec).await {
+                Ok(response) => break response,
+                refused => assert_refused(refused),
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    admitted.await
 }
 
 #[tokio::test(flavor = "multi_thread")]
