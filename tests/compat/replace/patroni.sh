@@ -12,8 +12,9 @@ if [ "${2:-}" != inside ]; then
         python3 -m venv "$environment"
         "$environment/bin/pip" install --quiet 'patroni[etcd3]==4.1.5' 'psycopg2-binary==2.9.13'
     fi
-    # All processes end with the first one.
-    exec unshare --net --pid --fork --kill-child --mount-proc \
+    # All processes end with the first one. That is another shell, because a test cluster does not
+    # admit the users of all descendants of process 1.
+    exec unshare --net --pid --fork --kill-child --mount-proc sh -c '"$@"; exit' sh \
         "$0" "$server" inside "$(cd "$environment" && pwd)"
 fi
 
