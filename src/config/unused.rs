@@ -43,8 +43,8 @@ const CRITICAL: [(&str, Harm); 16] = [
     ("join", Harm::OtherData),
 ];
 
-/// A misspelled name has one wrong letter for each so many letters of the right one. Other programs have variables
-/// that begin with `ETCD_` too, so this is stricter than the search for a suggestion.
+/// The edit distance of a misspelled name is at most the length of the right name divided by this. Other programs
+/// have variables that begin with `ETCD_` too, so this is stricter than the search for a suggestion.
 const LETTERS_PER_TYPO: usize = 7;
 
 /// The critical flag that an unknown environment variable is meant for.

@@ -284,7 +284,7 @@ impl Certificates {
     }
 }
 
-/// The URL of a port of this machine, as a list.
+/// The URL of a port of this machine.
 fn url(port: u16, has_tls: bool) -> Result<Url, Error> {
     let scheme = if has_tls { "https" } else { "http" };
     let url = format!("{scheme}://127.0.0.1:{port}").parse();
