@@ -180,6 +180,11 @@ impl Expiry {
         }
     }
 
+    /// Whether the remaining TTL with this token has yet to be cancelled.
+    pub(crate) fn needs_reset(&self, id: i64, token: u64) -> bool {
+        self.entries.get(&id).is_some_and(|entry| entry.taken_back < token)
+    }
+
     /// Removes the deadline of a revoked lease.
     pub(crate) fn forget(&mut self, id: i64) {
         let old = self.entries.remove(&id);

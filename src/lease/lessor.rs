@@ -38,6 +38,11 @@ impl Lease {
         self.keys.iter()
     }
 
+    /// The first of its keys that is not below `start`.
+    pub(crate) fn first_key_from(&self, start: &Bytes) -> Option<&Bytes> {
+        self.keys.range::<Bytes, _>(start..).next()
+    }
+
     /// The stored form of the lease. It does not contain the keys: each key's record contains its
     /// lease id.
     pub fn to_record(&self) -> leasepb::Lease {

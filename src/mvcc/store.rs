@@ -280,13 +280,21 @@ impl Store {
         Some((present + deleted).checked_sub(created).must("a created key exists or was deleted"))
     }
 
-    /// The history from `from` on in revision order, without compacted changes whose versions are
-    /// freed.
-    pub(super) fn history_from(&self, from: Revision) -> impl Iterator<Item = Change> {
-        self.history.from(from).filter_map(|entry| {
+    /// The history from `from` on in revision order: the main revision of each change, and the change if its key is
+    /// wanted and compaction has not freed its version. Only those need a search of the tree.
+    pub(super) fn history_from(
+        &self,
+        from: Revision,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> impl Iterator<Item = (i64, Option<Change>)> {
+        let change = move |entry: &Entry| {
+            if !is_wanted(&entry.key) {
+                return None;
+            }
             let (version, prev) = self.change_of(entry)?;
             Some(Change::new(&entry.key, version, prev.filter(|prev| !prev.is_tombstone())))
-        })
+        };
+        self.history.from(from).map(move |entry| (entry.main, change(entry)))
     }
 
     /// The records of the changes from `from` on in revision order.

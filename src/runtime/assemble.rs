@@ -36,6 +36,7 @@ use crate::raft::{self, Node, Start};
 use crate::snapshot::hashes::{self, CompactionHashes};
 use crate::snapshot::outline::Outline;
 use crate::storage::{Generations, SledLimit, Storage};
+use crate::values::ReadCache;
 
 /// The settings of the parts, most of them from flags.
 #[derive(Debug, Clone)]
@@ -127,6 +128,7 @@ pub(crate) fn assemble(
     durable: Durable,
     network: Network,
     settings: Settings,
+    read_cache: Arc<ReadCache>,
 ) -> Result<Assembled, Fatal> {
     let Durable { mut start, log, storage, generations } = durable;
     let Network { outbox, forwarder, has_peers, to_raft, mailbox } = network;
@@ -166,7 +168,8 @@ pub(crate) fn assemble(
     let (to_apply, apply_tasks) = mailbox::mailbox();
     let (to_checkpoint, checkpoint_tasks) = mpsc::channel();
     let fatal = shared.fatal.clone();
-    let history = StateHistory::new(&shared.state, move |error| fatal.raise("watch", error));
+    let history =
+        StateHistory::new(&shared.state, read_cache, move |error| fatal.raise("watch", error));
     let (hub, hub_handle, feed) = WatchHub::new(history, header_source(&shared), settings.watch);
     let hashes = Arc::new(CompactionHashes::default());
     let (hash_queue, hasher) = hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes));

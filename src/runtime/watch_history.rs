@@ -7,11 +7,13 @@ use std::sync::Arc;
 use crate::mvcc::watch::{Compacted, History, Page};
 use crate::os::memory::{Reservation, TooLarge};
 use crate::snapshot::state_lock::StateLock;
-use crate::values::{Kv, ReadError, read_all, read_into};
+use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
 /// The state as the hub's [`History`].
 pub(crate) struct StateHistory {
     state: Arc<StateLock>,
+    /// The previous versions of consecutive changes are spread over the file, so each page needs the same blocks.
+    cache: Arc<ReadCache>,
     /// Called when a version cannot be read from disk. The member must stop then.
     on_read_error: Box<dyn Fn(ReadError) + Send>,
 }
@@ -20,9 +22,10 @@ impl StateHistory {
     /// The history of `state`. `on_read_error` is called when a version cannot be read from disk.
     pub(crate) fn new(
         state: &Arc<StateLock>,
+        cache: Arc<ReadCache>,
         on_read_error: impl Fn(ReadError) + Send + 'static,
     ) -> StateHistory {
-        StateHistory { state: Arc::clone(state), on_read_error: Box::new(on_read_error) }
+        StateHistory { state: Arc::clone(state), cache, on_read_error: Box::new(on_read_error) }
     }
 }
 
@@ -41,15 +44,22 @@ impl History for StateHistory {
         if start == state.compact_revision { None } else { state.gaps.resume_revision(start) }
     }
 
-    fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
-        History::changes(self.state.blocking_read().store(), from, max_changes, max_bytes)
+    fn changes_of(
+        &self,
+        is_watched: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        max_changes: usize,
+        max_bytes: usize,
+    ) -> Result<Page, Compacted> {
+        self.state.blocking_read().store().changes_of(is_watched, from, max_changes, max_bytes)
     }
 
     /// Reads these versions from disk, and replaces each with its copy in memory. After a read error, calls
     /// `on_read_error` and returns `false`.
     fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
         let wanted = on_disk.iter().map(|kv| Kv::clone(kv)).collect();
-        let Ok(found) = read_all(wanted).map_err(&self.on_read_error) else { return false };
+        let found = read_all_with(wanted, Some(&self.cache), &mut || {});
+        let Ok(found) = found.map_err(&self.on_read_error) else { return false };
         on_disk.into_iter().zip(found).for_each(|(kv, found)| *kv = Kv::Memory(found));
         true
     }
@@ -63,6 +73,6 @@ impl History for StateHistory {
 
     /// Copies each version to its offset in `buffer`. After a read error, calls `on_read_error` and returns `false`.
     fn read_into(&self, buffer: &mut [u8], parts: Vec<(usize, &Kv)>) -> bool {
-        read_into(buffer, parts, None).map_err(&self.on_read_error).is_ok()
+        read_into(buffer, parts, Some(&self.cache)).map_err(&self.on_read_error).is_ok()
     }
 }

@@ -4,17 +4,21 @@
 //! A *row* is a `KeyValue` of the response, and has no value with `keys_only`. So the sort reads the values from
 //! `versions`, which has the full stored `KeyValue` of each row, in the same order.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::allowance::Allowance;
 use crate::advice::RESTORE;
 use crate::error::Error;
+use crate::invariant::Must as _;
 use crate::pb::mvccpb::KeyValue;
-use crate::values::{Kv, read_all};
+use crate::values::{Kv, read_each};
 
-/// Number of values that are read before the rows beyond the limit are dropped.
+/// Least number of rows beyond the limit that are dropped at once.
 const ROWS_PER_STEP: usize = 256;
+const HAS_VERSION: &str = "each row has a version";
 
 /// Decodes the value of a record that may come from the version file. The record can be invalid, because startup
 /// checks only the index of that file.
@@ -42,39 +46,66 @@ impl ByValue {
     pub(super) fn cost(&self) -> usize {
         let mut costs: Vec<usize> = self.versions.iter().map(Allowance::cost).collect();
         costs.sort_unstable();
-        // The sort holds at most twice the limit, plus one step. Assume that these are the largest values.
-        costs.iter().rev().take(self.limit.saturating_mul(2).saturating_add(ROWS_PER_STEP)).sum()
+        // Assume that the sort holds the largest values.
+        costs.iter().rev().take(self.held_max()).sum()
+    }
+
+    /// The most values that the sort holds. With twice the limit, it need not sort after every step.
+    fn held_max(&self) -> usize {
+        self.limit.saturating_mul(2).saturating_add(ROWS_PER_STEP)
     }
 
     /// Returns the first `limit` rows by value. Rows with equal values stay in key order. Blocks if values are on
     /// disk.
     pub(super) fn sort(&self, rows: Vec<Kv>) -> Result<Vec<Kv>, Error> {
-        let mut rows = rows.into_iter();
-        // `ranked` pairs each row that may be in the result with its value, which is the sort key.
-        let mut ranked = Vec::new();
-        for versions in self.versions.chunks(ROWS_PER_STEP) {
-            let records = read_all(versions.to_vec())?.into_iter().zip(versions);
-            for ((record, version), row) in records.zip(&mut rows) {
-                let mut value = value_in(record)?;
-                if version.in_memory().is_none() {
-                    // A slice would keep the whole read buffer in memory.
-                    value = Bytes::copy_from_slice(&value);
+        let mut ranked: Vec<Ranked> = Vec::new();
+        // The last row within the limit so far. No row after it can be in the result.
+        let mut last: Option<Ranked> = None;
+        let mut invalid = None;
+        read_each(&self.versions, &mut |position, record| {
+            let mut row = match value_in(record) {
+                Ok(value) => Ranked { value, position },
+                Err(error) => {
+                    invalid = Some(error);
+                    return;
                 }
-                ranked.push((value, row));
+            };
+            if last.as_ref().is_some_and(|last| self.order(&row, last).is_gt()) {
+                return;
             }
-            // Truncating at twice the limit bounds the memory without a sort after every step.
-            if ranked.len() / 2 >= self.limit {
+            if self.versions.get(position).must(HAS_VERSION).in_memory().is_none() {
+                // A slice would keep the whole read buffer in memory.
+                row.value = Bytes::copy_from_slice(&row.value);
+            }
+            ranked.push(row);
+            if ranked.len() >= self.held_max() {
                 self.sort_and_truncate(&mut ranked);
+                last = ranked.last().cloned();
             }
+        })?;
+        if let Some(error) = invalid {
+            return Err(error);
         }
         self.sort_and_truncate(&mut ranked);
-        Ok(ranked.into_iter().map(|(_, row)| row).collect())
+        Ok(ranked.iter().map(|row| rows.get(row.position).must(HAS_VERSION).clone()).collect())
     }
 
-    fn sort_and_truncate(&self, ranked: &mut Vec<(Bytes, Kv)>) {
-        ranked.sort_by(
-            |(left, _), (right, _)| if self.descending { right.cmp(left) } else { left.cmp(right) },
-        );
+    fn order(&self, left: &Ranked, right: &Ranked) -> Ordering {
+        let by_value = left.value.cmp(&right.value);
+        let by_value = if self.descending { by_value.reverse() } else { by_value };
+        by_value.then(left.position.cmp(&right.position))
+    }
+
+    fn sort_and_truncate(&self, ranked: &mut Vec<Ranked>) {
+        ranked.sort_unstable_by(|left, right| self.order(left, right));
         ranked.truncate(self.limit);
     }
+}
+
+/// A row that may be in the result.
+#[derive(Clone)]
+struct Ranked {
+    value: Bytes,
+    /// Its position in key order.
+    position: usize,
 }

@@ -152,6 +152,17 @@ pub(crate) fn read_all_with(
     Ok(found)
 }
 
+/// Passes each version with its position to `visit`, in the order of the files. So each block is read once, however
+/// the versions are spread, and with little memory. Blocks if some are on disk. Do not keep the bytes of those.
+///
+/// # Errors
+/// A file cannot be read, or is damaged.
+pub(crate) fn read_each(kvs: &[Kv], visit: &mut dyn FnMut(usize, Bytes)) -> Result<(), ReadError> {
+    let found = &mut |position, kv, _| visit(position, kv);
+    let places = to_read(kvs.iter().enumerate(), None, found)?;
+    place::in_groups(&places, |group| place::read_neighbours(group, found))
+}
+
 /// Copies each version to its offset in `buffer`, with little memory beside it. Blocks if some are on disk.
 ///
 /// # Errors

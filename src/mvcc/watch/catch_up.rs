@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::fan_out::Receivers;
+use super::history::EXAMINED_MAX;
 use super::index::{Index, Slot};
 use super::large::{LARGE_PREV_BYTES, Unbuilt};
-use super::{Compacted, HAS_STREAM, History, Outbox, Page, StreamId, Watchers, header};
+use super::{Compacted, HAS_STREAM, History, Outbox, Page, Stream, StreamId, Watchers, header};
 use crate::invariant::Must as _;
 use crate::mvcc::Change;
 use crate::pb::etcdserverpb::WatchResponse;
@@ -25,6 +26,31 @@ const READ_WATCHERS: usize = 256;
 /// until the client cancels them too. Beyond this limit, it forgets the lowest ids, and clients can
 /// use them again.
 pub(super) const ENDED_WATCHERS: usize = 1 << 16;
+
+/// The watchers that share one read of history.
+struct Group {
+    /// Each with the first revision that it needs.
+    watchers: Vec<(i64, Slot)>,
+    index: Index,
+}
+
+impl<O: Outbox> Stream<O> {
+    /// Tells the client that the changes which this watcher needs are compacted.
+    pub(super) fn end_compacted(&mut self, watch_id: i64, compact_revision: i64) {
+        self.ended.insert(watch_id);
+        if self.ended.len() > ENDED_WATCHERS {
+            self.ended.pop_first();
+        }
+        // Revision 0 and no reason: this is how clients recognize a cancellation due to compaction.
+        self.outbox.push(WatchResponse {
+            header: header(0),
+            watch_id,
+            canceled: true,
+            compact_revision,
+            ..WatchResponse::default()
+        });
+    }
+}
 
 impl<O: Outbox> Watchers<O> {
     /// Advances the position by one read of history, after the registry missed changes. Returns
@@ -102,11 +128,13 @@ impl<O: Outbox> Watchers<O> {
                 continue;
             }
             let Some(&(from, _)) = state.behind.first() else { continue };
-            let moved = match history.changes(from, READ_CHANGES, READ_BYTES) {
+            let group = self.group(stream, from);
+            let is_watched = |key: &[u8]| group.index.has(key);
+            let moved = match history.changes_of(&is_watched, from, READ_CHANGES, READ_BYTES) {
                 Ok(mut page) => {
                     // `deliver` will send the changes after the position.
                     page.cut(self.position);
-                    page.through >= from && self.share(stream, from, page, history)
+                    page.through >= from && self.share(group, page, history)
                 }
                 Err(Compacted { compact_revision }) => {
                     self.cancel_compacted(stream, compact_revision);
@@ -120,24 +148,25 @@ impl<O: Outbox> Watchers<O> {
         false
     }
 
-    /// Delivers a page that was read from `from` on to the Behind watchers that need it, those of
-    /// `stream` first.
-    fn share<H: History + ?Sized>(
-        &mut self,
-        stream: StreamId,
-        from: i64,
-        mut page: Page,
-        history: &H,
-    ) -> bool {
-        let on_the_way = (from, Slot::MIN)..=(page.through, Slot::MAX);
+    /// The Behind watchers that a page from `from` on can reach, those of `stream` first.
+    fn group(&self, stream: StreamId, from: i64) -> Group {
+        let on_the_way = (from, Slot::MIN)..=(from.saturating_add(EXAMINED_MAX as i64), Slot::MAX);
         let streams = std::iter::once(&stream).chain(&self.turns);
         let ready = streams.filter_map(|stream| self.streams.get(stream)).filter(|s| !s.blocked);
         let behind = ready.flat_map(|state| state.behind.range(on_the_way.clone()).copied());
-        let group: Vec<(i64, Slot)> = behind.take(READ_WATCHERS).collect();
-
+        let watchers: Vec<(i64, Slot)> = behind.take(READ_WATCHERS).collect();
         let mut index = Index::default();
-        for &(_, slot) in &group {
+        for &(_, slot) in &watchers {
             index.insert(&self.slab.get(slot).range, slot);
+        }
+        Group { watchers, index }
+    }
+
+    /// Delivers a page to the watchers of the group that it reaches.
+    fn share<H: History + ?Sized>(&mut self, group: Group, mut page: Page, history: &H) -> bool {
+        let Group { watchers: mut group, mut index } = group;
+        for (_, slot) in group.extract_if(.., |(next, _)| *next > page.through) {
+            index.remove(&self.slab.get(slot).range, slot);
         }
         let (needed, is_large) = self.needed(&index, &mut page.changes);
         if !history.load(needed) {
@@ -186,20 +215,7 @@ impl<O: Outbox> Watchers<O> {
                 state.blocked = true;
                 return;
             }
-            let watcher = self.slab.get(slot);
-            state.ended.insert(watcher.id);
-            if state.ended.len() > ENDED_WATCHERS {
-                state.ended.pop_first();
-            }
-            // Revision 0 and no reason: this is how clients recognize a cancellation due to
-            // compaction.
-            state.outbox.push(WatchResponse {
-                header: header(0),
-                watch_id: watcher.id,
-                canceled: true,
-                compact_revision,
-                ..WatchResponse::default()
-            });
+            state.end_compacted(self.slab.get(slot).id, compact_revision);
             self.remove(slot);
         }
     }

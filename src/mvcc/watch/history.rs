@@ -4,6 +4,9 @@ use crate::mvcc::{Change, Revision, Store};
 use crate::os::memory::{Reservation, TooLarge};
 use crate::values::{Kv, read_into};
 
+/// Number of examined changes, watched or not, after which a page ends. This limits how long the state is locked.
+pub(super) const EXAMINED_MAX: usize = 16_384;
+
 /// The changes of the store since its last compaction.
 pub(crate) trait History {
     /// The latest revision.
@@ -22,7 +25,18 @@ pub(crate) trait History {
     /// latest revision; the page is then empty.
     ///
     /// The compact revision and the changes are read atomically. Their records may be on disk.
-    fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted>;
+    fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
+        self.changes_of(&|_| true, from, max_changes, max_bytes)
+    }
+
+    /// Like [`History::changes`], but leaves out the keys that are not watched. They do not count for the limits.
+    fn changes_of(
+        &self,
+        is_watched: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        max_changes: usize,
+        max_bytes: usize,
+    ) -> Result<Page, Compacted>;
 
     /// Reads these records into memory. Returns whether all are in memory now.
     fn load(&self, on_disk: Vec<&mut Kv>) -> bool {
@@ -49,12 +63,18 @@ impl History for Store {
         self.compact_revision()
     }
 
-    fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
+    fn changes_of(
+        &self,
+        is_watched: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        max_changes: usize,
+        max_bytes: usize,
+    ) -> Result<Page, Compacted> {
         let compact_revision = self.compact_revision();
         if from < compact_revision {
             return Err(Compacted { compact_revision });
         }
-        let changes = self.history_from(Revision::new(from, 0));
+        let changes = self.history_from(Revision::new(from, 0), is_watched);
         Ok(Page::collect(changes, self.revision(), max_changes, max_bytes))
     }
 }
@@ -64,31 +84,36 @@ impl History for Store {
 pub(crate) struct Page {
     /// The changes, in revision order.
     pub changes: Vec<Change>,
-    /// `changes` contains every change up to this revision.
+    /// `changes` contains every wanted change up to this revision.
     pub through: i64,
 }
 
 impl Page {
     /// Takes whole revisions from `changes` until the next one would exceed `max_changes` or
-    /// `max_bytes`. `changes` is the history from some revision up to `revision`.
+    /// `max_bytes`. `changes` is the history from some revision up to `revision`: each main revision, with the change
+    /// if that is wanted.
     pub(crate) fn collect(
-        changes: impl IntoIterator<Item = Change>,
+        changes: impl IntoIterator<Item = (i64, Option<Change>)>,
         revision: i64,
         max_changes: usize,
         max_bytes: usize,
     ) -> Page {
         let mut page: Vec<Change> = Vec::new();
         let mut bytes = 0;
-        for change in changes {
-            if let Some(last) = page.last()
-                && last.revision.main != change.revision.main
-                && (page.len() >= max_changes || bytes >= max_bytes)
+        let mut last = None;
+        for (examined, (main, change)) in changes.into_iter().enumerate() {
+            let is_full = !page.is_empty() && (page.len() >= max_changes || bytes >= max_bytes);
+            if let Some(through) = last
+                && through != main
+                && (is_full || examined >= EXAMINED_MAX)
             {
-                let through = last.revision.main;
                 return Page { changes: page, through };
             }
-            bytes += change_bytes(&change);
-            page.push(change);
+            last = Some(main);
+            if let Some(change) = change {
+                bytes += change_bytes(&change);
+                page.push(change);
+            }
         }
         Page { changes: page, through: revision }
     }

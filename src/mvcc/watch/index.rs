@@ -67,6 +67,13 @@ impl Index {
         }
         stab(&self.ranges, key, visit);
     }
+
+    /// Whether any watcher has `key`.
+    pub(super) fn has(&self, key: &[u8]) -> bool {
+        let mut has = false;
+        self.visit(key, &mut |_| has = true);
+        has
+    }
 }
 
 /// Slots in ascending order. A sorted vector, because watchers change rarely but are iterated for

@@ -1,6 +1,5 @@
 //! Ends the watches of clients that have seen revisions which a restore has discarded.
 
-use super::catch_up::ENDED_WATCHERS;
 use super::{Outbox, StreamId, Watchers, admit, header};
 use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
@@ -18,21 +17,12 @@ impl<O: Outbox> Watchers<O> {
             Ok((id, _)) => id,
             Err(reason) => return self.refuse(stream, reason, revision),
         };
-        state.ended.insert(watch_id);
-        if state.ended.len() > ENDED_WATCHERS {
-            state.ended.pop_first();
-        }
-        let response = WatchResponse { watch_id, ..WatchResponse::default() };
         state.outbox.push(WatchResponse {
             header: header(revision),
+            watch_id,
             created: true,
-            ..response.clone()
+            ..WatchResponse::default()
         });
-        state.outbox.push(WatchResponse {
-            header: header(0),
-            canceled: true,
-            compact_revision,
-            ..response
-        });
+        state.end_compacted(watch_id, compact_revision);
     }
 }

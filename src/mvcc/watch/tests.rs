@@ -102,12 +102,21 @@ impl History for Past {
         self.compact_revision
     }
 
-    fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
+    fn changes_of(
+        &self,
+        is_watched: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        max_changes: usize,
+        max_bytes: usize,
+    ) -> Result<Page, Compacted> {
         if from < self.compact_revision {
             return Err(Compacted { compact_revision: self.compact_revision });
         }
         let at = self.all.partition_point(|change| change.revision.main < from);
-        Ok(Page::collect(self.all[at..].iter().cloned(), self.revision, max_changes, max_bytes))
+        let changes = self.all[at..].iter();
+        let changes =
+            changes.map(|one| (one.revision.main, is_watched(&one.key).then(|| one.clone())));
+        Ok(Page::collect(changes, self.revision, max_changes, max_bytes))
     }
 }
 
@@ -965,7 +974,7 @@ fn revisions_are_merged_only_for_a_watcher_that_is_far_behind() {
 #[test]
 fn the_header_of_a_page_of_history_is_not_ahead_of_the_next_page() {
     let mut bench = Bench::new();
-    let page = READ_CHANGES as i64;
+    let page = history::EXAMINED_MAX as i64;
     for revision in 2..=2 * page + 10 {
         bench.put(if revision % page == 2 { "a" } else { "b" }, b"");
     }
@@ -1124,9 +1133,15 @@ fn a_read_of_history_is_shared_by_those_on_the_way() {
         fn compact_revision(&self) -> i64 {
             self.0.compact_revision()
         }
-        fn changes(&self, from: i64, changes: usize, bytes: usize) -> Result<Page, Compacted> {
+        fn changes_of(
+            &self,
+            is_watched: &dyn Fn(&[u8]) -> bool,
+            from: i64,
+            changes: usize,
+            bytes: usize,
+        ) -> Result<Page, Compacted> {
             self.1.set(self.1.get() + 1);
-            self.0.changes(from, changes, bytes)
+            self.0.changes_of(is_watched, from, changes, bytes)
         }
     }
     let mut bench = Bench::new();
@@ -1160,4 +1175,19 @@ fn a_stream_far_behind_does_not_keep_the_others_waiting() {
     bench.watchers.catch_up(&bench.past);
     assert_eq!(other.take_all().len(), 2, "created and events, in the second turn");
     assert_eq!(bench.watchers.behind, 1);
+}
+
+#[test]
+fn changes_that_nobody_watches_end_a_page_only_after_many() {
+    let mut store = crate::mvcc::Store::new();
+    let count = super::history::EXAMINED_MAX as i64;
+    for number in 0..count + 10 {
+        let key = if number % 5000 == 0 { "quiet" } else { "busy" };
+        store.write().put(key.into(), Bytes::new(), 0);
+    }
+    let page =
+        |from| store.changes_of(&|key| key == b"quiet", from, READ_CHANGES, usize::MAX).unwrap();
+    let revisions = Vec::from_iter(page(2).changes.iter().map(|change| change.revision.main));
+    assert_eq!((revisions, page(2).through), (vec![2, 5002, 10_002, 15_002], count + 1));
+    assert_eq!(page(count + 2), Page { changes: Vec::new(), through: store.revision() });
 }

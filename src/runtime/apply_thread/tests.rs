@@ -30,7 +30,10 @@ fn new_thread(recovered_index: u64) -> (ApplyThread, Inbox<RaftInput>, Hasher) {
     let shared = MemberHandles::of_new_member();
     let watch_config =
         WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
-    let history = StateHistory::new(&shared.state, |error| panic!("{error}"));
+    let history =
+        StateHistory::new(&shared.state, crate::values::ReadCache::new(0).into(), |error| {
+            panic!("{error}")
+        });
     let (_hub, _handle, feed) =
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
     let (hashes, work) = hasher(Arc::clone(&shared.state), Arc::default());

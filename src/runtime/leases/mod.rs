@@ -20,6 +20,7 @@
 
 mod append;
 mod deadlines;
+mod resets;
 mod revocations;
 mod unconfirmed;
 
@@ -34,6 +35,7 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::Instant;
 
 use self::deadlines::TermDeadlines;
+use self::resets::{Reset, WaitingResets};
 use self::revocations::Revocations;
 pub(super) use self::unconfirmed::extension;
 use self::unconfirmed::{Unconfirmed, is_confirmed_in};
@@ -41,7 +43,7 @@ use super::proposer::Proposer;
 use super::published::Published;
 use crate::error::Error;
 use crate::lease::{Expiry, Lessor, Renewal};
-use crate::pb::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
+use crate::pb::etcdserverpb::LeaseCheckpoint;
 use crate::pb::kvorumpb::{LeaseRemainders, command::Request};
 use crate::snapshot::state_lock::StateLock;
 use crate::state::{LeaseChange, StateMachine};
@@ -91,6 +93,7 @@ pub(crate) struct LeaseClock {
     changed: watch::Sender<()>,
     /// Held while lease checkpoints are in flight, so that a keepalive's reset is committed after them.
     checkpoint_lock: AsyncMutex<()>,
+    resets: Mutex<WaitingResets>,
     published: Arc<Published>,
 }
 
@@ -105,6 +108,7 @@ impl LeaseClock {
             revocations: Mutex::default(),
             changed: watch::Sender::new(()),
             checkpoint_lock: AsyncMutex::new(()),
+            resets: Mutex::default(),
             published,
         }
     }
@@ -284,7 +288,7 @@ impl LeaseClock {
                 }
                 // The lease has an active checkpoint, which must be reset before the renewal can succeed.
                 Some((term, Renewal::CommitFirst { token })) => {
-                    self.reset_remaining_ttl(term, id, token, proposer).await?;
+                    self.reset_remaining_ttl(Reset { term, id, token }, proposer).await?;
                 }
                 // The keepalive waits for the revocation of the expired lease, or (`None`) for the end of the
                 // takeover. The wait fails if this member does not lead.
@@ -317,27 +321,6 @@ impl LeaseClock {
             return None;
         }
         Some((term, renewal))
-    }
-
-    /// Commits a checkpoint that resets a lease to its full TTL. An earlier checkpoint, committed or in flight,
-    /// gives the lease less time, and a later leader must not use that value after a keepalive is acknowledged.
-    /// `token` identifies that earlier checkpoint, so that a newer one stays active.
-    async fn reset_remaining_ttl(
-        &self,
-        term: u64,
-        id: i64,
-        token: u64,
-        proposer: &Proposer,
-    ) -> Result<(), Error> {
-        // Wait for checkpoints in flight, so that the reset follows them in the log.
-        drop(self.checkpoint_lock.lock().await);
-        let full_ttl = LeaseCheckpoint { id, remaining_ttl: 0 };
-        let request = LeaseCheckpointRequest { checkpoints: vec![full_ttl] };
-        proposer.propose(Request::LeaseCheckpoint(request)).await?;
-        if let Some(mut deadlines) = self.deadlines.of_term(term) {
-            deadlines.expiry.renewal_committed(id, token);
-        }
-        Ok(())
     }
 
     /// Checkpoints the leases that are not being renewed, before this leader transfers leadership or stops. Does

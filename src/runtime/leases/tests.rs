@@ -8,7 +8,7 @@ use crate::log::LogId;
 use crate::metrics::Metrics;
 use crate::os::boot_clock::BootClock;
 use crate::os::task;
-use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use crate::pb::etcdserverpb::{LeaseCheckpointRequest, LeaseGrantRequest, LeaseRevokeRequest};
 use crate::pb::kvorumpb::{Command, LeaseExpire};
 use crate::raft::{Refused, Role};
 use crate::runtime::lease_duty::LeaseDuty;
@@ -575,6 +575,35 @@ async fn a_remaining_time_that_was_cancelled_in_an_earlier_term_is_cancelled_aga
     settle().await;
     rig.applied(rig.proposed().expect("the whole time again"));
     assert_eq!(asked.await.unwrap(), Ok(60));
+}
+
+#[tokio::test(start_paused = true)]
+async fn keepalives_that_wait_share_one_entry_without_those_that_have_ended() {
+    let rig = rig();
+    for (index, id) in (3..).step_by(2).zip(20..24) {
+        rig.grant(index, id, 60);
+        rig.set_remaining(index + 1, id, 5);
+    }
+    rig.take_over();
+    let mut asked = Vec::new();
+    for id in 20..24 {
+        asked.push(rig.keep_alive(id).await);
+    }
+    asked.remove(2).abort();
+    for expected in [vec![20], vec![21, 23]] {
+        settle().await;
+        let command = rig.proposed().expect("the whole time");
+        let full_ttl = |id| LeaseCheckpoint { id, remaining_ttl: 0 };
+        let checkpoints = expected.into_iter().map(full_ttl).collect();
+        let expected = Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
+        assert_eq!(command.request, Some(expected));
+        rig.applied(command);
+    }
+    for asked in asked {
+        assert_eq!(asked.await.unwrap(), Ok(60));
+    }
+    assert_eq!(rig.proposed(), None);
+    assert_eq!(rig.shared.leases.remaining(22), Some(Duration::from_secs(5)));
 }
 
 #[tokio::test(start_paused = true)]

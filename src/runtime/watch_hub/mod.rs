@@ -586,7 +586,13 @@ impl<H: History> History for PageCacheOnly<'_, H> {
     }
 
     /// Returns an empty page, because this type is only used to load values.
-    fn changes(&self, from: i64, _: usize, _: usize) -> Result<Page, Compacted> {
+    fn changes_of(
+        &self,
+        _: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        _: usize,
+        _: usize,
+    ) -> Result<Page, Compacted> {
         Ok(Page { changes: Vec::new(), through: from - 1 })
     }
 

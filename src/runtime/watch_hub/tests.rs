@@ -29,8 +29,14 @@ impl History for Arc<Mutex<Past>> {
         self.lock().compact_revision()
     }
 
-    fn changes(&self, from: i64, changes: usize, bytes: usize) -> Result<Page, Compacted> {
-        self.lock().changes(from, changes, bytes)
+    fn changes_of(
+        &self,
+        is_watched: &dyn Fn(&[u8]) -> bool,
+        from: i64,
+        changes: usize,
+        bytes: usize,
+    ) -> Result<Page, Compacted> {
+        self.lock().changes_of(is_watched, from, changes, bytes)
     }
 }
 

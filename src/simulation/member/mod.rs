@@ -270,8 +270,10 @@ impl Life {
         };
         let generations = Box::new(disk.clone());
         let durable = Durable { start, log: Box::new(log), storage, generations };
-        let assembled = assemble(shared.clone(), durable, network, settings)
-            .map_err(|error| violation(&error))?;
+        let read_cache = Arc::new(ReadCache::new(resident_bytes));
+        let assembled =
+            assemble(shared.clone(), durable, network, settings, Arc::clone(&read_cache))
+                .map_err(|error| violation(&error))?;
         let (mut parts, apply) = (assembled.raft, assembled.apply);
         let mut checkpoint = assembled.checkpoint;
         checkpoint.rewrite_at_start_if_needed().map_err(|error| violation(&error))?;
@@ -338,7 +340,7 @@ impl Life {
             received_snapshots,
             refusals: Vec::new(),
             shared,
-            read_cache: Arc::new(ReadCache::new(resident_bytes)),
+            read_cache,
             proposer: assembled.proposer,
             hub: assembled.hub_handle,
         })

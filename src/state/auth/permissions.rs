@@ -35,14 +35,16 @@ impl Ranges {
         Ranges(merged)
     }
 
+    /// The end of the only range that can contain `key`: the last one that starts at or before it.
+    fn end_at(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        let after = self.0.partition_point(|(start, _)| start.as_ref() <= key);
+        self.0.get(after.checked_sub(1)?).map(|(_, end)| end)
+    }
+
     /// Whether the set has every key of the range. As in etcd, an empty `range_end` means the one
     /// key, and a range that ends before it starts counts as its first key.
     fn contains(&self, key: &[u8], range_end: &[u8]) -> bool {
-        // Only the last range that starts at or before `key` can contain it.
-        let after = self.0.partition_point(|(start, _)| start.as_ref() <= key);
-        let Some((_, end)) = after.checked_sub(1).and_then(|at| self.0.get(at)) else {
-            return false;
-        };
+        let Some(end) = self.end_at(key) else { return false };
         match end {
             None => true,
             // A bounded range cannot cover a request without an end. An empty `range_end` passes the last comparison.
@@ -84,6 +86,16 @@ impl Permissions {
     /// Whether all keys of the range may be read.
     pub(crate) fn may_read(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.read.contains(key, range_end)
+    }
+
+    /// For a key that may be read, the first later one that may not. `None` if all may.
+    pub(crate) fn end_of_readable(&self, key: &[u8]) -> Option<&Bytes> {
+        self.read.end_at(key)?.as_ref()
+    }
+
+    /// For a key that may be written, the first later one that may not. `None` if all may.
+    pub(crate) fn end_of_writable(&self, key: &[u8]) -> Option<&Bytes> {
+        self.write.end_at(key)?.as_ref()
     }
 
     /// Whether all keys of the range may be written.

@@ -87,7 +87,10 @@ impl Bench {
         shared.state.write().apply_empty(crate::log::LogId::default());
         let config =
             WatchConfig { progress_interval: Duration::MAX, max_request_bytes: 1 << 20, seed: 1 };
-        let history = StateHistory::new(&shared.state, |error| panic!("{error}"));
+        let history =
+            StateHistory::new(&shared.state, crate::values::ReadCache::new(0).into(), |error| {
+                panic!("{error}")
+            });
         let header = Arc::new(|revision| crate::pb::etcdserverpb::ResponseHeader {
             revision,
             ..Default::default()

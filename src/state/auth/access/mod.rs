@@ -204,13 +204,17 @@ impl Check<'_> {
         if self.root().is_ok() {
             return Ok(());
         }
-        // The keys are sorted. A range end is exclusive, so the appended zero byte makes the span include the last key.
-        let mut keys = lease.keys();
-        let Some(first) = keys.next() else { return Ok(()) };
-        let after_last = [keys.next_back().unwrap_or(first).as_ref(), b"\0"].concat();
-        // A lease can have many keys, and usually one permission covers them all. So try their whole span first.
-        self.keys(first, &after_last, usage)
-            .or_else(|_| lease.keys().try_for_each(|key| self.keys(key, b"", usage)))
+        // A lease can have many keys, so only its first key in each permitted range is checked.
+        let mut next = lease.keys().next();
+        while let Some(key) = next {
+            self.keys(key, b"", usage)?;
+            let end = self.permissions.and_then(|permissions| match usage {
+                Use::Read => permissions.end_of_readable(key),
+                Use::Write => permissions.end_of_writable(key),
+            });
+            next = end.and_then(|end| lease.first_key_from(end));
+        }
+        Ok(())
     }
 }
 
