@@ -38,6 +38,10 @@ features:
     cargo clippy --package kvorum --lib --no-default-features -- -D warnings
     for feature in discovery distributed-tracing gateway tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
+# Compile the program for Apple silicon, without linking it. Needs micromamba.
+check-macos:
+    tests/check-macos.sh
+
 # Compile the code and its tests with the `rust-version` of Cargo.toml, which rustup installs.
 oldest-rust:
     for directory in . clients/rust examples/operator; do rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --manifest-path $directory/Cargo.toml {{target_dir}} --locked --workspace --all-targets --keep-going || exit 1; done

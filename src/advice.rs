@@ -39,9 +39,9 @@ pub(crate) fn re_add(member: u64) -> String {
 
 /// How a node whose member was removed becomes a member again, once its directory is empty. A node with `auto` or
 /// `--join` cannot start as a voter that `member add` has created, and that voter can cost the quorum.
-pub(crate) const JOIN_AGAIN: &str = "With --join (in Rust: Config::join) or --initial-cluster-state=auto, start \
-    with the same flags: the node adds itself, and an added member could cost the quorum. With other flags, add a \
-    member (`etcdctl member add`), and start with the printed --initial-cluster and --initial-cluster-state=existing";
+pub(crate) const JOIN_AGAIN: &str = "With --join or --initial-cluster-state=auto (in Rust: Config::join or \
+    create_or_join), start with the same flags, and the node adds itself. With other flags, add a member \
+    (`etcdctl member add`), and start with the printed --initial-cluster and --initial-cluster-state=existing";
 
 /// For a server whose tokio runtime has ended.
 pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \

@@ -190,7 +190,6 @@ pass Rust
 project operator
 mkdir src tests
 block docs/kube-rs.md toml '[package]' | grep -v '^kvorum-kubernetes' >Cargo.toml
-block docs/kube-rs.md yaml CustomResourceDefinition >crd.yaml
 block docs/kube-rs.md rust 'fn reconcile' >src/lib.rs
 block docs/kube-rs.md rust 'static PLANES' >tests/operator.rs
 as_in_readme 'cargo add --dev kvorum-kubernetes'

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of the guides in a terminal of 80 columns, and compares their output with the pages.
 
-    tests/manual.py KVORUM [--update] [PAGE...]
+    tests/manual.py KVORUM [--update | --zsh] [PAGE...]
 
 With --update, it writes the outputs and the pictures into the manual instead. A comment in a page says what to do:
 
@@ -10,33 +10,35 @@ With --update, it writes the outputs and the pictures into the manual instead. A
                               after each `$ command` are its output, after the shell command FILTER. Both are optional
     <!-- picture FILE -->     the last output, in colour, is this picture
     <!-- start -->            starts the server of the next block, as in another terminal; <!-- stop --> ends it
-    <!-- mirror -->           serves the programs of Kubernetes in PATH for --kubernetes-version, with an empty cache
     <!-- hidden COMMAND -->   runs a command that the reader does by hand, or has done before
     <!-- update COMMAND -->   the same, only with --update
 
 Numbers in an output may differ. Each page gets an empty directory, and a network of its own, which needs root.
+
+With --zsh, it pastes the commands into an interactive zsh instead of running them in bash. That also works on macOS: it
+installs nothing, and uses the network of the machine, for one page at a time.
+
+In either case, it first checks that no page has a command that would fail in the zsh of a Mac.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-import functools
-import hashlib
 import html
-import json
 import os
 import pty
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import tty
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -50,9 +52,12 @@ CARGO = {
     "CARGO_PROFILE_DEV_DEBUG": "false",
     "CARGO_TARGET_DIR": str(ROOT / "target/operator"),
 }
-KUBERNETES = ["kube-apiserver", "kubectl", "kube-controller-manager", "kube-scheduler"]
+TERMINAL = {"TERM": "xterm", "NO_COLOR": "", "PY_COLORS": "0"}
+# Without a line editor, job control or marks around the prompt, so that the screen has only the output.
+ZSH = ["zsh", "-f", "-i", "-e", "+Z", "+m", "+o", "promptsp", "+o", "promptcr"]
+CLIENT_PORT = 2379
 STEP = re.compile(
-    r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|mirror|hidden|update)\b ?(.*?) ?-->)$",
+    r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
 )
 # A line of progress that was erased.
@@ -62,22 +67,95 @@ RUST_TEST_COLOUR = re.compile(r"\x1b\[3\dm(\w+)\x1b\(B\x1b\[m")
 COLOUR = re.compile(r"\x1b\[1;(\d+)m(.*?)\x1b\[0m")
 COLOURS = {"31": "#ff7b72", "32": "#56d364", "33": "#e3b341"}
 
+PASTED_PAGES = [
+    "README.md",
+    "docs/*.md",
+    "CONTRIBUTING.md",
+    "config/README.md",
+    "clients/*/README.md",
+    "examples/bugs/README.md",
+    "tests/README.md",
+]
+# A code block, which may be a file, or code in the text.
+CODE = re.compile(r"^(<!-- file .*\n)? *```(\w*)\n((?s:.*?))^ *```|`([^`\n]+)`", re.MULTILINE)
+CONSOLE_COMMAND = re.compile(r"^ *\$ ((?:.*\\\n)*.*)", re.MULTILINE)
+QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|\$\{.*?\}|\$\?""", re.DOTALL)
+# These apply outside quotes.
+NOT_IN_ZSH = {
+    r"(?<![^\s;&|(])#": "an interactive zsh has no comments; move it into the text",
+    r"\?|\[[^\s\[\]]+\]": "zsh refuses a pattern that matches no file; quote it",
+}
+OPTIONS = r"(?: [^|;&\n]*)? "
+ONLY_GNU = [
+    r"(?:tac|nproc|shuf|numfmt|stdbuf|sha\d+sum|md5sum)(?![\w.=-])",
+    r"timeout (?:-\S+ )*[\d$]",
+    r"sleep (?:infinity|[\d.]+[mhd])",
+    rf"(?:base64|cat|chmod|chown|cp|cut|date|df|du|ln|ls|mkdir|mv|rm|sed|stat|touch|tr|wc){OPTIONS}--\w",
+    rf"base64{OPTIONS}-w",
+    rf"(?:cp|mv|ln){OPTIONS}-[a-zA-Z]*[tT]\b",
+    rf"date{OPTIONS}(?:-d|\S*%N)",
+    rf"du{OPTIONS}-[a-z]*b",
+    rf"find{OPTIONS}-printf",
+    rf"grep{OPTIONS}-[a-zA-Z]*P",
+    rf"head{OPTIONS}-[cn] ?-\d",
+    rf"sed{OPTIONS}-[a-zA-Z]*[iz] ",
+    rf"stat{OPTIONS}-c",
+    rf"xargs{OPTIONS}-d",
+]
 
-def in_terminal(command: str) -> tuple[int, str]:
+
+def unpasteable(page: Path) -> Iterator[str]:
+    """Names each command that would fail in the interactive zsh of a Mac."""
+    text = page.read_text()
+    for found in CODE.finditer(text):
+        is_file, language, block, inline = found.groups()
+        if not inline and language not in ("sh", "bash", "zsh", "console"):
+            continue
+        line = text.count("\n", 0, found.start()) + 1
+        code = "\n".join(CONSOLE_COMMAND.findall(block)) if language == "console" else inline or block
+        for pattern in ONLY_GNU:
+            if usage := re.search(rf"(?<![\w./-]){pattern}", code):
+                yield f"{page}:{line}: `{usage[0].strip()}` needs GNU's tools, which macOS lacks"
+        for pattern, reason in NOT_IN_ZSH.items():
+            if not is_file and not inline and (usage := re.search(pattern, QUOTED.sub("_", code))):
+                yield f"{page}:{line}: this block has `{usage[0]}`, but {reason}"
+
+
+def start_shell(command: str, is_zsh: bool, output: int) -> subprocess.Popen[bytes]:
+    """Starts the command in a session of its own, without input."""
+    with tempfile.TemporaryFile("w+") as pasted:
+        # With -c, zsh would accept comments.
+        pasted.write(f"{{\n{command}\n}} </dev/null\nexit\n" if is_zsh else "")
+        pasted.seek(0)
+        return subprocess.Popen(
+            ZSH if is_zsh else ["bash", "-ec", command],
+            stdin=pasted if is_zsh else subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            env={**os.environ, "PS1": "", "PS2": ""},
+            start_new_session=True,
+        )
+
+
+def in_terminal(command: str, is_zsh: bool) -> tuple[int, str]:
     """Returns the exit code, and what stays on the screen."""
     screen, device = pty.openpty()
     tty.setraw(device)
     subprocess.run(["stty", "cols", str(COLUMNS)], stdin=device, check=True)
-    words = ["timeout", str(COMMAND_SECS_MAX), "bash", "-ec", command]
-    process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=device, stderr=device)
+    process = start_shell(command, is_zsh, device)
     os.close(device)
+    timeout = threading.Timer(COMMAND_SECS_MAX, os.killpg, [process.pid, signal.SIGKILL])
+    timeout.daemon = True
+    timeout.start()
     output = b""
     # The read fails when the last process has closed the terminal.
     with contextlib.suppress(OSError):
         while part := os.read(screen, 1 << 16):
             output += part
+    code = process.wait()
+    timeout.cancel()
     os.close(screen)
-    return process.wait(), ERASED.sub("", RUST_TEST_COLOUR.sub(r"\1", output.decode()))
+    return code, ERASED.sub("", RUST_TEST_COLOUR.sub(r"\1", output.decode()))
 
 
 def plain(text: str) -> str:
@@ -109,43 +187,14 @@ def picture(text: str) -> str:
     )
 
 
-class QuietHandler(SimpleHTTPRequestHandler):
-    def log_message(self, *_: object, **__: object) -> None:
-        pass
-
-
-def start_mirror() -> None:
-    """Serves the installed programs as Kubernetes' release site would, until this process ends."""
-    # The first kubectl in PATH may have another version than the servers.
-    installed = Path(shutil.which("kube-apiserver") or sys.exit("there is no kube-apiserver in PATH")).parent
-    version = json.loads(
-        subprocess.check_output([installed / "kubectl", "version", "--client", "--output=json"])
-    )
-    release, platform = version["clientVersion"]["gitVersion"], version["clientVersion"]["platform"]
-    site = Path(tempfile.mkdtemp(prefix=".mirror", dir=".")).resolve()
-    programs = site / "release" / release / "bin" / platform
-    programs.mkdir(parents=True)
-    minor = ".".join(release.removeprefix("v").split(".")[:2])
-    (site / f"release/stable-{minor}.txt").write_text(release)
-    for name in KUBERNETES:
-        (programs / name).symlink_to(installed / name)
-        (programs / f"{name}.sha256").write_text(hashlib.sha256((programs / name).read_bytes()).hexdigest())
-    server = ThreadingHTTPServer(("127.0.0.1", 0), functools.partial(QuietHandler, directory=str(site)))
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    # Go would use the new cache directory too.
-    os.environ["GOCACHE"] = subprocess.check_output(["go", "env", "GOCACHE"], text=True).strip()
-    os.environ["XDG_CACHE_HOME"] = str(site / "cache")
-    os.environ["KVORUM_KUBERNETES_MIRROR"] = f"http://127.0.0.1:{server.server_port}"
-
-
 class Page:
-    def __init__(self, path: Path, updates: bool) -> None:
-        self.path, self.updates = path, updates
+    def __init__(self, path: Path, updates: bool, is_zsh: bool) -> None:
+        self.path, self.updates, self.is_zsh = path, updates, is_zsh
         self.last = ""
         self.server: subprocess.Popen[bytes] | None = None
 
-    def run(self, command: str, code: int = 0) -> str:
-        found, output = in_terminal(command)
+    def run(self, command: str, code: int = 0, is_shown: bool = True) -> str:
+        found, output = in_terminal(command, self.is_zsh and is_shown)
         if found != code:
             sys.exit(
                 f"{self.path}: this command exits with {found}, and not with {code}:\n{command}\n{output}"
@@ -159,7 +208,7 @@ class Page:
     def console(self, block: str, code: int, shorten: str) -> str:
         """Returns the block with the outputs that its commands have now."""
         self.last = ""
-        for command in re.findall(r"^\$ ((?:.*\\\n)*.*)", block, re.MULTILINE):
+        for command in CONSOLE_COMMAND.findall(block):
             output = self.run(command, code)
             shortened = subprocess.run(
                 shorten, shell=True, input=output, text=True, capture_output=True, check=True
@@ -185,17 +234,46 @@ class Page:
             shown, now = (self.path.parent / argument).read_text(), picture(self.last)
             self.compare(*(re.sub("<.*?>", "", text) for text in (shown, now)))
         elif kind == "start":
-            self.server = subprocess.Popen(["bash", "-c", f"exec {block}"], stderr=subprocess.DEVNULL)
+            with socket.socket() as port:
+                port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                try:
+                    port.bind(("127.0.0.1", CLIENT_PORT))
+                except OSError:
+                    sys.exit(f"{self.path} would write to the server on port {CLIENT_PORT}; stop it first")
+            self.server = start_shell(f"exec {block}", self.is_zsh, subprocess.DEVNULL)
             self.run("kvorum etcdctl --command-timeout=60s endpoint health")
         elif kind == "stop" and self.server:
             self.server.send_signal(signal.SIGINT)
             if self.server.wait() != 0:
                 sys.exit(f"{self.path}: the server has failed at its end")
-        elif kind == "mirror":
-            start_mirror()
         elif kind == "hidden" or (kind == "update" and self.updates):
-            self.run(argument)
+            self.run(argument, is_shown=False)
         return found[0]
+
+    def follow(self) -> None:
+        """Does all steps in the current directory."""
+        if unknown := re.search(r"(?m)^<!--.*", STEP.sub("", self.path.read_text())):
+            sys.exit(f"{self.path}: {unknown[0]} is no step, or no code block follows it")
+        try:
+            text = STEP.sub(self.step, self.path.read_text())
+        finally:
+            if self.server:
+                self.server.kill()
+        if self.updates:
+            self.path.write_text(text)
+        print(f"ok: {os.path.relpath(self.path, ROOT)}")
+
+
+def paste_into_zsh(pages: list[Path], kvorum: Path) -> None:
+    # Without a network of its own, these could lead a command to a real store.
+    for name in [name for name in os.environ if name.startswith(("ETCD", "KVORUM_TEST_"))]:
+        del os.environ[name]
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory, "kvorum").symlink_to(kvorum)
+        os.environ.update(TERMINAL, PATH=f"{directory}:{os.environ['PATH']}", ROOT=str(ROOT))
+        for page in pages:
+            os.chdir(tempfile.mkdtemp(dir=directory))
+            Page(page, updates=False, is_zsh=True).follow()
 
 
 def prepare(directory: Path, kvorum: Path) -> dict[str, str]:
@@ -209,8 +287,7 @@ def prepare(directory: Path, kvorum: Path) -> dict[str, str]:
     subprocess.run(["go", "mod", "download", "-C", ROOT / "examples/go"], check=True)
     (venv / "bin/kvorum").symlink_to(kvorum)
     path = f"{venv}/bin:{os.environ['PATH']}"
-    terminal = {"TERM": "xterm", "NO_COLOR": "", "PY_COLORS": "0"}
-    return {**os.environ, **terminal, **CARGO, "PATH": path, "ROOT": str(ROOT)}
+    return {**os.environ, **TERMINAL, **CARGO, "PATH": path, "ROOT": str(ROOT)}
 
 
 def main() -> None:
@@ -220,32 +297,40 @@ def main() -> None:
     parser.add_argument("kvorum", type=Path)
     parser.add_argument("pages", type=Path, nargs="*")
     parser.add_argument("--update", action="store_true")
+    parser.add_argument("--zsh", action="store_true")
     parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_intermixed_args()
+    if options.update and options.zsh:
+        parser.error("give only one of --update and --zsh")
     if options.isolated:
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-        page = Page(options.pages[0], options.update)
-        if unknown := re.search(r"(?m)^<!--.*", STEP.sub("", page.path.read_text())):
-            sys.exit(f"{page.path}: {unknown[0]} is no step, or no code block follows it")
-        text = STEP.sub(page.step, page.path.read_text())
-        if options.update:
-            page.path.write_text(text)
-        print(f"ok: {page.path.relative_to(ROOT)}")
+        Page(options.pages[0], options.update, is_zsh=False).follow()
         return
-    pages = options.pages or [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+    pages = [
+        page.resolve() for page in options.pages or [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+    ]
+    pasted = {*pages, *(page for pattern in PASTED_PAGES for page in ROOT.glob(pattern))}
+    if problems := [problem for page in sorted(pasted) for problem in unpasteable(page)]:
+        sys.exit("\n".join(problems))
+    pages = [page for page in pages if STEP.search(page.read_text())]
+    if not pages:
+        sys.exit("these pages have no steps to run")
+    if options.zsh:
+        paste_into_zsh(pages, options.kvorum.resolve())
+        return
     with tempfile.TemporaryDirectory() as directory:
         environment = prepare(Path(directory), options.kvorum.resolve())
 
         def passes(page: Path) -> bool:
             # All servers end with the first process of the namespace.
             isolated = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-            command = [*isolated, str(Path(__file__).resolve()), "kvorum", str(page.resolve()), "--isolated"]
+            command = [*isolated, str(Path(__file__).resolve()), "kvorum", str(page), "--isolated"]
             command += ["--update"] * options.update
             return subprocess.call(command, cwd=tempfile.mkdtemp(dir=directory), env=environment) == 0
 
         with ThreadPoolExecutor(PAGES_AT_A_TIME) as pool:
-            results = list(pool.map(passes, [page for page in pages if STEP.search(page.read_text())]))
-    sys.exit(0 if results and all(results) else 1)
+            results = list(pool.map(passes, pages))
+    sys.exit(0 if all(results) else 1)
 
 
 if __name__ == "__main__":

@@ -11,5 +11,5 @@ git clone --quiet . "$work/clone"
 cd "$work/clone"
 install=$(grep -o 'cargo install [^`]*--path \.' README.md)
 $install --quiet
-$(grep -o '^cargo run[^#]*' README.md) --quiet -- --version
+$(grep -o '^cargo run.*' README.md) --quiet -- --version
 tests/manual.py "$CARGO_INSTALL_ROOT/bin/kvorum" docs/backup.md

@@ -1,5 +1,6 @@
 # Builds the files of `just release` for each of the four targets, tests them, and keeps them as artifacts
-# of the run. On macOS it tests only the packages for Python, Node.js and Go. It publishes nothing.
+# of the run. On macOS it tests the packages for Python, Node.js and Go, the README's commands and the unit tests.
+# It publishes nothing.
 name: build
 
 on:
@@ -12,7 +13,7 @@ jobs:
   build:
     name: ${{ matrix.target }}
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       # Show the result of every target.
       fail-fast: false
@@ -49,6 +50,14 @@ jobs:
       # The runner has Node.js and Python.
       - name: Test the packages for Python, Node.js and Go
         run: tests/clients.sh target/release-artifacts
+      - name: Paste the README's commands into zsh
+        if: runner.os == 'macOS'
+        run: |
+          cargo run --locked -- --version
+          python3 tests/manual.py --zsh target/debug/kvorum README.md
+      - name: Run the unit tests
+        if: runner.os == 'macOS'
+        run: cargo test --locked --lib --bins
       - name: Test the installation with cargo, and a project that embeds the crate
         if: matrix.target == 'x86_64-unknown-linux-musl'
         run: |

@@ -31,6 +31,12 @@ func (s Selector) after(words ...string) []string {
 
 // Do applies any action, and returns its error. A word such as "count=2" is an option.
 func (c *Cluster) Do(words ...string) error {
+	_, err := c.request("POST", pathOf(words), "", c.Timeout)
+	return err
+}
+
+// pathOf returns the path and the query of an action.
+func pathOf(words []string) string {
 	path, query := "", url.Values{}
 	for _, word := range words {
 		if name, value, isOption := strings.Cut(word, "="); isOption {
@@ -39,8 +45,7 @@ func (c *Cluster) Do(words ...string) error {
 			path += "/" + url.PathEscape(word)
 		}
 	}
-	_, err := c.request("POST", strings.TrimSuffix(path+"?"+query.Encode(), "?"), "", c.Timeout)
-	return err
+	return strings.TrimSuffix(path+"?"+query.Encode(), "?")
 }
 
 // Start begins the faults of `kvorum run --start request`.
@@ -60,7 +65,7 @@ func (c *Cluster) AddClient(t T, client string) []string {
 // ExpireLease ends the lease of this key, the lease with this ID, or "all".
 func (c *Cluster) ExpireLease(t T, lease string) {
 	t.Helper()
-	check(t, c.Do("expire-lease", "key="+lease))
+	c.fault(t, "expire-lease", "key="+lease)
 }
 
 // Kill ends a member at once, as SIGKILL does.
@@ -198,37 +203,37 @@ func (c *Cluster) DropConnections(t T, client string) {
 // LoseResponse applies a write, and answers that it timed out.
 func (c *Cluster) LoseResponse(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("lose-response")...))
+	c.fault(t, selector.after("lose-response")...)
 }
 
 // FailRequest refuses a request with an error of etcd, such as "leader-changed".
 func (c *Cluster) FailRequest(t T, etcdError string, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("fail-request", etcdError)...))
+	c.fault(t, selector.after("fail-request", etcdError)...)
 }
 
 // DelayRequest applies a request late, even if its client has given up.
 func (c *Cluster) DelayRequest(t T, duration time.Duration, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("delay-request", duration.String())...))
+	c.fault(t, selector.after("delay-request", duration.String())...)
 }
 
 // LateWrite answers that a write timed out, and applies it after the next one to its key.
 func (c *Cluster) LateWrite(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("late-write")...))
+	c.fault(t, selector.after("late-write")...)
 }
 
 // HoldResponse applies a write, and stays silent until its client gives up, or for 7 seconds.
 func (c *Cluster) HoldResponse(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("hold-response")...))
+	c.fault(t, selector.after("hold-response")...)
 }
 
 // FailRead refuses a read and its repetitions, until its client gives up.
 func (c *Cluster) FailRead(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("fail-read")...))
+	c.fault(t, selector.after("fail-read")...)
 }
 
 // AdvanceRevision puts and deletes a key, as another client could.
@@ -240,19 +245,19 @@ func (c *Cluster) AdvanceRevision(t T) {
 // HoldWatch holds back the events of watchers until the faults are healed.
 func (c *Cluster) HoldWatch(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("hold-watch")...))
+	c.fault(t, selector.after("hold-watch")...)
 }
 
 // DelayWatch delays the events of watchers.
 func (c *Cluster) DelayWatch(t T, duration time.Duration, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("delay-watch", duration.String())...))
+	c.fault(t, selector.after("delay-watch", duration.String())...)
 }
 
 // CancelWatch ends the streams of watchers with an error.
 func (c *Cluster) CancelWatch(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("cancel-watch")...))
+	c.fault(t, selector.after("cancel-watch")...)
 }
 
 // Compact compacts up to the current revision.
@@ -264,19 +269,19 @@ func (c *Cluster) Compact(t T) {
 // CompactWatch lets a compaction pass watchers, and ends all holds of watchers.
 func (c *Cluster) CompactWatch(t T, selector Selector) {
 	t.Helper()
-	check(t, c.Do(selector.after("compact-watch")...))
+	c.fault(t, selector.after("compact-watch")...)
 }
 
 // HoldRenewals answers no renewal of a lease until it has expired. It takes a key, an ID, "one" or "all".
 func (c *Cluster) HoldRenewals(t T, lease string) {
 	t.Helper()
-	check(t, c.Do("hold-renewals", "key="+lease))
+	c.fault(t, "hold-renewals", "key="+lease)
 }
 
 // ExpireTokens lets all tokens of logins expire.
 func (c *Cluster) ExpireTokens(t T) {
 	t.Helper()
-	check(t, c.Do("expire-tokens"))
+	c.fault(t, "expire-tokens")
 }
 
 // SaveSnapshot saves a snapshot, which can be restored later.

@@ -1,6 +1,6 @@
 // Package kvorum starts etcd-compatible servers and clusters for tests, with faults on demand.
 //
-//	cluster := kvorum.StartCluster(t, kvorum.Options{Errors: "etcd"})
+//	cluster := kvorum.StartCluster(t, kvorum.Options{})
 //	cluster.Put(t, "greeting", "hello")
 //	cluster.Kill(t, "leader")
 //	value, found := cluster.Get(t, "greeting")
@@ -22,6 +22,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -37,12 +38,7 @@ const (
 	readyBytesMax = 1 << 20
 )
 
-// The warnings of a cluster, the note of one that hides etcd's errors, and whether that was shown.
-var (
-	warningPattern = regexp.MustCompile(`(?m)^kvorum: warning: .*`)
-	notePattern    = regexp.MustCompile(`(?m)^kvorum: note: .*`)
-	noted          sync.Once
-)
+var warningPattern = regexp.MustCompile(`(?m)^kvorum: warning: .*`)
 
 // T is the part of testing.TB that this package needs. GinkgoT() has it too.
 type T interface {
@@ -56,7 +52,7 @@ type T interface {
 type Options struct {
 	// Members is 3 by default.
 	Members int
-	// Errors is "etcd" if requests during a change of leader fail as in etcd. By default they are repeated.
+	// Errors is "kvorum" if the members retry requests after a change of leader. By default these fail as in etcd.
 	Errors string
 	// MemberFlags are flags for each member, such as "--max-txn-ops=10".
 	MemberFlags []string
@@ -95,6 +91,9 @@ type Cluster struct {
 	process *exec.Cmd
 	log     *os.File
 	ending  sync.Once
+	isEnded atomic.Bool
+	// The faults that tests have caused.
+	faults faultChecks
 }
 
 // FindBinary returns the path of the binary. Its error says how to get one.
@@ -107,6 +106,7 @@ func FindBinary() (string, error) {
 }
 
 // StartCluster starts a cluster that ends with the test. The test's log then gets that of the members.
+// The test fails if one of its faults has had no effect.
 func StartCluster(t T, options Options) *Cluster {
 	t.Helper()
 	cluster, err := NewCluster(options)
@@ -119,10 +119,12 @@ func StartCluster(t T, options Options) *Cluster {
 			for _, warning := range warningPattern.FindAllString(log, -1) {
 				fmt.Fprintln(os.Stderr, warning)
 			}
-			if note := notePattern.FindString(log); note != "" {
-				noted.Do(func() { fmt.Fprintln(os.Stderr, note) })
-			}
 		}
+	})
+	cluster.faults.owner = t
+	t.Cleanup(func() {
+		t.Helper()
+		cluster.checkFaults(t, nil)
 	})
 	return cluster
 }
@@ -234,6 +236,7 @@ func (c *Cluster) end(timeout time.Duration) (log string) {
 		return ""
 	}
 	c.ending.Do(func() {
+		c.isEnded.Store(true)
 		// These fail if the process has ended already. Its log says why.
 		_ = c.process.Process.Signal(syscall.SIGTERM)
 		timer := time.AfterFunc(timeout, func() { _ = c.process.Process.Kill() })

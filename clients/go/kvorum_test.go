@@ -95,6 +95,7 @@ func exists(path string) bool { return errorOf(os.Stat(path)) == nil }
 
 func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	c := kvorum.StartCluster(t, kvorum.Options{})
+	c.AllowFaultsWithoutEffect(t)
 	lease := strings.Fields(must(c.Etcdctl("lease", "grant", "600")))[1]
 	must(c.Etcdctl("put", "--lease="+lease, "/A b=%/", "leased"))
 	equal(t, slices.Contains(c.Endpoints, c.AddClient(t, "db")[0]), false)
@@ -156,6 +157,39 @@ func TestEachActionOfTheBinaryHasAMethod(t *testing.T) {
 	slices.Sort(names)
 	slices.Sort(known)
 	equal(t, fmt.Sprint(known), fmt.Sprint(names))
+}
+
+// subtest keeps its failure and its clean-ups.
+type subtest struct {
+	testing.TB
+	name     string
+	failure  string
+	cleanups []func()
+}
+
+func (s *subtest) Name() string                   { return s.name }
+func (s *subtest) Cleanup(f func())               { s.cleanups = append(s.cleanups, f) }
+func (s *subtest) Fatalf(format string, a ...any) { s.failure += fmt.Sprintf(format, a...) }
+
+func (s *subtest) end() string {
+	for _, cleanup := range slices.Backward(s.cleanups) {
+		cleanup()
+	}
+	return s.failure
+}
+
+func TestAFaultWithoutEffectFailsOnlyItsTest(t *testing.T) {
+	owner, careless, careful := &subtest{TB: t, name: "a"}, &subtest{TB: t, name: "b"}, &subtest{TB: t, name: "c"}
+	server := kvorum.StartServer(owner, kvorum.Options{})
+	server.HoldWatch(owner, kvorum.Selector{})
+	server.LoseResponse(careless, kvorum.Selector{Prefix: "b b/"})
+	server.LoseResponse(careful, kvorum.Selector{Prefix: "c/"})
+	server.AllowFaultsWithoutEffect(careful)
+	equal(t, careful.end(), "")
+	for _, test := range []*subtest{careless, owner} {
+		equal(t, strings.Count(test.end(), "had no effect"), 1)
+	}
+	fails(t, errors.New(owner.failure), "hold-watch")
 }
 
 func TestKeysGoToTheLeaderThatHasAMajority(t *testing.T) {

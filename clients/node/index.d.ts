@@ -2,7 +2,7 @@
 export interface Options {
   /** The default is 3. */
   members?: number;
-  /** "etcd": requests during a change of leader fail as in etcd. "kvorum": they are repeated. */
+  /** "etcd", the default: requests during a change of leader fail as in etcd. "kvorum": they are retried. */
   errors?: 'etcd' | 'kvorum';
   /** Flags for each member, such as "--max-txn-ops=10". */
   memberFlags?: readonly string[];
@@ -93,7 +93,12 @@ export interface KubernetesOptions {
   timeout?: number;
 }
 
-/** Starts a Kubernetes control plane and saves its objects. It ends with `close`, or with this process. */
+/**
+ * Starts a Kubernetes control plane and saves its objects. It ends with `close`, or with this process.
+ *
+ * From then on, this process cannot reach your real cluster. KUBECONFIG names the control plane while it is the only
+ * one, and otherwise no cluster.
+ */
 export function startKubernetes(options?: KubernetesOptions): Promise<Kubernetes>;
 
 /** A running control plane. Each failure is a KvorumError. */
@@ -108,7 +113,11 @@ export interface Kubernetes {
   readonly store: Cluster;
   /** Waits until no object changes. `reset` then returns to these objects. */
   save(): Promise<void>;
-  /** Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back. */
+  /**
+   * Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back. After an action that
+   * cannot be undone, such as `advanceClock`, it starts a new control plane, which has other kubeconfigs and another
+   * `store`. At its end, it fails if a fault has had no effect, so call it in `afterEach`.
+   */
   reset(): Promise<void>;
   /** Ends the control plane, and writes kvorum's warnings to standard error. */
   close(): Promise<void>;
@@ -132,8 +141,12 @@ export interface Cluster {
   /** Each call fails after so many milliseconds. */
   timeout: number;
 
-  /** Ends the cluster, unless it is attached, and writes its log to standard error. */
+  /** Ends the cluster, unless it is attached, and writes its log to standard error. It includes `checkFaults`. */
   close(): Promise<void>;
+  /** Fails if a fault since the last check has had no effect. If tests share the cluster, call it in `afterEach`. */
+  checkFaults(): Promise<void>;
+  /** Lets the next check pass although a fault has had no effect. */
+  allowFaultsWithoutEffect(): void;
   /** Returns the last 64 KiB of the members' log. It is empty if the cluster is attached or closed. */
   log(): string;
 

@@ -94,16 +94,13 @@ async function startKubernetes({ timeout: givenTimeout, apply, webhook, ...optio
   // These lists have commas between their items.
   const lists = { apply: apply?.toString(), webhook: webhook?.toString() };
   const flags = optionWords({ ...options, ...lists, writeOut: 'json' }).map((option) => `--${option}`);
-  const child = new Process(binary, ['kubernetes', ...flags]);
-  const ready = await child.ready(givenTimeout ?? timeout + (mayDownload ? DOWNLOAD_MS : 0));
-  const plane = new Kubernetes(ready, new Cluster(ready.store, binary, undefined, timeout, child));
-  try {
-    await plane.save();
-  } catch (error) {
-    await plane.close();
-    throw error;
-  }
-  return plane;
+  const directory = process.cwd();
+  return Kubernetes.start(async () => {
+    const child = new Process(binary, ['kubernetes', ...flags], directory);
+    const ready = await child.ready(givenTimeout ?? timeout + (mayDownload ? DOWNLOAD_MS : 0));
+    const store = new Cluster(ready.store, binary, undefined, timeout, child);
+    return { variables: ready.variables, store, post: (path) => request(store.control, 'POST', path, store.timeout) };
+  });
 }
 
 /**
@@ -146,10 +143,16 @@ async function request(control, method, path, timeout, body = '') {
   return text;
 }
 
+/** @type {Set<Cluster>} The clusters whose faults are not checked yet. */
+const unchecked = new Set();
+// A test need not close its cluster. The rejection then fails its process.
+process.on('beforeExit', () => Promise.all(Array.from(unchecked, (cluster) => cluster.checkFaults())));
+
 class Cluster {
   #binary;
   #rootPassword;
   #process;
+  #allowsFaultsWithoutEffect = false;
 
   /**
    * @param {import('./index.js').Cluster} ready
@@ -173,8 +176,35 @@ class Cluster {
 
   async close() {
     const child = this.#process;
+    if (!child) return;
+    const checked = this.checkFaults();
     this.#process = undefined;
-    if (child) process.stderr.write(await child.end(this.timeout));
+    try {
+      await checked;
+    } finally {
+      process.stderr.write(await child.end(this.timeout));
+    }
+  }
+
+  allowFaultsWithoutEffect() {
+    this.#allowsFaultsWithoutEffect = true;
+  }
+
+  async checkFaults() {
+    unchecked.delete(this);
+    // The faults of `kvorum run` can keep those of the test from their requests.
+    if (!this.#process) return;
+    const isAllowed = this.#allowsFaultsWithoutEffect;
+    this.#allowsFaultsWithoutEffect = false;
+    const asked = this.#request('POST', '/faults-without-effect');
+    if (isAllowed) {
+      await Promise.allSettled([asked]);
+      return;
+    }
+    const { faults } = JSON.parse(await asked);
+    if (faults.length === 0) return;
+    const advice = 'If the test expects that, call allowFaultsWithoutEffect() of the cluster.';
+    throw new KvorumError([...faults, advice].join('\n'));
   }
 
   log() {
@@ -253,6 +283,7 @@ class Cluster {
 
   /** @param {string[]} words */
   async do(...words) {
+    if (this.#process) unchecked.add(this);
     const path = words.filter((word) => !word.includes('=')).map(encodeURIComponent);
     const options = words.filter((word) => word.includes('='));
     const query = options.map((option) => encodeURIComponent(option).replace('%3D', '=')).join('&');

@@ -1,52 +1,92 @@
-// A control plane of `kvorum kubernetes`, which `kvorum state` resets. index.d.ts describes each method.
+// A control plane of `kvorum kubernetes`. index.d.ts describes each method.
 
-const fs = require('node:fs');
-const path = require('node:path');
+const { KvorumError } = require('./process.js');
+const realCluster = require('./real-cluster.js');
+
+/**
+ * One process of `kvorum kubernetes`.
+ * @typedef {object} Started
+ * @property {Record<string, string>} variables
+ * @property {Pick<import('./index.js').Cluster, 'checkFaults' | 'close'>} store
+ * @property {(path: string) => Promise<string>} post
+ */
 
 class Kubernetes {
-  #variables;
-  #settle;
-  #state;
-  /** @type {[string, Buffer][]} */
-  #files = [];
+  #startProcess;
+  #current;
+  #hasOwnSave = false;
 
-  /**
-   * @param {{ variables: Record<string, string>, settle: { save: string, reset: string } }} ready
-   * @param {Pick<import('./index.js').Cluster, 'close' | 'do' | 'resetState' | 'saveState'>} store
-   */
-  constructor({ variables, settle }, store) {
-    this.kubeconfig = variables.KUBECONFIG;
-    this.adminKubeconfig = variables.KVORUM_ADMIN_KUBECONFIG ?? this.kubeconfig;
-    this.store = store;
-    this.#variables = variables;
-    this.#settle = settle;
-    this.#state = path.join(path.dirname(this.kubeconfig), 'saved.state');
+  /** @param {() => Promise<Started>} startProcess @param {Started} current */
+  constructor(startProcess, current) {
+    this.#startProcess = startProcess;
+    this.#current = current;
+  }
+
+  /** @param {() => Promise<Started>} startProcess */
+  static async start(startProcess) {
+    realCluster.hide();
+    return new Kubernetes(startProcess, await saved(await startProcess()));
+  }
+
+  get kubeconfig() {
+    return this.#current.variables.KUBECONFIG;
+  }
+
+  get adminKubeconfig() {
+    return this.#current.variables.KVORUM_ADMIN_KUBECONFIG ?? this.kubeconfig;
+  }
+
+  get store() {
+    return this.#current.store;
   }
 
   get env() {
-    const all = Object.entries({ ...process.env, ...this.#variables });
+    const all = Object.entries({ ...process.env, ...this.#current.variables });
     return Object.fromEntries(all.filter(([, value]) => value !== null));
   }
 
   async save() {
-    await this.store.saveState(this.#state, `--settle=${this.#settle.save}`);
-    const files = [this.kubeconfig, this.adminKubeconfig];
-    const certificates = this.#variables.KVORUM_WEBHOOK_CERT_DIR;
-    if (certificates) files.push(...fs.readdirSync(certificates).map((name) => path.join(certificates, name)));
-    this.#files = files.map((file) => [file, fs.readFileSync(file)]);
+    await this.#current.post('/kubernetes/save');
+    this.#hasOwnSave = true;
   }
 
   async reset() {
-    await this.store.do('quiet');
-    await this.store.resetState(this.#state, `--settle=${this.#settle.reset}`);
-    for (const [file, content] of this.#files) fs.writeFileSync(file, content);
-    // kubectl would remember the CRDs that are gone.
-    fs.rmSync(this.#variables.KUBECACHEDIR, { recursive: true, force: true });
+    try {
+      await this.store.checkFaults();
+    } finally {
+      await this.#undoActions();
+    }
+  }
+
+  async #undoActions() {
+    const action = JSON.parse(await this.#current.post('/kubernetes/reset')).permanent_action;
+    if (!action) return;
+    if (this.#hasOwnSave) {
+      throw new KvorumError(
+        `a reset cannot undo \`${action}\`, and a new control plane would lack the objects of \`save\`; ` +
+          'give the test with that action a control plane of its own',
+      );
+    }
+    await this.close();
+    this.#current = await saved(await this.#startProcess());
   }
 
   close() {
+    realCluster.removePlane(this.kubeconfig);
     return this.store.close();
   }
+}
+
+/** @param {Started} started */
+async function saved(started) {
+  try {
+    await started.post('/kubernetes/save');
+  } catch (error) {
+    await Promise.allSettled([started.store.close()]);
+    throw error;
+  }
+  realCluster.addPlane(started.variables.KUBECONFIG);
+  return started;
 }
 
 module.exports = { Kubernetes };

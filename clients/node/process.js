@@ -99,14 +99,14 @@ class Process {
   #log;
   #ended;
 
-  /** @param {string} binary @param {string[]} args */
-  constructor(binary, args) {
+  /** @param {string} binary @param {string[]} args @param {string} [cwd] */
+  constructor(binary, args, cwd) {
     // Unlike a pipe, a file needs no reader. It has no name, so it cannot stay behind.
     const file = path.join(tmpdir(), `kvorum-${randomUUID()}.log`);
     this.#log = fs.openSync(file, 'ax+', 0o600);
     fs.unlinkSync(file);
     this.#binary = binary;
-    this.#child = spawn(binary, args, { stdio: ['ignore', 'pipe', this.#log] });
+    this.#child = spawn(binary, args, { cwd, stdio: ['ignore', 'pipe', this.#log] });
     /** @type {Promise<NodeJS.ErrnoException | void>} */
     this.#ended = new Promise((resolve) => this.#child.on('error', resolve).on('exit', () => resolve()));
   }

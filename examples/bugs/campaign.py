@@ -158,7 +158,7 @@ def measure(name: str, program: list[str]) -> list[str]:
     """Returns the program's row of the table."""
     is_bug = name in BUGS
     runs = options.runs or (5 if is_bug else 20)
-    mode = ["--strict"] if not is_bug else [] if options.no_shrink else ["--shrink"]
+    mode = ["--shrink"] if is_bug and not options.no_shrink else []
     if name == "tooz-fixed":
         mode.append("--faults=-lose-member")  # tooz takes one endpoint, so it cannot fail over.
     flags = ["--runs", str(runs), "--seed", str(options.first_seed), *mode, "--parallel", str(options.parallel)]

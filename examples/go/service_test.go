@@ -8,7 +8,7 @@ import (
 )
 
 func TestOnlyOneWorks(t *testing.T) {
-	cluster := kvorum.StartCluster(t, kvorum.Options{Errors: "etcd"})
+	cluster := kvorum.StartCluster(t, kvorum.Options{})
 	steps := watch(t, cluster.Endpoints, "service/worker")
 	for range 2 {
 		client := connect(t, cluster.Endpoints)

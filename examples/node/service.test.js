@@ -14,7 +14,7 @@ async function* watch(t, endpoints, key) {
 }
 
 test('only one works', { timeout: 120_000 }, async (t) => {
-  const cluster = await startCluster({ errors: 'etcd' });
+  const cluster = await startCluster();
   t.after(() => cluster.close());
   for (let i = 0; i < 2; i++) {
     const service = fork('service.js', cluster.endpoints);

@@ -32,7 +32,6 @@ def watch(endpoints, key):
             pass
 
 
-@pytest.mark.kvorum(errors="etcd")
 def test_only_one_works(kvorum_cluster, services):
     workers = watch(kvorum_cluster.endpoints, "service/worker")
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvorum::client::{Guard, Session};
 use kvorum::{Client, Config, Server};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 /// After a crash of the elected process, the others wait this long.
@@ -15,16 +16,15 @@ const TTL_SECS: i64 = 5;
 const STEP: Duration = Duration::from_millis(500);
 /// The elected process writes a backup after so many counts.
 const BACKUP_EVERY: i64 = 10;
-const USAGE: &str = "give NAME PEER_URL [join PEER_URLS | restore FILE], or NAME connect ENDPOINTS";
+const USAGE: &str = "give NAME MEMBERS [restore FILE], or NAME connect ENDPOINTS";
 
 /// Starts a member, or connects to etcd. The rest of the program is the same for both.
 async fn start(name: &str, arguments: &[&str]) -> Result<(Client, Option<Server>), Box<dyn Error>> {
-    let member = |url| Config::member(name, format!("{name}.data"), &format!("{name}={url}"));
+    let member = |members| Config::member(name, format!("{name}.data"), members);
     let config = match *arguments {
         ["connect", endpoints] => return Ok((Client::connect(endpoints).await?, None)),
-        [url] => member(url)?,
-        [url, "join", peers] => member(url)?.join(peers)?,
-        [url, "restore", file] => member(url)?.restore(file, 0),
+        [members] => member(members)?.create_or_join(),
+        [members, "restore", file] => member(members)?.create_or_join().restore(file, 0),
         _ => return Err(USAGE.into()),
     };
     let server = Server::start(config).await?;
@@ -37,12 +37,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (name, arguments) = arguments.split_first().ok_or(USAGE)?;
     let (client, server) = start(name, arguments).await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut leave = signal(SignalKind::user_defined1())?;
     println!("ready");
-    let mut session = None;
+    let (mut session, mut must_leave) = (None, false);
     tokio::select! {
         () = campaign(&client, name, &mut session) => {}
         () = print_counts(&client) => {}
         interrupted = tokio::signal::ctrl_c() => interrupted?,
+        _ = terminate.recv() => {}
+        _ = leave.recv() => must_leave = true,
         // `shutdown` returns the reason.
         Some(_) = async { Some(server.as_ref()?.wait_for_failure().await) } => {}
     }
@@ -51,12 +55,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let _ = timeout(STEP, session.close()).await;
     }
     if let Some(server) = server {
+        let left = if must_leave { server.leave().await } else { Ok(()) };
         server.shutdown().await?;
+        left?;
     }
     Ok(())
 }
 
-/// Counts whenever this process is elected.
+/// Counts whenever this process is elected. A lost session stays lost, so each attempt begins a new one.
 async fn campaign(client: &Client, name: &str, session: &mut Option<Session>) {
     loop {
         let term = async {

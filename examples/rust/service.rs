@@ -29,7 +29,7 @@ async fn work(mut client: Client) -> Result<(), Error> {
 
 #[tokio::test]
 async fn only_one_works() {
-    let cluster = Cluster::builder().etcd_errors().start().await.unwrap();
+    let cluster = Cluster::start(3).await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let follower = cluster.client((leader + 1) % 3);
     let mut steps = follower.watch("service/worker").await.unwrap();

@@ -2,7 +2,7 @@
 
 use super::{Client, revision};
 use crate::error::Error;
-use crate::pb::etcdserverpb::{self as pb, MemberListRequest};
+use crate::pb::etcdserverpb::{self as pb, MemberListRequest, MemberRemoveRequest};
 
 /// A member of the cluster, from [`Client::members`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct Status {
 }
 
 impl Client {
-    /// Lists the members of the cluster. The list is linearizable, so it needs a majority. etcd's gRPC proxy lists
+    /// Lists the members of the cluster. The list is linearizable, so it needs a quorum. etcd's gRPC proxy lists
     /// itself instead.
     ///
     /// # Errors
@@ -63,7 +63,17 @@ impl Client {
         Ok(list.members.into_iter().map(member).collect())
     }
 
-    /// Describes the member that this client uses at the moment. It needs no majority.
+    /// Removes the member with this [ID](Member::id) for good, such as one whose machine is gone. A member that still
+    /// runs can [leave](crate::Server::leave) instead.
+    ///
+    /// # Errors
+    /// [`Error::MemberNotFound`]; [`Error::NotEnoughStartedMembers`] or [`Error::UnhealthyCluster`] if the others would
+    /// have no quorum; those of a write.
+    pub async fn remove_member(&self, id: u64) -> Result<(), Error> {
+        self.connection.member_remove(MemberRemoveRequest { id }).await.map(drop)
+    }
+
+    /// Describes the member that this client uses at the moment. It needs no quorum.
     ///
     /// # Errors
     /// The member does not answer, or refuses the user.

@@ -24,9 +24,9 @@ use crate::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberListRequest, MemberListResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    StatusRequest, StatusResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
@@ -69,6 +69,7 @@ calls! {
     lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", |_| Effect::Write;
     lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive", |_| Effect::Read;
     member_list(MemberListRequest) -> MemberListResponse, MEMBER_LIST, |_| Effect::Read;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse, "/etcdserverpb.Cluster/MemberRemove", |_| Effect::Write;
 }
 
 impl Connection {

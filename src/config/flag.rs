@@ -510,7 +510,7 @@ flags! {
     }
 
     "Unsafe feature" {
-        /// Make a cluster of one out of the data of a larger one, when its majority is lost. All
+        /// Make a cluster of one out of the data of a larger one, when its quorum is lost. All
         /// other members are removed; start without it afterwards.
         "force-new-cluster" force_new_cluster: bool = false, Same, Works;
         /// Do not wait for the disk: faster, and a power cut loses data. For tests.

@@ -15,6 +15,7 @@ pub(crate) mod memory_lock;
 #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
 pub(crate) mod name_lookup;
 pub(crate) mod open_files;
+mod orphans;
 pub(crate) mod parent;
 pub(crate) mod ready_file;
 pub(crate) mod signals;

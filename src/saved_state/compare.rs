@@ -5,14 +5,14 @@
 //! have [marks](super::marks). Only the current revision is needed, so compactions do not matter.
 //!
 //! Revisions prove nothing in another cluster. Its ID can be the same, because the ID depends only on the
-//! peer URLs and the token. So the keys that are older than the saved state must also agree with it, and
-//! if none is left, the history must.
+//! peer URLs and the token. So the store must have the saved [identity]. A snapshot copies that, so the keys
+//! that are older than the saved state must also agree with it.
 
 use bytes::Bytes;
 
 use super::selection::ranges;
 use super::store::{self, Store};
-use super::{SavedState, StateError, kubernetes};
+use super::{SavedState, StateError, identity, kubernetes};
 use crate::client::remote;
 use crate::error::Error;
 use crate::pb::etcdserverpb::RangeRequest;
@@ -113,7 +113,7 @@ async fn once<'a, T>(
         && !pairs()
             .any(|(_, pair)| !pair.has_saved_revisions() && pair.contradicts(saved.revision))
         && are_intact(&unchanged)
-        && (!unchanged.is_empty() || history_agrees(state, store).await?);
+        && is_recognized(state, store, !unchanged.is_empty()).await?;
     if !is_same_cluster && purpose == Purpose::Reset && !state.allows_other_cluster {
         return Err(StateError::OtherCluster { saved: saved.cluster_id, found: header.cluster_id });
     }
@@ -141,15 +141,32 @@ async fn once<'a, T>(
     }
 }
 
-/// Whether the store had the first saved key at the saved revision, as far as it still knows.
-async fn history_agrees(state: &SavedState, store: &impl Store) -> Result<bool, Error> {
-    let Some(saved) = state.contents.kvs.first() else { return Ok(true) };
+/// Whether there is evidence that this store was saved. Without a saved identity, that can only be a saved key.
+async fn is_recognized(
+    state: &SavedState,
+    store: &impl Store,
+    has_unchanged_key: bool,
+) -> Result<bool, Error> {
+    let identity = state.contents.identity;
+    if identity.is_some() && identity::read(store).await? != identity {
+        return Ok(false);
+    }
+    if has_unchanged_key {
+        return Ok(true);
+    }
+    Ok(history_agrees(state, store).await?.unwrap_or(identity.is_some()))
+}
+
+/// Whether the store had the first saved key at the saved revision. `None` if that cannot be known.
+async fn history_agrees(state: &SavedState, store: &impl Store) -> Result<Option<bool>, Error> {
+    let Some(saved) = state.contents.kvs.first() else { return Ok(None) };
     let (key, revision) = (saved.key.clone(), state.revision());
     match store.range(RangeRequest { key, revision, ..RangeRequest::default() }).await {
         Ok(mut response) => {
-            Ok(response.kvs.pop().map(remote::decode).transpose()?.as_ref() == Some(saved))
+            let found = response.kvs.pop().map(remote::decode).transpose()?;
+            Ok(Some(found.as_ref() == Some(saved)))
         }
-        Err(Error::Compacted) => Ok(true),
+        Err(Error::Compacted) => Ok(None),
         Err(error) => Err(error),
     }
 }

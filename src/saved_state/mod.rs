@@ -27,6 +27,7 @@
 mod compare;
 mod diff;
 mod file;
+mod identity;
 mod kubernetes;
 mod marks;
 mod reset;
@@ -39,6 +40,7 @@ use std::path::PathBuf;
 use std::{fmt, io};
 
 pub use self::diff::{Change, ChangeKind, Diff, Field};
+pub(crate) use self::identity::IDENTITY_LEASE;
 pub use self::kubernetes::Object;
 use self::marks::Marks;
 pub use self::reset::Reset;
@@ -74,6 +76,9 @@ struct Contents {
     kvs: Vec<KeyValue>,
     #[prost(message, repeated, tag = "5")]
     leases: Vec<LeaseGrantRequest>,
+    /// See [`identity`]. The files of earlier versions, and those of a full store, have none.
+    #[prost(int64, optional, tag = "6")]
+    identity: Option<i64>,
 }
 
 /// Why a state was not saved, read, compared or reset.
@@ -113,8 +118,12 @@ pub enum StateError {
     /// The state was saved from another cluster. Nothing was written.
     #[error(
         "the state was saved from cluster {saved:x}, and this is {}. A reset would delete its data: \
-         check --endpoints, or set --allow-other-cluster",
-        if saved == found { "a new or restored cluster with the same ID".to_owned() } else { format!("cluster {found:x}") }
+         check --endpoints, save the state again, or set --allow-other-cluster",
+        if saved == found {
+            format!("another cluster with the same ID, or one that has lost the lease {IDENTITY_LEASE:x} of the save")
+        } else {
+            format!("cluster {found:x}")
+        }
     )]
     OtherCluster {
         /// The ID of the cluster that was saved.
@@ -144,12 +153,14 @@ pub enum StateError {
 }
 
 impl SavedState {
-    /// Reads the selected keys at one revision. Writes nothing.
+    /// Reads the selected keys at one revision. Changes no key. The first save from a store grants one lease without
+    /// keys, by which a reset recognizes that store.
     ///
     /// # Errors
     /// [`StateError::Store`], [`StateError::NothingSelected`], [`StateError::TooLarge`].
     pub async fn save(store: &impl Store, selection: Selection) -> Result<SavedState, StateError> {
         let selections = vec![selection];
+        let identity = identity::read_or_create(store).await?;
         let list = || store::list(store, &selections, false);
         let (header, mut kvs) = store::despite_compaction(list).await?;
         let ids: BTreeSet<i64> = kvs.iter().map(|kv| kv.lease).filter(|id| *id != 0).collect();
@@ -164,7 +175,7 @@ impl SavedState {
         let has = |id: i64| leases.binary_search_by_key(&id, |lease| lease.id).is_ok();
         kvs.retain(|kv| kv.lease == 0 || has(kv.lease));
         let (cluster_id, revision) = (header.cluster_id, header.revision);
-        let contents = Contents { cluster_id, revision, selections, kvs, leases };
+        let contents = Contents { cluster_id, revision, selections, kvs, leases, identity };
         Ok(SavedState::new(contents))
     }
 

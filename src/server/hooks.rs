@@ -5,8 +5,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::Server;
+use super::running::Running;
 use crate::faults::{Faults, Gate};
 use crate::runtime::fatal::FatalCell;
+use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::RaftInput;
 use crate::runtime::policies::Policies;
 use crate::transport::connector::Wire;
@@ -31,35 +33,41 @@ pub(crate) type Wrap = Arc<dyn Fn(Grpc) -> Grpc + Send + Sync>;
 impl Server {
     /// Ends the server as the end of its process would: nothing is handed over, and connections
     /// break. When this returns, its threads have ended and its files are closed.
-    pub(crate) async fn kill(mut self) {
-        for listener in self.take_listeners() {
+    pub(crate) async fn kill(self) {
+        let Some(mut running) = self.running.lock().take() else { return };
+        for listener in self.take_listeners(&mut running) {
             // An error means that the task was aborted.
             let _ = listener.await;
         }
-        self.stop.finish().await;
+        running.stop.finish().await;
     }
 
     /// Like [`Server::kill`], but blocks the calling thread, and needs no runtime.
-    pub(crate) fn kill_blocking(mut self) {
-        drop(self.take_listeners());
-        self.stop.finish_blocking();
+    pub(crate) fn kill_blocking(self) {
+        let Some(mut running) = self.running.lock().take() else { return };
+        drop(self.take_listeners(&mut running));
+        running.stop.finish_blocking();
     }
 
     /// Aborts the listeners with their connections, and closes the connections to peers.
-    fn take_listeners(&mut self) -> Vec<tokio::task::JoinHandle<()>> {
+    fn take_listeners(&self, running: &mut Running) -> Vec<tokio::task::JoinHandle<()>> {
         let listeners: Vec<_> =
-            self.listeners.drain(..).chain(self.peer_listeners.drain(..)).collect();
+            running.listeners.drain(..).chain(running.peer_listeners.drain(..)).collect();
         listeners.iter().for_each(tokio::task::JoinHandle::abort);
         self.engine.disconnect();
         listeners
     }
 
+    fn raft_thread(&self) -> Option<Mailbox<RaftInput>> {
+        Some(self.running.lock().as_ref()?.stop.threads.as_ref()?.raft.clone())
+    }
+
     /// Lets the raft thread wait while the gate is held, and returns when it does.
     pub(crate) async fn wait_at(&self, gate: Gate) {
         let (arrived, there) = oneshot::channel();
-        if let Some(threads) = &self.stop.threads {
+        if let Some(raft) = self.raft_thread() {
             // An error means that the thread has ended. Then there is nothing to wait for.
-            let _ = threads.raft.send(RaftInput::Wait { gate: gate.clone(), arrived });
+            let _ = raft.send(RaftInput::Wait { gate: gate.clone(), arrived });
             tokio::select! {
                 _ = there => {}
                 // The raft thread of a member that is alone writes the log, and may wait there.

@@ -19,17 +19,11 @@
 //! - the memory budget for large responses, because all servers share the memory limit of the process;
 //! - sled's lock and its threads for writes;
 //! - the stopped engine that [`Client::engine`] returns for a remote client;
-//! - two flags for actions that happen once: a hint to the allocator, and a test cluster's note about etcd's errors.
+//! - a flag for a hint to the allocator, which is given once.
 //!
 //! Servers on a runtime whose clock is paused also share the record of how long that clock has stood still.
 //!
-//! `start` has the phases of a start. Shutdown order:
-//! 1. The member transfers leadership.
-//! 2. The client listeners stop accepting connections, streams end, and calls in progress get a
-//!    short time to finish. Peers can still reach the member meanwhile.
-//! 3. The peer listeners stop.
-//! 4. The raft thread stops, then the log thread (after an fsync), the apply thread and the
-//!    checkpoint thread, which first writes the last changes.
+//! `start` has the phases of a start. `running` has those of a shutdown.
 
 mod absent_engine;
 mod advertised;
@@ -58,6 +52,7 @@ mod read_tests;
 #[doc(hidden)]
 pub mod repair;
 mod routers;
+mod running;
 mod runtime_end;
 mod sockets;
 mod start;
@@ -67,28 +62,26 @@ mod stop;
 mod version_tests;
 #[cfg(test)]
 mod wiring_tests;
+use std::sync::Arc;
 
-use std::sync::atomic::AtomicBool;
-
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 #[cfg(feature = "discovery")]
 #[doc(hidden)]
 pub use self::discovery::srv::client_urls;
 pub(crate) use self::hooks::Hooks;
+use self::leave::Departure;
+use self::running::Running;
 pub(crate) use self::sockets::tls_settings as client_tls_settings;
-use self::stop::Stop;
 use crate::client::Client;
 use crate::config::{Config, ConfigErrors};
 use crate::engine::{Engine, Inconsistent};
 use crate::error::Error;
 use crate::os::runtime::Runtime;
-use crate::os::{paused_clock, task};
 use crate::runtime::fatal::FatalCell;
-use crate::runtime::messages::CheckpointTask;
 use crate::startup::error::OpenError;
 use crate::transport::in_process::in_process_channel;
 
@@ -199,17 +192,13 @@ pub struct Server {
     router: axum::Router,
     fatal: FatalCell,
     status: StatusChanges,
-    stop: Stop,
-    listeners: Vec<JoinHandle<()>>,
-    /// Stops the peer listeners. They stop after the client listeners, because client calls in
-    /// progress still need the peers.
-    peers_stop: watch::Sender<bool>,
-    peer_listeners: Vec<JoinHandle<()>>,
-    closing: events::Closing,
-    /// The runtime of the start, and the one that keeps a busy program from delaying heartbeats.
+    /// `shutdown` takes it.
+    running: Arc<Mutex<Option<Running>>>,
+    /// It runs while any caller polls it.
+    shutdown: Shared<BoxFuture<'static, ()>>,
+    /// The runtime of the start.
     runtime: Handle,
-    peer_runtime: Option<Runtime>,
-    is_leaving: AtomicBool,
+    departure: watch::Sender<Departure>,
 }
 
 impl std::fmt::Debug for Server {
@@ -268,7 +257,7 @@ impl Server {
         Server::start_with(config, sockets, Start::InOwnProcess).await
     }
 
-    /// [Boxed](task).
+    /// [Boxed](crate::os::task).
     pub(crate) fn start_with(
         config: Config,
         sockets: OpenSockets,
@@ -282,9 +271,14 @@ impl Server {
                 .then(|| Runtime::new("kvorum-peers", PEER_WORKERS_MAX));
             let peer_runtime = peer_runtime.transpose().map_err(StartError::Thread)?;
             match Box::pin(start::server(config, sockets, start, peer_runtime.as_ref())).await {
-                Ok(server) => Ok(Server { peer_runtime, ..server }),
+                Ok(server) => {
+                    if let Some(running) = server.running.lock().as_mut() {
+                        running.peer_runtime = peer_runtime;
+                    }
+                    Ok(server)
+                }
                 Err(error) => {
-                    end(peer_runtime).await;
+                    running::end(peer_runtime).await;
                     Err(error)
                 }
             }
@@ -365,44 +359,33 @@ impl Server {
 
     /// Waits for a fatal error. The server then serves no more requests, but the caller must still
     /// call [`Server::shutdown`]. Dropping the future has no effect.
+    ///
+    /// A removal by another member counts as a fatal error. The server's own [`leave`](Server::leave) does not.
     pub async fn wait_for_failure(&self) -> Fatal {
-        self.fatal.wait().await
+        let fatal = self.fatal.wait().await;
+        if fatal.is_removal() && self.has_left().await {
+            return std::future::pending().await;
+        }
+        fatal
     }
 
-    /// Stops the server. When this returns, all acknowledged writes are on disk.
+    /// Stops the server. When the future ends, all acknowledged writes are on disk, all threads have ended, and all
+    /// files are closed. If the future is dropped, the next call continues the shutdown.
     ///
     /// # Errors
     /// Returns the fatal error that had stopped the server before, if any.
-    pub async fn shutdown(mut self) -> Result<(), Fatal> {
-        let _slow = paused_clock::slow_down();
-        self.closing.log("closing etcd server");
-        self.engine.transfer_leadership().await;
-        self.stop.begin();
-        for listener in self.listeners.drain(..) {
-            // An error means that the listener's task panicked, so it has ended too.
-            let _ = listener.await;
+    pub fn shutdown(&self) -> impl Future<Output = Result<(), Fatal>> + Send + use<> {
+        let (shutdown, fatal) = (self.shutdown.clone(), self.fatal.clone());
+        let departure = self.departure.subscribe();
+        async move {
+            shutdown.await;
+            match fatal.get() {
+                Some(fatal) if fatal.is_removal() && *departure.borrow() != Departure::None => {
+                    Ok(())
+                }
+                Some(fatal) => Err(fatal),
+                None => Ok(()),
+            }
         }
-        // Client calls in progress needed the peers until now.
-        self.peers_stop.send_replace(true);
-        for listener in self.peer_listeners.drain(..) {
-            let _ = listener.await;
-        }
-        self.stop.finish_with(CheckpointTask::WriteLast).await;
-        self.engine.disconnect();
-        end(self.peer_runtime).await;
-        self.closing.log("closed etcd server");
-        match self.fatal.get() {
-            Some(fatal) if fatal.is_removal() && self.is_leaving.into_inner() => Ok(()),
-            Some(fatal) => Err(fatal),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Returns when its sockets are closed.
-async fn end(peer_runtime: Option<Runtime>) {
-    if let Some(mut runtime) = peer_runtime {
-        // After an error it was dropped, which ends it too.
-        let _ = task::spawn_blocking(move || runtime.end()).await;
     }
 }

@@ -5,7 +5,7 @@
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use kvorum::testing::Cluster;
 //!
-//! let cluster = Cluster::builder().etcd_errors().start().await?;
+//! let cluster = Cluster::start(3).await?;
 //! // Any etcd client can connect to these URLs. This client needs no socket.
 //! println!("{}", cluster.endpoints().join(","));
 //! let old = cluster.leader().await?;
@@ -42,8 +42,7 @@
 //! | A session ends | [`hold_renewals`](Cluster::hold_renewals), [`expire_tokens`](Cluster::expire_tokens) |
 //! | An operator acts | [`expire_lease`](Cluster::expire_lease), [`save_snapshot`](Cluster::save_snapshot), [`restore_snapshot`](Cluster::restore_snapshot), [`quiet`](Cluster::quiet) |
 //!
-//! kvorum hides most changes of leader from its clients, and etcd does not. Use [`Builder::etcd_errors`] to
-//! test a program that will run with etcd.
+//! After a change of leader, the members return [etcd's errors](Builder::etcd_errors).
 //!
 //! [`Action`] describes an operation as text. [`Cluster::run`] carries out a [`schedule`] and reports what
 //! clients noticed. An [`Explorer`] runs a test many times, each time with one fault, and needs no assertions.
@@ -86,6 +85,8 @@ mod wait;
 
 pub use self::actions::selector::Selector;
 pub use self::actions::{Action, InvalidAction, Target};
+#[doc(hidden)]
+pub use self::cluster::AppliedActions;
 pub use self::cluster::Cluster;
 pub use self::cluster::builder::{Builder, MEMBERS_MAX};
 pub use self::cluster::settings::Certificates;

@@ -256,7 +256,7 @@ async fn keepalives_through_any_member_keep_a_lease() {
     const ALMOST_TTL: Duration = Duration::from_secs(2900);
     /// With this much more, the TTL has passed.
     const REST: Duration = Duration::from_secs(200);
-    let cluster = kvorum::testing::Cluster::start(3).await.unwrap();
+    let cluster = kvorum::testing::Cluster::builder().kvorum_errors().start().await.unwrap();
     let follower = cluster.channel((cluster.leader().await.unwrap() + 1) % 3);
     follower.leases().lease_grant(pb::LeaseGrantRequest { ttl: TTL_SECS, id: 7 }).await.unwrap();
     follower.kv().put(pb::PutRequest { lease: 7, ..put("leased", "v") }).await.unwrap();

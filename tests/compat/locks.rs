@@ -130,7 +130,7 @@ async fn embedded_and_go_contenders_never_hold_one_lock_together() {
     eprintln!("KVORUM_LOCK_SEED={seed}");
     let mut rng = Rng::new(seed);
 
-    let cluster = Arc::new(Cluster::start(3).await.unwrap());
+    let cluster = Arc::new(Cluster::builder().kvorum_errors().start().await.unwrap());
     let record = Arc::new(Mutex::new(Record::default()));
     let arguments = ["-lock", LOCK, "-endpoints", &cluster.endpoints().join(",")];
     let (go, lines) = start(&judges.etcd.with_file_name("client"), &arguments);

@@ -116,8 +116,8 @@ async fn a_slow_member_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_member_continues_after_the_majority_is_lost() {
-    let [save, check] = scripts("The majority is lost");
+async fn one_member_continues_after_the_quorum_is_lost() {
+    let [save, check] = scripts("The quorum is lost");
     let (mut cluster, mut shell) = three(&["--bcrypt-cost=4"]).await;
     shell.ok("etcdctl put k v; etcdctl user add root:secret; etcdctl user add bob:other; etcdctl auth enable");
     shell.set("SURVIVOR", cluster.members[0].client_url()).set("ETCDCTL_USER", "root:secret");

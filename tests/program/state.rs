@@ -414,11 +414,12 @@ fn another_cluster_is_refused_even_with_the_same_id() {
     ok(&server, "etcdctl put key saved");
     ok(&server, "state save f");
     for (flag, writes, expected) in [
-        ("--in-memory", &[][..], "a new or restored cluster"),
-        ("--in-memory", &["key other"], "a new or restored cluster"),
-        ("--in-memory", &["own 1", "key other"], "a new or restored cluster"),
-        ("--in-memory", &["own 1", "own 2"], "a new or restored cluster"),
-        ("--in-memory", &["key other", "key again"], "a new or restored cluster"),
+        ("--in-memory", &[][..], "another cluster with the same ID"),
+        ("--in-memory", &["key saved", "own 1"], "another cluster with the same ID"),
+        ("--in-memory", &["key other"], "another cluster with the same ID"),
+        ("--in-memory", &["own 1", "key other"], "another cluster with the same ID"),
+        ("--in-memory", &["own 1", "own 2"], "another cluster with the same ID"),
+        ("--in-memory", &["key other", "key again"], "another cluster with the same ID"),
         ("--initial-cluster-token=other", &["key other"], "and this is cluster "),
     ] {
         server.flags.push(flag.to_owned());
@@ -429,6 +430,50 @@ fn another_cluster_is_refused_even_with_the_same_id() {
         ok(&server, "state reset f --allow-other-cluster");
         assert_eq!(ok(&server, "etcdctl get a z"), "key\nsaved\n");
     }
+}
+
+#[tokio::test]
+async fn an_empty_state_resets_only_its_own_store() {
+    let ((_server, client), (_other_server, other)) = (embedded().await, embedded().await);
+    let saved = SavedState::save(&client, Selection::default()).await.unwrap();
+    SavedState::save(&other, Selection::default()).await.unwrap();
+    for store in [&client, &other] {
+        let revision = store.put("work", "precious").await.unwrap().revision;
+        store.compact(revision).await.unwrap();
+    }
+    assert!(matches!(saved.reset(&other).await, Err(StateError::OtherCluster { .. })));
+    assert!(other.get("work").await.unwrap().is_some());
+    // A later save keeps the identity.
+    SavedState::save(&client, Selection::default()).await.unwrap();
+    assert_eq!(saved.reset(&client).await.unwrap().deleted.len(), 1);
+}
+
+#[tokio::test]
+async fn a_file_of_the_last_release_without_keys_opens_and_empties_no_store() {
+    let (_server, client) = embedded().await;
+    client.put("work", "precious").await.unwrap();
+    // The cluster ID, the revision 1, and a selection of all keys.
+    let mut bytes = b"kvorum state 1\n\x08".to_vec();
+    prost::encoding::encode_varint(client.status().await.unwrap().cluster_id, &mut bytes);
+    bytes.extend(b"\x10\x01\x1a\x00");
+    bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, bytes).unwrap();
+    let saved = SavedState::read(&file).unwrap();
+    assert!(matches!(saved.reset(&client).await, Err(StateError::OtherCluster { .. })));
+    assert_eq!(saved.allow_other_cluster().reset(&client).await.unwrap().deleted.len(), 1);
+}
+
+#[tokio::test]
+async fn a_reset_works_after_all_leases_have_expired() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = cluster.client(0);
+    let saved = SavedState::save(&client, Selection::default()).await.unwrap();
+    client.lease_grant(60).await.unwrap();
+    client.put("key", "value").await.unwrap();
+    cluster.expire_lease("all").await.unwrap();
+    cluster.advance_clock(Duration::from_secs(365 * 24 * 3600)).await.unwrap();
+    assert_eq!(saved.reset(&client).await.unwrap().deleted.len(), 1);
 }
 
 #[tokio::test]
@@ -569,13 +614,14 @@ fn with_snapshot() -> (TestServer, String) {
 #[test]
 fn only_a_member_without_data_starts_from_the_initial_snapshot() {
     let (source, flag) = with_snapshot();
+    let leases = ok(&source, "etcdctl lease list");
     ok(&source, "state save f");
     let diff = format!("state diff {}", source.directory().join("f").display());
     for (place, after_restart) in [("--in-memory", "saved"), ("--in-memory=false", "new")] {
         let mut server = TestServer::start(&kvorum(), &[place, &flag]);
         ok(&server, &diff);
         assert_eq!(ok(&server, "etcdctl get key --rev=2"), "key\nold\n");
-        assert_eq!(ok(&server, "etcdctl lease list"), ok(&source, "etcdctl lease list"));
+        assert_eq!(ok(&server, "etcdctl lease list"), leases);
         assert!(ok(&server, "etcdctl member list").contains(&server.peer_url()));
         ok(&server, "etcdctl put key new");
         ok(&server, "etcdctl defrag");
@@ -671,7 +717,7 @@ async fn a_diff_explains_each_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_starts_from_the_initial_snapshot_and_gets_a_new_member() {
     let (source, flag) = with_snapshot();
-    let cluster = Cluster::builder().flags([flag]).start().await.unwrap();
+    let cluster = Cluster::builder().kvorum_errors().flags([flag]).start().await.unwrap();
     cluster.client(0).put("other", "1").await.unwrap();
     cluster.add_member().await.unwrap();
     let endpoints = cluster.endpoints().join(",");

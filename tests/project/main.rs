@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
 #![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
 
+mod clients;
 mod layers;
 mod package;
 mod proto;

@@ -159,7 +159,7 @@ pub static GROUPS: [Spec; 25] = [
 /// The groups that run if none is named.
 pub const QUICK: [Group; 2] = [Group::Headline, Group::Calls];
 
-/// The groups of the first section of docs/performance.md.
+/// The groups of `tables`, which has most figures of docs/performance.md.
 pub const TABLES: [Group; 11] = [
     Group::OneClient,
     Group::ManyClients,

@@ -42,7 +42,9 @@ async fn execute(line: &str, running: &mut Option<Cluster>) -> Result<String, Fa
     let words: Vec<&str> = line.split_whitespace().collect();
     match (&words[..], running.as_ref()) {
         (["start", members], None) => {
-            let cluster = running.insert(Cluster::start(members.parse()?).await?);
+            let cluster = running.insert(
+                Cluster::builder().kvorum_errors().members(members.parse()?).start().await?,
+            );
             Ok(format!("ready {}", cluster.endpoints().join(" ")))
         }
         (["start-in", _, ..], None) => {
@@ -51,8 +53,14 @@ async fn execute(line: &str, running: &mut Option<Cluster>) -> Result<String, Fa
             let timing = |config: &mut kvorum::Config| {
                 (config.heartbeat_interval, config.election_timeout) = (100, 1000);
             };
-            let cluster = running
-                .insert(Cluster::builder().config(timing).directory(directory).start().await?);
+            let cluster = running.insert(
+                Cluster::builder()
+                    .kvorum_errors()
+                    .config(timing)
+                    .directory(directory)
+                    .start()
+                    .await?,
+            );
             Ok(format!("ready {}", cluster.endpoints().join(" ")))
         }
         (["leader"], Some(cluster)) => Ok(format!("leader {}", cluster.leader().await?)),

@@ -85,6 +85,8 @@ type Plane struct {
 	requeues requeues
 	// It is nil before StartManager.
 	manager *runningManager
+	// The names of the tests that expect this.
+	allowsFaultsWithoutEffect, allowsManagerFailure sync.Map
 
 	mutex     sync.Mutex
 	informers []informer
@@ -145,6 +147,10 @@ func (p *Plane) Reset(t T) {
 		} else {
 			t.Logf("the test has changed:\n%s", cmp.Or(changes, "nothing"))
 		}
+	})
+	t.Cleanup(func() {
+		t.Helper()
+		p.checkManager(t)
 	})
 }
 

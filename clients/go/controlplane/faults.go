@@ -7,6 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -27,12 +29,8 @@ var otherKeys = map[string]string{
 	"ingresses":              "ingress",
 }
 
-var (
-	// After these actions, Heal cannot give the API server the store that it had.
-	lasting = []string{"add-member", "remove-member", "restore-snapshot", "restart-command"}
-	// These need other members.
-	ofClusters = []string{"kill", "stop", "restart", "cut", "isolate", "partition", "delay-network", "no-leader", "move-leader", "fail-disk"}
-)
+// These need other members.
+var ofClusters = []string{"kill", "stop", "restart", "cut", "isolate", "partition", "delay-network", "no-leader", "move-leader", "fail-disk"}
 
 // Fault causes a fault of the store, until Heal or the end of the test. It affects the test and the controller.
 //
@@ -40,20 +38,33 @@ var (
 // "lose-response --count 3", "fail-request too-many-requests", and after UseMembers also "kill leader". The
 // resource is written as for kubectl: "configmaps", "widgets.example.com". An empty one means all, which
 // "compact" and the faults of members need.
+//
+// The test fails if the fault has no effect. Actions that would affect the next test, such as "advance-clock", are refused.
 func (p *Plane) Fault(t T, action, resource string) {
 	t.Helper()
 	if err := p.fault(strings.Fields(action), resource); err != nil {
 		t.Fatalf("cannot cause %q: %v", action, err)
 	}
-	t.Cleanup(func() { p.Heal(t) })
+	t.Cleanup(func() {
+		t.Helper()
+		p.Heal(t)
+		p.checkStoreFaults(t)
+		p.checkManager(t)
+	})
 }
 
 func (p *Plane) fault(words []string, resource string) error {
 	if len(words) == 0 {
 		return errors.New(`the action is empty; give one such as "lose-response"`)
 	}
-	if slices.Contains(lasting, words[0]) {
-		return errors.New(`Heal cannot undo it; use a fault such as "kill leader"`)
+	var answer struct {
+		IsPermanent bool `json:"is_permanent"`
+	}
+	if err := p.ask("GET", "/is-permanent?action="+url.QueryEscape(strings.Join(words, " ")), &answer); err != nil {
+		return err
+	}
+	if answer.IsPermanent {
+		return errors.New(`Heal cannot undo it, so it would affect the next test; use a fault such as "kill leader"`)
 	}
 	// "kill-leader" is "kill leader".
 	name := strings.TrimSuffix(strings.TrimSuffix(words[0], "-leader"), "-follower")
@@ -111,6 +122,31 @@ func (p *Plane) control(action ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	return p.run(ctx, append([]string{"test-cluster", "--control=" + p.urlsFile}, action...)...)
+}
+
+// ask sends a request to the HTTP API of the store, and reads the JSON of its answer.
+func (p *Plane) ask(method, path string, answer any) error {
+	if p.urlsFile == "" {
+		return errNotKvorum
+	}
+	var urls struct{ Control string }
+	if text, err := os.ReadFile(p.urlsFile); err != nil || json.Unmarshal(text, &urls) != nil {
+		return errNotStarted
+	}
+	request, err := http.NewRequest(method, urls.Control+path, nil)
+	if err != nil {
+		return err
+	}
+	// Unlike the default one, this transport uses no proxy and leaves no goroutine.
+	response, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: timeout}).Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s %s has the status %s; update kvorum and this package together", method, path, response.Status)
+	}
+	return json.NewDecoder(response.Body).Decode(answer)
 }
 
 // resource finds a resource that is written as for kubectl.

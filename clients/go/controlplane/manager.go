@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"k8s.io/client-go/rest"
@@ -24,7 +25,8 @@ type NewManager func(*rest.Config, manager.Options) (manager.Manager, error)
 type runningManager struct {
 	create NewManager
 	// It returns when the manager has ended.
-	stop func() error
+	stop     func() error
+	hasEnded *atomic.Bool
 }
 
 // ManagerConfig returns the config for a manager that you start yourself. ManagerFault and Explore affect only
@@ -74,7 +76,11 @@ func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- created.Start(ctx) }()
+	hasEnded := new(atomic.Bool)
+	go func() {
+		ended <- created.Start(ctx)
+		hasEnded.Store(true)
+	}()
 	p.manager = &runningManager{create, func() error {
 		cancel()
 		select {
@@ -83,7 +89,7 @@ func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error
 		case <-time.After(timeout):
 			return fmt.Errorf("it still runs after %v; let its reconciles end with their context", timeout)
 		}
-	}}
+	}, hasEnded}
 	select {
 	case err := <-ended:
 		p.manager = nil
@@ -110,7 +116,7 @@ func (p *Plane) StopManager() error {
 	}
 	p.manager = nil
 	if err := running.stop(); err != nil {
-		return fmt.Errorf("cannot stop the manager: %w", err)
+		return fmt.Errorf("the manager has failed: %w", err)
 	}
 	return nil
 }

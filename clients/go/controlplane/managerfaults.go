@@ -28,22 +28,32 @@ type managerFault struct {
 //
 // The action is "lose-response", "fail-request", "conflict" or "too-many-requests" for the next write, or
 // with "--count 3" for more. "hold-watch" gives a stale cache. The resource is written as for Fault.
+// The test fails if the fault has no effect.
 func (p *Plane) ManagerFault(t T, action, resource string) {
 	t.Helper()
-	if err := p.managerFault(action, resource); err != nil {
+	hasMet, err := p.managerFault(action, resource)
+	if err != nil {
 		t.Fatalf("cannot cause %q: %v", action, err)
 	}
-	t.Cleanup(p.traffic.heal)
+	t.Cleanup(func() {
+		t.Helper()
+		p.traffic.heal()
+		p.checkManager(t)
+		if !hasMet() {
+			p.failForFaults(t, fmt.Sprintf("the manager's fault %q for %q had no effect; check its resource, and that it comes before the request", action, resource))
+		}
+	})
 }
 
-func (p *Plane) managerFault(action, resource string) (err error) {
+// managerFault returns a function that says whether the fault has had an effect.
+func (p *Plane) managerFault(action, resource string) (hasMet func() bool, err error) {
 	if !p.traffic.hasManager() {
-		return errNoManager
+		return nil, errNoManager
 	}
 	var fault managerFault
 	if resource != "" {
 		if fault.resource, err = p.resource(resource); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	words := strings.Fields(action)
@@ -56,20 +66,25 @@ func (p *Plane) managerFault(action, resource string) (err error) {
 	switch fault.action {
 	case "lose-response", "fail-request", "conflict", "too-many-requests":
 		if flags.Parse(words) != nil || flags.NArg() > 0 || fault.left < 1 {
-			return fmt.Errorf("%s takes only --count with a number from 1 on", fault.action)
+			return nil, fmt.Errorf("%s takes only --count with a number from 1 on", fault.action)
 		}
 		p.traffic.mutex.Lock()
 		defer p.traffic.mutex.Unlock()
 		p.traffic.faults = append(p.traffic.faults, &fault)
+		count := fault.left
+		return func() bool {
+			p.traffic.mutex.Lock()
+			defer p.traffic.mutex.Unlock()
+			return fault.left < count
+		}, nil
 	case "hold-watch":
 		if len(words) > 0 {
-			return errors.New("hold-watch takes no flags; end it with Heal")
+			return nil, errors.New("hold-watch takes no flags; end it with Heal")
 		}
-		p.traffic.hold(fault.resource)
+		return p.traffic.hold(fault.resource).hasMet.Load, nil
 	default:
-		return errors.New("there is no such fault; use lose-response, fail-request, conflict, too-many-requests or hold-watch")
+		return nil, errors.New("there is no such fault; use lose-response, fail-request, conflict, too-many-requests or hold-watch")
 	}
-	return nil
 }
 
 // faultOf returns the first fault that affects a write, or nil.

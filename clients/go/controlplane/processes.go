@@ -29,7 +29,11 @@ import (
 // It does not hold for a kube-apiserver that is only in envtest's default directory, /usr/local/kubebuilder/bin.
 // To end the API server, New writes a script to kvorum/envtest in your cache directory, and sets APIServer.Path
 // to it. envtest's temporary directories remain after a panic.
+//
+// Code that looks for a cluster by itself, as ctrl.GetConfig does, finds none after New, unless the environment uses
+// an existing cluster. So it cannot reach your real one.
 func New(environment *envtest.Environment) *Plane {
+	hideRealCluster(environment)
 	plane := &Plane{environment: environment, program: command.Binary()}
 	if environment.DownloadBinaryAssets {
 		// envtest replaces the paths.

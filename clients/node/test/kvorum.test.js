@@ -66,6 +66,7 @@ function hasEnded(pid) {
 
 test('each action of the binary has a method', async (t) => {
   const c = await closing(t, startCluster());
+  c.allowFaultsWithoutEffect();
   const lease = (await c.etcdctl('lease', 'grant', '600')).split(' ')[1];
   await c.etcdctl('put', `--lease=${lease}`, '/A b=%/', 'leased');
   assert.ok(!c.endpoints.includes((await c.addClient('db'))[0]));
@@ -169,6 +170,24 @@ test('errors have the text of the server', async (t) => {
   await fails(server.members(), 'the cluster has probably ended');
 });
 
+test('a fault without effect fails one check, unless the test expects that', async (t) => {
+  const server = await closing(t, startServer());
+  await server.loseResponse({ prefix: 'a/' });
+  await fails(server.checkFaults(), 'the fault `lose-response prefix=a/` had no effect');
+  await server.loseResponse({ prefix: 'b/' });
+  server.allowFaultsWithoutEffect();
+  await server.checkFaults();
+  await server.loseResponse({ prefix: 'c/' });
+  await fails(server.put('c/1', ''), 'timed out');
+  await server.checkFaults();
+  await server.holdWatch();
+  await fails(server.close(), '`hold-watch` had no effect');
+  assert.ok(hasEnded(server.pid));
+
+  const unclosed = spawnSync(process.execPath, ['-e', 'require("kvorum").startServer().then((s) => s.holdWatch())']);
+  assert.ok(unclosed.status === 1 && unclosed.stderr.includes('had no effect'), String(unclosed.stderr));
+});
+
 test('a failed start says why', async (t) => {
   const empty = directory(t);
   await fails(startCluster({ memberFlags: ['--no-such-flag'], rootPassword: PASSWORD }), 'no-such-flag');
@@ -194,7 +213,7 @@ test('calls time out', async (t) => {
   server.timeout = 100;
   process.kill(server.pid, 'SIGSTOP');
   await fails(server.heal(), 'POST /heal has no answer after 100 ms');
-  await server.close();
+  await fails(server.close(), 'POST /faults-without-effect has no answer');
   assert.ok(hasEnded(server.pid));
 });
 

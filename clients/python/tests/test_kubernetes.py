@@ -1,7 +1,9 @@
 """Tests of the fixture `kvorum_kubernetes`. `just test-envtest` runs them."""
 
 import os
+import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -44,6 +46,65 @@ def test_nothing_is_left_of_the_last_test(
     kubectl("config set-context --current --namespace=other")
     key.write_text("replaced")
     store.kill("leader")
+
+
+@pytest.mark.kvorum_kubernetes(members=3, service_account="default/default")
+def test_a_permanent_action_gives_the_next_test_a_new_control_plane(kvorum_kubernetes: Kubernetes) -> None:
+    kvorum_kubernetes.store.remove_member("m3")
+    kvorum_kubernetes.reset()
+    assert [member["state"] for member in kvorum_kubernetes.store.members()] == ["running"] * 3
+    assert os.environ["KUBECONFIG"] == os.environ["KUBE_CONFIG_PATH"] == kvorum_kubernetes.kubeconfig
+
+
+CLIENT_OF_IMPORT = """
+import os, socket, pytest, kvorum
+
+PORT = int(os.environ["PORT"])
+
+@pytest.fixture(scope="session")
+def early():
+    assert os.environ["KUBECONFIG"].startswith("/dev/null/") and "KUBERNETES_SERVICE_HOST" not in os.environ
+    for host in ["localhost", "127.0.0.1"]:
+        with pytest.raises(kvorum.KvorumError, match="your real Kubernetes cluster"):
+            socket.create_connection((host, PORT))
+    pytest.exit("all is hidden", 0)
+
+def test_with_plane(early, kvorum_kubernetes):
+    pass
+
+def test_lacks_the_fixture(early):
+    pass
+"""
+OF_REAL_CLUSTER = """
+import os, socket
+
+def test_real():
+    socket.create_connection(("localhost", int(os.environ["PORT"]))).close()
+    assert os.environ["KUBECONFIG"] == "real"
+"""
+
+
+@pytest.mark.parametrize(
+    ("test", "result"),
+    [
+        ("test_it.py::test_with_plane", "all is hidden"),
+        ("test_it.py::test_lacks_the_fixture", "all is hidden"),
+        ("-klacks", "all is hidden"),
+        ("test_real.py", "1 passed"),
+    ],
+)
+def test_only_a_session_with_a_control_plane_loses_the_real_cluster(
+    tmp_path: Path, test: str, result: str
+) -> None:
+    (tmp_path / "test_it.py").write_text(CLIENT_OF_IMPORT)
+    (tmp_path / "test_real.py").write_text(OF_REAL_CLUSTER)
+    with socket.create_server(("127.0.0.1", 0)) as real:
+        port = str(real.getsockname()[1])
+        (tmp_path / "real").write_text(f"clusters:\n- cluster:\n    server: https://localhost:{port}\n")
+        pod = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": port}
+        variables = {**os.environ, **pod, "KUBECONFIG": "real", "PORT": port}
+        command = [sys.executable, "-m", "pytest", test]
+        assert result in subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
 
 
 @pytest.fixture

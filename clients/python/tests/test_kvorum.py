@@ -40,6 +40,7 @@ def has_ended(pid: int) -> bool:
 
 def test_each_action_of_the_binary_has_a_method(kvorum_cluster: Cluster) -> None:
     c = kvorum_cluster
+    c.allow_faults_without_effect()
     lease = c.etcdctl("lease", "grant", "600").split()[1]
     c.etcdctl("put", f"--lease={lease}", "/A b=%/", "leased")
     assert not set(c.add_client("db")) & set(c.endpoints)
@@ -103,7 +104,7 @@ def test_keys_go_to_the_leader_that_has_a_majority(kvorum_cluster: Cluster) -> N
     assert [member["faults"] for member in kvorum_cluster.members()] == [["isolated"], [], []]
 
 
-@pytest.mark.kvorum(tls=True, root_password=PASSWORD, member_flags=FAST_LOGIN, errors="etcd")
+@pytest.mark.kvorum(tls=True, root_password=PASSWORD, member_flags=FAST_LOGIN)
 def test_a_reset_works_with_tls_a_password_and_foreign_variables(
     kvorum_server: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -174,7 +175,8 @@ def test_calls_time_out(kvorum_server: Cluster) -> None:
     os.kill(kvorum_server.pid, signal.SIGSTOP)
     with fails("POST /heal has no answer after 0.1 s"):
         kvorum_server.heal()
-    kvorum_server.close()
+    with fails("POST /faults-without-effect has no answer"):
+        kvorum_server.close()
     assert has_ended(kvorum_server.pid)
 
 
@@ -218,12 +220,6 @@ def test_the_option_attach_takes_the_endpoints_of_run(
         attached.put("key", "value")
         assert (attached.pid, attached.endpoints) == (kvorum_server.pid, ["http://a", "http://b"])
     assert kvorum_server.leader()
-
-
-def test_pytest_shows_that_a_cluster_hides_errors(tmp_path: Path) -> None:
-    (tmp_path / "test_it.py").write_text("def test_it(kvorum_server): kvorum_server.kill('m1')")
-    printed = subprocess.check_output([sys.executable, "-m", "pytest", "-q"], cwd=tmp_path, text=True)
-    assert printed.count("test_it.py::test_it: kvorum: note: this cluster hides") == 1
 
 
 def test_a_killed_test_leaves_no_process_and_no_file(tmp_path: Path) -> None:

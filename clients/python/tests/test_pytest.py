@@ -52,9 +52,56 @@ def test_pytest_explores_each_test_and_prints_a_regression_test(tmp_path: Path) 
     assert "1 failed, 2 passed" in printed and "failed-assertion" in printed, printed
 
 
-def test_pytest_warns_of_a_fault_that_has_met_nothing(tmp_path: Path) -> None:
-    source = "def test_it(kvorum_server): kvorum_server.lose_response(prefix='old/')"
-    assert "warning: the fault `lose-response prefix=old/` had no effect" in run_pytest(tmp_path, source)
+FAULTS_WITHOUT_EFFECT = """
+import kvorum, pytest
+
+@pytest.fixture(scope="session")
+def shared():
+    with kvorum.start_server() as server:
+        yield server
+
+def test_own(kvorum_server):
+    kvorum_server.lose_response(prefix="old/")
+
+def test_expects_it(shared):
+    shared.allow_faults_without_effect()
+    shared.lose_response(prefix="a/")
+
+def test_shared(shared):
+    shared.lose_response(prefix="b/")
+
+def test_skips(shared):
+    shared.lose_response(prefix="c/")
+    pytest.skip()
+
+@pytest.fixture
+def broken():
+    yield
+    raise OSError
+
+def test_teardown(shared, broken):
+    shared.lose_response(prefix="e/")
+
+def test_has_an_effect(shared):
+    shared.lose_response(prefix="d/")
+    with pytest.raises(kvorum.KvorumError):
+        shared.put("d/1", "")
+
+def test_ends_a_server():
+    import os, signal
+    os.kill(kvorum.start_server().pid, signal.SIGKILL)
+
+def test_needs_no_server():
+    pass
+"""
+
+
+def test_a_fault_without_effect_fails_only_its_test(tmp_path: Path) -> None:
+    printed = run_pytest(tmp_path, FAULTS_WITHOUT_EFFECT)
+    assert "7 passed, 1 skipped, 3 errors" in printed, printed
+    assert "ERROR test_it.py::test_own" in printed and "ERROR test_it.py::test_shared" in printed
+    assert "ERROR test_it.py::test_teardown" in printed
+    assert "the fault `lose-response prefix=old/` had no effect" in printed
 
 
 FAIL_REQUESTS = ["--kvorum-explore", "--kvorum-explore-flags=--faults=fail-request"]

@@ -4,7 +4,8 @@ use std::ffi::OsStr;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{self, Command};
-use std::{env, fmt};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{env, fmt, thread};
 
 use crate::kvorum;
 use crate::program::Program;
@@ -14,17 +15,21 @@ use crate::slots::Slot;
 /// A control plane that one test has to itself. Dropping it returns it to its [`Pool`](crate::Pool), so keep it in a
 /// variable until the test ends.
 ///
-/// It does not change the environment of the test process. **`kube::Client::try_default()` therefore reaches your
-/// usual cluster.** Create each client from [`kubeconfig`](ControlPlane::kubeconfig) instead.
+/// Create each client from [`kubeconfig`](ControlPlane::kubeconfig). Code that looks for a cluster by itself, as
+/// `kube::Client::try_default()` does, [finds none](crate#your-real-cluster).
+///
+/// # Panics
+/// When it is dropped, if a [fault](ControlPlane::fault) has affected nothing. The test has then not tested it.
 pub struct ControlPlane<'pool> {
     /// It has a server until it is dropped.
     slot: Slot<'pool, Server>,
+    allows_faults_without_effect: AtomicBool,
 }
 
 impl<'pool> ControlPlane<'pool> {
     pub(crate) fn new(mut slot: Slot<'pool, Server>, server: Server) -> ControlPlane<'pool> {
         slot.server = Some(server);
-        ControlPlane { slot }
+        ControlPlane { slot, allows_faults_without_effect: AtomicBool::new(false) }
     }
 
     fn server(&self) -> &Server {
@@ -60,7 +65,7 @@ impl<'pool> ControlPlane<'pool> {
     /// plane.fault("heal");
     /// ```
     ///
-    /// The next test gets no fault of this one. kvorum warns about a fault that has affected no request.
+    /// The next test gets no fault of this one. A fault that affects nothing fails the test at its end.
     ///
     /// # Panics
     /// If there is no such action, or if it is impossible now.
@@ -69,6 +74,11 @@ impl<'pool> ControlPlane<'pool> {
         if let Err(error) = self.server().send(action) {
             panic!("the action {action:?} has failed: {error}");
         }
+    }
+
+    /// Lets this test pass although one of its faults affects nothing.
+    pub fn allow_faults_without_effect(&self) {
+        self.allows_faults_without_effect.store(true, Ordering::Relaxed);
     }
 
     /// Returns a command for a program that ends by itself, such as `kubectl` or `helm`. For an operator, use
@@ -114,10 +124,23 @@ impl<'pool> ControlPlane<'pool> {
 
 impl Drop for ControlPlane<'_> {
     fn drop(&mut self) {
+        let faults = self.server().faults_without_effect();
         // No other test follows in this process. nextest would miss the last warnings of a control plane that
         // outlives it, and report a leak.
         if env::var_os("NEXTEST_EXECUTION_MODE").is_some_and(|mode| mode == "process-per-test") {
             self.slot.server = None;
+        }
+        if thread::panicking() || *self.allows_faults_without_effect.get_mut() {
+            return;
+        }
+        match faults {
+            Ok(faults) => assert!(
+                faults.is_empty(),
+                "{}\nIf the test expects that, call ControlPlane::allow_faults_without_effect. That also shows the error \
+                 of a test that has returned early with `?`.",
+                faults.join("\n")
+            ),
+            Err(error) => panic!("the control plane has failed during the test: {error}"),
         }
     }
 }

@@ -39,11 +39,11 @@ pub(crate) fn cannot_run(error: io::Error) -> String {
     )
 }
 
-/// Runs a [`command`] to its end. Returns its standard output, or else its error.
-pub(crate) fn run(command: &mut Command) -> Result<Vec<u8>, String> {
+/// Runs a [`command`] to its end. The error has its standard error.
+pub(crate) fn run(command: &mut Command) -> Result<(), String> {
     let output = command.output().map_err(cannot_run)?;
     if output.status.success() {
-        return Ok(output.stdout);
+        return Ok(());
     }
     let reason = String::from_utf8_lossy(&output.stderr);
     Err(format!("{} ({})", reason.trim(), output.status))

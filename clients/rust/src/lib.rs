@@ -17,6 +17,12 @@
 //! assert!(status.success());
 //! ```
 //!
+//! # Your real cluster
+//!
+//! A program that uses this crate cannot reach the cluster of your kubeconfig, or that of the pod in which it runs.
+//! Before `main`, the crate points `KUBECONFIG` to a file that does not exist, and removes `KUBERNETES_SERVICE_HOST`
+//! and similar variables. Put tests that need a real cluster into another file of `tests`.
+//!
 //! # Blocking
 //!
 //! All calls block their thread, and can be made inside `#[tokio::test]`. That runtime has one thread by default, so
@@ -28,12 +34,17 @@
 //! `cargo test` does not capture. A control plane ends with that process, so its last warnings follow the test results.
 
 mod control_plane;
+mod http;
 mod kvorum;
+mod manifests;
 mod pool;
+mod process;
 mod program;
+mod real_cluster;
 mod server;
 mod slots;
 
 pub use crate::control_plane::ControlPlane;
+pub use crate::manifests::Manifests;
 pub use crate::pool::Pool;
 pub use crate::program::Program;

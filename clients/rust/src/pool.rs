@@ -5,6 +5,7 @@ use std::time::Duration;
 use std::{env, fmt};
 
 use crate::control_plane::ControlPlane;
+use crate::manifests::Manifests;
 use crate::server::Server;
 use crate::slots::Slots;
 
@@ -26,6 +27,7 @@ const DOWNLOAD_MAX: Duration = Duration::from_secs(1800);
 /// Ctrl-C or SIGKILL. cargo-nextest runs each test in a process of its own, so there each test starts a control plane.
 pub struct Pool {
     flags: &'static [&'static str],
+    manifests: fn(&mut Manifests) -> &mut Manifests,
     timeout: Duration,
     slots: Slots<Server>,
 }
@@ -35,7 +37,22 @@ impl Pool {
     /// working directory, which cargo sets to the directory of the package.
     #[must_use]
     pub const fn new(flags: &'static [&'static str]) -> Pool {
-        Pool { flags, timeout: TIMEOUT, slots: Slots::new(PLANES_MAX) }
+        Pool { flags, manifests: |none| none, timeout: TIMEOUT, slots: Slots::new(PLANES_MAX) }
+    }
+
+    /// Lets each control plane start with the objects that a function computes, after those of `--apply`. Unlike a
+    /// file, they cannot go stale.
+    ///
+    /// ```
+    /// # use kvorum_kubernetes::Pool;
+    /// # struct Widget;
+    /// # impl Widget { fn crd() -> serde_json::Value { serde_json::json!({}) } }
+    /// static PLANES: Pool = Pool::new(&[]).apply(|manifests| manifests.add(Widget::crd()));
+    /// ```
+    #[must_use]
+    pub const fn apply(mut self, manifests: fn(&mut Manifests) -> &mut Manifests) -> Pool {
+        self.manifests = manifests;
+        self
     }
 
     /// Sets how many tests can have a control plane at the same time. The default is 2. Use 1 with `--webhook`,
@@ -50,7 +67,7 @@ impl Pool {
         self
     }
 
-    /// Sets the time for a start, for each request of a reset, and for a wait in which no test returns a control plane.
+    /// Sets the time for a start, for a reset, and for a wait in which no test returns a control plane.
     /// The default is five minutes. A start or a wait gets half an hour more if Kubernetes may have to be downloaded.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Pool {
@@ -59,7 +76,8 @@ impl Pool {
     }
 
     /// Returns a control plane that has no faults, and only the objects of its start. It resets the one of an earlier
-    /// test, or starts one. If a reset fails, it warns and starts a new one.
+    /// test, or starts one. It also starts one after an action that a reset cannot undo, such as `advance-clock`, and with
+    /// a warning if a reset fails.
     ///
     /// At the [limit](Pool::limit), it waits for another test. A thread that already has a control plane, from any
     /// pool, does not wait but exceeds the limit. So tests that need two cannot deadlock.
@@ -79,7 +97,11 @@ impl Pool {
         // A reset at the end of the last test would be too early, because its tasks can outlive its ControlPlane.
         let server = match slot.server.take().and_then(reset) {
             Some(server) => Ok(server),
-            None => Server::start(self.flags, start_timeout, self.timeout),
+            None => {
+                let mut manifests = Manifests::default();
+                (self.manifests)(&mut manifests);
+                Server::start(self.flags, manifests, start_timeout, self.timeout)
+            }
         };
         match server {
             Ok(server) => ControlPlane::new(slot, server),
@@ -97,9 +119,13 @@ impl Pool {
     }
 }
 
-/// Returns the server after a reset, or ends it if that fails.
-fn reset(mut server: Server) -> Option<Server> {
-    let Err(error) = server.reset() else { return Some(server) };
+/// Returns the server after a reset, or ends it if that is impossible.
+fn reset(server: Server) -> Option<Server> {
+    let error = match server.reset() {
+        Ok(true) => return Some(server),
+        Ok(false) => return None,
+        Err(error) => error,
+    };
     // `cargo test` would hide the output of `eprintln!` if the test passes.
     let _ = writeln!(
         io::stderr(),

@@ -1,17 +1,20 @@
-//! One process of `kvorum kubernetes`, which `kvorum state` resets. It ends when it is dropped, or with this process.
+//! One process of `kvorum kubernetes`. It ends when it is dropped, or with this process.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
+use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
-use std::{env, fs};
 
 use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::kvorum;
+use crate::manifests::Manifests;
+use crate::process::Process;
+use crate::{http, kvorum};
 
 /// The longest line that kvorum can write when it is ready.
 const READY_BYTES_MAX: u64 = 1 << 20;
@@ -22,66 +25,38 @@ struct Ready {
     /// A variable without a value belongs to another cluster, and must be removed.
     variables: BTreeMap<String, Option<String>>,
     store: Store,
-    settle: Settle,
 }
 
 #[derive(Debug, Deserialize)]
 struct Store {
     /// The URL of the HTTP API.
     control: String,
-    cacert: Option<String>,
-    cert: Option<String>,
-    key: Option<String>,
-}
-
-/// The values for `--settle` of `kvorum state`.
-#[derive(Debug, Deserialize)]
-struct Settle {
-    save: String,
-    reset: String,
 }
 
 #[derive(Deserialize)]
-struct Leader {
-    client_url: String,
+struct Reset {
+    /// The action of the last test that a reset cannot undo.
+    permanent_action: Option<String>,
 }
 
-#[derive(Default, Deserialize, PartialEq)]
-struct Members {
-    members: Vec<Member>,
+#[derive(Deserialize)]
+struct FaultsWithoutEffect {
+    faults: Vec<String>,
 }
 
-#[derive(Deserialize, PartialEq)]
-struct Member {
-    name: String,
-    state: String,
-}
-
-#[derive(Debug)]
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        kvorum::end(&mut self.0, "TERM");
-    }
-}
-
-/// It has no `Debug`, because the saved files contain keys.
 pub(crate) struct Server {
     process: Process,
     ready: Ready,
     pub(crate) kubeconfig: PathBuf,
-    /// The time for each request of a save or a reset.
+    /// The time for each request.
     timeout: Duration,
-    /// The paths and contents of the kubeconfigs and webhook certificates.
-    saved_files: Vec<(PathBuf, Vec<u8>)>,
-    saved_members: Members,
 }
 
 impl Server {
     /// Starts a control plane, and saves its objects.
     pub(crate) fn start(
         flags: &[&str],
+        manifests: Manifests,
         start_timeout: Duration,
         timeout: Duration,
     ) -> Result<Server, String> {
@@ -90,26 +65,27 @@ impl Server {
             .map_err(|error| format!("cannot open a socket: {error}; check `ulimit -n`"))?;
         // kvorum inherits standard error, because it writes its last warnings after this process has ended. It stays in
         // the process group, so that Ctrl-C also ends a download.
-        let child = kvorum::command()
-            .args(["kubernetes", "--write-out=json"])
-            .args(flags.iter().flat_map(|flag| arguments(flag)))
-            .stdout(OwnedFd::from(theirs))
-            .spawn();
-        let process = Process(child.map_err(kvorum::cannot_run)?);
+        let mut command = kvorum::command();
+        command.args(["kubernetes", "--write-out=json"]).stdout(OwnedFd::from(theirs));
+        command.args(flags.iter().flat_map(|flag| arguments(flag)));
+        if !manifests.text.is_empty() {
+            command.arg("--apply=-").stdin(Stdio::piped());
+        }
+        let mut child = command.spawn().map_err(kvorum::cannot_run)?;
+        // It has the other end of the socket, which must close when kvorum ends.
+        drop(command);
+        if let Some(mut input) = child.stdin.take() {
+            // kvorum reads them only when its API server runs. If it ends earlier, it says why.
+            thread::spawn(move || input.write_all(manifests.text.as_bytes()));
+        }
+        let process = Process::new(child);
         let ready = read_ready(&ours, start_timeout)?;
         let Some(Some(kubeconfig)) = ready.variables.get("KUBECONFIG") else {
             return Err("kvorum has named no kubeconfig; check that $KVORUM is kvorum".to_owned());
         };
         let kubeconfig = PathBuf::from(kubeconfig);
-        let mut server = Server {
-            process,
-            ready,
-            kubeconfig,
-            timeout,
-            saved_files: Vec::new(),
-            saved_members: Members::default(),
-        };
-        server.save()?;
+        let server = Server { process, ready, kubeconfig, timeout };
+        server.post::<IgnoredAny>("/kubernetes/save")?;
         Ok(server)
     }
 
@@ -131,84 +107,30 @@ impl Server {
         }
     }
 
-    /// Sends an action of `kvorum test-cluster` to the store, and returns the answer.
-    pub(crate) fn send(&self, action: &str) -> Result<Vec<u8>, String> {
+    /// Sends an action of `kvorum test-cluster` to the store.
+    pub(crate) fn send(&self, action: &str) -> Result<(), String> {
         let mut command = kvorum::command();
         command.args(["test-cluster", "--control", &self.ready.store.control]);
         let action = action.replace(['"', '\''], "");
         kvorum::run(command.args(action.split_whitespace()))
     }
 
-    fn members(&self) -> Result<Members, String> {
-        serde_json::from_slice(&self.send("members")?)
-            .map_err(|error| format!("kvorum has named no members: {error}"))
+    /// Describes each fault that has affected nothing since the last call.
+    pub(crate) fn faults_without_effect(&self) -> Result<Vec<String>, String> {
+        self.post("/faults-without-effect").map(|FaultsWithoutEffect { faults }| faults)
     }
 
-    fn save(&mut self) -> Result<(), String> {
-        self.saved_members = self.members()?;
-        self.run_state("save", &self.ready.settle.save)?;
-        self.saved_files = self.read_files().map_err(|error| {
-            format!("cannot read the files beside {}: {error}", self.kubeconfig.display())
-        })?;
-        Ok(())
+    /// Prepares it for the next test. Returns `false` if an action of the last one cannot be undone.
+    pub(crate) fn reset(&self) -> Result<bool, String> {
+        self.post("/kubernetes/reset").map(|Reset { permanent_action }| permanent_action.is_none())
     }
 
-    fn read_files(&self) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
-        let mut paths = vec![self.kubeconfig.clone(), self.admin_kubeconfig().to_owned()];
-        if let Some(certificates) = self.var("KVORUM_WEBHOOK_CERT_DIR") {
-            for entry in fs::read_dir(certificates)? {
-                paths.push(entry?.path());
-            }
-        }
-        paths.into_iter().map(|path| fs::read(&path).map(|content| (path, content))).collect()
-    }
-
-    /// Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back.
-    pub(crate) fn reset(&mut self) -> Result<(), String> {
+    fn post<Answer: DeserializeOwned>(&self, path: &str) -> Result<Answer, String> {
         // Its ports can belong to another control plane by now.
-        if let Ok(Some(status)) = self.process.0.try_wait() {
-            return Err(format!("kvorum has ended ({status})"));
+        if let Some(status) = self.process.status() {
+            return Err(format!("kvorum has ended ({status}); see its output"));
         }
-        self.send("quiet")?;
-        if self.members()? != self.saved_members {
-            return Err("the last test has changed the members of the store".to_owned());
-        }
-        self.run_state("reset", &self.ready.settle.reset)?;
-        for (path, content) in &self.saved_files {
-            fs::write(path, content)
-                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-        }
-        // kubectl would remember the CRDs that are gone. The directory exists only if kubectl has run.
-        if let Some(cache) = self.var("KUBECACHEDIR") {
-            let _ = fs::remove_dir_all(cache);
-        }
-        Ok(())
-    }
-
-    /// Runs a command of `kvorum state` on the leader of the store.
-    fn run_state(&self, name: &str, settle: &str) -> Result<(), String> {
-        let leader: Leader = serde_json::from_slice(&self.send("leader")?)
-            .map_err(|error| format!("kvorum has named no leader: {error}"))?;
-        let mut command = kvorum::command();
-        // The user's variables belong to another store.
-        for (variable, _) in env::vars_os() {
-            if variable.as_encoded_bytes().starts_with(b"ETCDCTL_") {
-                command.env_remove(variable);
-            }
-        }
-        command.args(["state", name, "--settle", settle, "--endpoints", &leader.client_url]);
-        command.arg(format!("--command-timeout={}ms", self.timeout.as_millis()));
-        let Store { cacert, cert, key, .. } = &self.ready.store;
-        for (flag, file) in [("--cacert", cacert), ("--cert", cert), ("--key", key)] {
-            if let Some(file) = file {
-                command.args([flag, file]);
-            }
-        }
-        command.arg("--").arg(self.kubeconfig.with_file_name("saved.state"));
-        match kvorum::run(&mut command) {
-            Ok(_) => Ok(()),
-            Err(error) => Err(format!("kvorum state {name} has failed: {error}")),
-        }
+        http::post(&self.ready.store.control, path, self.timeout)
     }
 }
 

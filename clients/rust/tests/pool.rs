@@ -1,6 +1,7 @@
 //! Tests with real control planes. `just rust-client` runs them, with kvorum in `$KVORUM`.
 
 use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use kvorum_kubernetes::{ControlPlane, Pool};
+use serde_json::json;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// A script that starts a grandchild, and writes its process ID to the file `$0`.
@@ -98,16 +100,21 @@ fn nothing_is_left_of_a_test_that_has_panicked() {
 }
 
 #[test]
-fn the_next_test_gets_the_members_of_the_start() {
-    let pool = Pool::new(&["--members=3"]).limit(1);
+fn the_test_after_a_permanent_action_gets_a_new_control_plane_with_the_computed_objects() {
+    let pool = Pool::new(&["--members=3"]).limit(1).apply(|manifests| {
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}});
+        manifests.add(map).add_yaml("\u{feff}apiVersion: v1\r\nkind: Namespace\r\nmetadata: {name: shop}")
+    });
     pool.take().fault("remove-member 'm3'");
-    let members = output(pool.take().command("kvorum").args(["test-cluster", "members"]));
+    let plane = pool.take();
+    let members = output(plane.command("kvorum").args(["test-cluster", "members"]));
     assert_eq!(members.matches("\"running\"").count(), 3, "{members}");
+    kubectl(&plane, "get configmap a --namespace=shop");
 }
 
 #[test]
-fn a_crash_fails_the_test_unless_the_test_has_seen_it() {
-    let pool = Pool::new(&[]);
+fn an_exit_with_an_error_or_a_fault_without_effect_fails_the_test_unless_it_expects_that() {
+    let pool = Pool::new(&[]).limit(1);
     let plane = pool.take();
     let run_to_end = |program: &str, script: &str| {
         let (mut reader, writer) = std::io::pipe().unwrap();
@@ -116,14 +123,65 @@ fn a_crash_fails_the_test_unless_the_test_has_seen_it() {
         std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
         running
     };
-    let error = text_of_panic(|| drop(run_to_end("sh", "exit 101")));
-    assert!(error.contains("sh has crashed"), "{error}");
-    let error = text_of_panic(|| drop(run_to_end("./missing", "")));
-    assert!(error.contains("./missing could not start"), "{error}");
-
-    drop(run_to_end("sh", "exit 1"));
+    for (program, script) in [("sh", "exit 1"), ("sh", "exit 101"), ("./missing", "")] {
+        let error = text_of_panic(|| drop(run_to_end(program, script)));
+        assert!(error.contains(&format!("{program} has failed")), "{error}");
+    }
+    drop(run_to_end("sh", "exit 0"));
+    drop(plane.spawn("sleep", |command| command.arg("600")));
+    run_to_end("sh", "exit 1").allow_failure();
     let mut expected = run_to_end("sh", "exit 101");
     wait_until("the program ends", || expected.try_wait().unwrap().is_some());
+    drop(expected);
+
+    let fault = "lose-response --prefix /registry/misspelt/";
+    plane.fault(fault);
+    let error = text_of_panic(|| drop(plane));
+    assert!(error.contains("`lose-response prefix=/registry/misspelt/` had no effect"), "{error}");
+    let plane = pool.take();
+    plane.fault(fault);
+    plane.allow_faults_without_effect();
+    drop(plane);
+    drop(pool.take());
+}
+
+#[test]
+fn the_tests_find_no_cluster_except_a_control_plane_that_has_started_them() {
+    let seen = |kubeconfig: &str| {
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(["--ignored", "--exact", "--nocapture", "print_variables"]);
+        command.env("KVORUM_KUBERNETES_DIRECTORY", "/plane").env("KUBERNETES_SERVICE_HOST", "pod");
+        output(command.env("KUBECONFIG", kubeconfig))
+    };
+    let outside = seen("/real/config");
+    assert!(outside.contains("KUBECONFIG=/dev/null/") && !outside.contains("=pod"), "{outside}");
+    assert!(seen("/plane/kubeconfig").contains("KUBECONFIG=/plane/kubeconfig"));
+}
+
+#[test]
+#[ignore = "started by another test"]
+fn print_variables() {
+    for name in ["KUBECONFIG", "KUBERNETES_SERVICE_HOST"] {
+        println!("{name}={}", env::var(name).unwrap_or_default());
+    }
+}
+
+#[test]
+fn ctrl_c_ends_tests_that_ignore_the_signal() {
+    let test = child_test_command();
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"trap '' INT; exec "$@""#, "sh"]).arg(test.get_program());
+    command
+        .args(test.get_args())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut child = command.process_group(0).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("ready: ")), "the child has failed");
+    assert!(signal("INT", &format!("-- -{}", child.id())));
+    wait_until("the tests end", || child.try_wait().unwrap().is_some());
+    assert_eq!(child.wait().unwrap().code(), Some(130));
 }
 
 #[test]
@@ -134,7 +192,8 @@ fn a_control_plane_that_has_ended_is_replaced() {
     let kubeconfig = first.kubeconfig().to_owned();
     let pid = kubeconfig.parent().unwrap().to_str().unwrap().rsplit('-').next().unwrap();
     assert!(signal("KILL", pid));
-    drop(first);
+    wait_until("kvorum ends", || !signal("0", pid));
+    assert!(text_of_panic(|| drop(first)).contains("has failed during the test"));
     let second = pool.take();
     assert_ne!(second.kubeconfig(), kubeconfig);
     kubectl(&second, "get namespaces");

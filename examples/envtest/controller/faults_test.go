@@ -3,12 +3,15 @@ package controller
 // These tests check the faults and the processes themselves. A suite of your own needs none of them.
 
 import (
+	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,7 +21,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/config"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
 
 	"kvorum/controlplane"
 )
@@ -72,6 +77,7 @@ func TestAConflictMeetsOnlyAWriteWithAVersion(t *testing.T) {
 
 func TestNoFaultMeetsADryRun(t *testing.T) {
 	plane.Reset(t)
+	plane.AllowFaultsWithoutEffect(t)
 	// The options are protobuf for a ConfigMap, and JSON for a Widget.
 	for resource, object := range map[string]client.Object{"configmaps": settings("dry"), "widgets": NewWidget("default", "lamp")} {
 		must(t, plane.api.Create(t.Context(), object))
@@ -119,6 +125,8 @@ func TestAnImpossibleFaultIsRefused(t *testing.T) {
 		{plane.Fault, "isolate m1", "", "UseMembers(3)"},
 		{plane.Fault, "kill leader", "pods", `give "" as the resource`},
 		{plane.Fault, "remove-member m1", "", "cannot undo"},
+		{plane.Fault, "Advance Clock 2h", "", "cannot undo"},
+		{plane.Fault, "expire-lease all", "", "cannot undo"},
 		{plane.Fault, "", "", "is empty"},
 		{plane.ManagerFault, "kill leader", "", "use lose-response"},
 		{plane.ManagerFault, "conflict --count 0", "", "from 1 on"},
@@ -132,6 +140,51 @@ func TestAnImpossibleFaultIsRefused(t *testing.T) {
 			}()
 			test.cause(refusal{t}, test.action, test.resource)
 		}()
+	}
+}
+
+// ending keeps the failures and the clean-ups of a test.
+type ending struct {
+	*testing.T
+	failures string
+	cleanups []func()
+}
+
+func (e *ending) Cleanup(f func())               { e.cleanups = append(e.cleanups, f) }
+func (e *ending) Fatalf(format string, a ...any) { e.failures += fmt.Sprintf(format, a...) }
+
+func (e *ending) end() string {
+	for _, cleanup := range slices.Backward(e.cleanups) {
+		cleanup()
+	}
+	return e.failures
+}
+
+func TestAFaultWithoutEffectFailsTheTest(t *testing.T) {
+	plane.Reset(t)
+	test := &ending{T: t}
+	plane.Fault(test, "lose-response", "secrets")
+	plane.ManagerFault(test, "conflict", "secrets")
+	plane.ManagerFault(test, "hold-watch", "secrets")
+	if failures := test.end(); strings.Count(failures, "had no effect") != 3 {
+		t.Error(failures)
+	}
+}
+
+func TestAManagerThatEndsFailsTheTestAndIsReplaced(t *testing.T) {
+	test := &ending{T: t}
+	plane.Reset(test)
+	first := plane.manager
+	must(t, first.Add(manager.RunnableFunc(func(context.Context) error { return errors.New("on purpose") })))
+	eventually(t, func() bool { return test.end() != "" })
+	if !strings.Contains(test.failures, "the manager has failed: on purpose") || plane.manager == first {
+		t.Error(test.failures)
+	}
+}
+
+func TestCodeThatLooksForAClusterFindsNone(t *testing.T) {
+	if _, err := config.GetConfig(); err == nil || !strings.Contains(err.Error(), "kvorum-hides-your-cluster") {
+		t.Errorf("the error is %v", err)
 	}
 }
 

@@ -19,7 +19,7 @@ func main() {
 	if slices.Contains(os.Args, "--fixed") {
 		// Pings notice a member that hangs.
 		config.DialKeepAliveTime, config.DialKeepAliveTimeout = 10*time.Second, 3*time.Second
-		// A member that is cut off from the others ends such calls.
+		// A member that is partitioned from the others ends such calls.
 		ctx = clientv3.WithRequireLeader(ctx)
 	}
 	client, err := clientv3.New(config)

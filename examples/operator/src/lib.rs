@@ -8,17 +8,18 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::controller::{Action, Controller};
 use kube::{Client, CustomResource, ResourceExt};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-#[derive(Clone, CustomResource, Debug, Deserialize, Serialize)]
+#[derive(Clone, CustomResource, Debug, Deserialize, JsonSchema, Serialize)]
 #[kube(group = "shop.example", version = "v1", kind = "Widget", namespaced)]
-#[kube(status = "WidgetStatus", schema = "disabled")]
+#[kube(status = "WidgetStatus")]
 pub struct WidgetSpec {
     pub colour: String,
 }
 
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, Serialize)]
 pub struct WidgetStatus {
     pub child: String,
 }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Client;
 use kube::api::{Api, Patch, PatchParams};
 use kube::config::{Config, Kubeconfig};
+use kube::{Client, CustomResourceExt};
 use kvorum_kubernetes::{ControlPlane, Pool};
 use shop::{Widget, WidgetSpec};
 use tokio::time::{sleep, timeout};
 
-static PLANES: Pool = Pool::new(&["--apply=crd.yaml", "--members=3"]);
+static PLANES: Pool = Pool::new(&["--members=3"]).apply(|manifests| manifests.add(Widget::crd()));
 
 #[tokio::test]
 async fn a_widget_gets_a_config_map() {

@@ -6,14 +6,14 @@
 //! bypass             ── heartbeats, votes, responses ───▶ peer     (on the connection for calls)
 //! ```
 //!
-//! On a thin link, a large write fills the buffers of a connection for seconds. The peer reports that its bytes keep
+//! On a slow link, a large write fills the buffers of a connection for seconds. The peer reports that its bytes keep
 //! arriving. If such a report shows that a batch is late, the link opens a *bypass*: a second stream of messages, on
 //! the connection for calls. It ends two election timeouts after the last of these reports.
 //!
-//! The links of a member can share one thin uplink, on which a connection gets nothing through for seconds while the
+//! The links of a member can share one slow uplink, on which a connection gets nothing through for seconds while the
 //! others fill it. So a report on one link opens a bypass on each.
 //!
-//! A batch that is older than the timeout of a request counts no more. Such a link is too thin for the load, and the
+//! A batch that is older than the timeout of a request counts no more. Such a link is too slow for the load, and the
 //! election that follows may find a leader with a better one.
 //!
 //! Fast links thus have only one stream, which needs the fewest system calls. A link that drops large packets makes no
@@ -21,6 +21,8 @@
 //!
 //! Each message leaves the queue once, on one of the two streams. Raft accepts them in any order: the commit index in
 //! a heartbeat is at most what its receiver has acknowledged. An earlier kvorum accepts a bypass, but reports nothing.
+//!
+//! There is no bypass to a peer that is only reached through the connection that it has opened itself.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -33,7 +35,7 @@ use crate::peer::PeerEvent;
 use crate::peer::queue::{Bypass, Overtaking};
 
 /// A bypass ends after this many election timeouts without a report of late messages. When connections compete for a
-/// thin link, one of them can wait for more than a second for its retransmissions.
+/// slow link, one of them can wait for more than a second for its retransmissions.
 const BYPASS_TIMEOUTS: u32 = 2;
 
 impl LinkState {

@@ -6,10 +6,12 @@
 //! | `flags`, `credentials` | their flags, certificates and kubeconfigs |
 //! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
+//! | `reset`, `caches` | prepare the control plane for the next test |
 //! | `client`, `kubectl` | their requests |
 //! | `variables` | what the command gets |
 
 mod access;
+mod caches;
 mod client;
 mod credentials;
 mod egress;
@@ -20,6 +22,7 @@ mod manifests;
 mod plane;
 mod programs;
 mod references;
+mod reset;
 mod user_flags;
 mod variables;
 mod warnings;
@@ -34,7 +37,6 @@ use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
 use kvorum::os::atomic_file::{self, SHARED, Syncs};
-use kvorum::testing::Cluster;
 use kvorum::testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -47,29 +49,28 @@ use self::imitation::{Kubelets, nodes};
 use self::plane::Plane;
 use self::programs::Programs;
 pub(crate) use self::programs::WantedVersion;
+use self::reset::{Resets, SETTLE};
 pub(crate) use self::user_flags::values_of;
-use self::variables::{KUBECONFIGS, OF_ADMINISTRATOR};
+use self::variables::OF_ADMINISTRATOR;
 use self::webhooks::{Ports, Webhooks};
 use crate::program::failure::Failure;
 use crate::program::parent;
 use crate::program::terminal::{say, warn};
+use crate::program::test_cluster::other_clusters::KUBECONFIGS;
 use crate::program::test_cluster::process::{Output, Process, Variables};
 use crate::program::test_cluster::store::{
     FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, is_cut_off, refuse_web_pages,
     report_exit,
 };
 use crate::program::test_cluster::supervisor::{EXIT_SIGNAL, EXIT_TROUBLE, Signals};
-use crate::program::test_cluster::{api, block_on, no_thread, warn_of_unmet_faults, write_line};
+use crate::program::test_cluster::{
+    self, api, block_on, no_thread, warn_of_unmet_faults, write_line,
+};
 
 /// Time for the command to end after a signal. A second signal kills it at once.
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// Time for a last look at the pods.
 const LAST_CHECK_MAX: Duration = Duration::from_secs(3);
-/// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
-const SETTLE: &str = "2s";
-/// How long a save waits for the API server, and for the controllers and a pod that lacks an object.
-const SAVE_SETTLE: Duration = Duration::from_secs(1);
-const SAVE_SETTLE_OF_CONTROLLERS: Duration = SAVE_SETTLE.saturating_add(warnings::GRACE);
 /// With this file, a pod can use the cluster that it runs in.
 const TOKEN_OF_POD: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
@@ -117,7 +118,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
     block_on(LogLevel::Error, async |_| {
         let mut signals = Signals::listen(&[])
             .map_err(|error| trouble(format!("cannot get signals: {error}")))?;
-        let builder = Cluster::builder().members(options.members).config(protect);
+        let builder = test_cluster::builder().members(options.members).config(protect);
         let builder = if options.has_tls { builder.tls() } else { builder };
         let store = match options.is_json {
             // The packages reset the store, so they must not share it.
@@ -149,6 +150,20 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             .map_err(|error| trouble(unwritable(directory, &error)))?;
         let warnings = warnings::Warnings::default();
         let kubelets = Kubelets::new(&client, &warnings, options.nodes, has_scheduler);
+        let directory = directory.clone();
+        let resets = async {
+            let Some((control, cluster)) = store.own.as_ref().filter(|_| options.is_json) else {
+                return std::future::pending().await;
+            };
+            let resets = Resets {
+                cluster,
+                client: &client,
+                has_controllers: options.has_controllers,
+                directory: &directory,
+                webhook_directory: &webhooks.directory,
+            };
+            resets.serve(control.plane_requests()).await
+        };
         let work = async {
             let variables = tokio::select! {
                 variables = set_up(options, &mut plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
@@ -158,7 +173,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
                 write_line(&announcement(options, &variables, &store));
             }
             let ended = tokio::select! {
-                ended = run_command(&options.command, &variables, &store.control, &mut signals) => ended,
+                ended = run_command(options, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
             };
             // After the end of its parent, this process has less time left than the check below can take.
@@ -172,6 +187,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         };
         let ended = tokio::select! {
             ended = Box::pin(work) => ended,
+            never = Box::pin(resets) => match never {},
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
@@ -208,7 +224,9 @@ async fn set_up(
     manifests::apply(&rest, &plane.kubectl, client).await?;
     let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
-    variables.extend(options.has_controllers.then(|| set("KVORUM_STATE_SETTLE", SETTLE.into())));
+    if options.has_controllers {
+        variables.push(set("KVORUM_STATE_SETTLE", format!("{SETTLE:?}").into()));
+    }
     let mut files = vec![FOR_SCRIPTS.to_owned()];
     if store.own.is_none()
         && let Ok(instance) = env::var(INSTANCE)
@@ -249,27 +267,24 @@ fn announcement(options: &Kubernetes, variables: &Variables, store: &Store) -> S
     };
     let variables =
         variables.iter().map(|(name, value)| (name, value.as_ref().map(|it| it.to_string_lossy())));
-    let (save, reset) = match options.has_controllers {
-        true => (SAVE_SETTLE_OF_CONTROLLERS, SETTLE),
-        false => (SAVE_SETTLE, "0s"),
-    };
     let ready = json!({
         "variables": variables.collect::<Value>(),
         "store": api::overview(cluster, &store.control),
-        "settle": { "save": format!("{save:?}"), "reset": reset },
     });
     ready.to_string()
 }
 
 async fn run_command(
-    words: &[OsString],
+    options: &Kubernetes,
     variables: &Variables,
     control: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
+    let words = &options.command;
     if words.is_empty() {
-        signals.next().await;
-        return Ok(());
+        let signal = signals.next().await;
+        // This tells a test of Ctrl-C, even if the code under test has taken over that signal.
+        return if options.is_json && signal == Signal::INT { interrupted(signal) } else { Ok(()) };
     }
     let is_interactive = io::stdin().is_terminal();
     let start = || {

@@ -6,12 +6,16 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::program::terminal::command_line;
+use crate::program::test_cluster::other_clusters::{self, KUBECONFIGS, PLANE_DIRECTORY};
 use crate::program::test_cluster::process::Variables;
 use crate::program::test_cluster::request;
 use crate::program::test_cluster::store::{CERTIFICATES, Store};
 
 /// The name of the kubeconfig with all rights.
 pub(super) const OF_ADMINISTRATOR: &str = "kubeconfig";
+
+/// The name of the directory in which kubectl remembers the resources of the API server.
+pub(super) const KUBECTL_CACHE: &str = "cache";
 
 pub(super) const SERVICE_ADDRESSES: &str = "10.0.0.0/16";
 /// The first of them, which the Service `kubernetes` has.
@@ -22,35 +26,6 @@ pub(super) fn is_of_service(address: Ipv4Addr) -> bool {
     matches!(address.octets(), [10, 0, ..])
 }
 
-/// The variables with the path of the kubeconfig. Terraform and OpenTofu read only the second.
-pub(super) const KUBECONFIGS: [&str; 2] = ["KUBECONFIG", "KUBE_CONFIG_PATH"];
-
-/// The beginnings of the variables that some clients prefer to `KUBECONFIG`: those of a pod, and those of fabric8,
-/// helm, Ansible and Terraform.
-const OF_OTHER_CLUSTERS: &[&str] = &[
-    "KUBERNETES_SERVICE_HOST",
-    "KUBERNETES_SERVICE_PORT",
-    "KUBERNETES_PORT",
-    "KUBERNETES_MASTER",
-    "KUBERNETES_AUTH_",
-    "KUBERNETES_CERTS_",
-    "HELM_KUBE",
-    "K8S_AUTH_",
-    "KUBE_HOST",
-    "KUBE_CTX",
-    "KUBE_CONFIG",
-    "KUBE_CLIENT_",
-    "KUBE_CLUSTER_CA_",
-    "KUBE_INSECURE",
-    "KUBE_IN_CLUSTER_CONFIG",
-    "KUBE_LOAD_CONFIG_FILE",
-    "KUBE_PASSWORD",
-    "KUBE_PROXY_URL",
-    "KUBE_TLS_SERVER_NAME",
-    "KUBE_TOKEN",
-    "KUBE_USER",
-];
-
 /// Those of the administrator. `directory` has the kubeconfig, and the programs in `bin`.
 pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env::JoinPathsError> {
     let path = env::var_os("PATH").unwrap_or_default();
@@ -58,7 +33,8 @@ pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env
     let mut set =
         Vec::from(KUBECONFIGS.map(|name| (name, directory.join(OF_ADMINISTRATOR).into())));
     set.extend([
-        ("KUBECACHEDIR", directory.join("cache").into()),
+        (PLANE_DIRECTORY, directory.into()),
+        ("KUBECACHEDIR", directory.join(KUBECTL_CACHE).into()),
         (request::VARIABLE, store.control.clone().into()),
         ("PATH", path),
     ]);
@@ -71,12 +47,12 @@ pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env
     {
         set.extend(without_proxy(|name| env::var(name).ok()));
     }
-    let is_of_other = |name: &String| {
-        OF_OTHER_CLUSTERS.iter().any(|start| name.starts_with(start))
-            || store.own.is_some() && name.starts_with("ETCDCTL_")
-    };
-    let removed = present.into_iter().filter(is_of_other).map(|name| (name, None));
-    Ok(removed.chain(set.into_iter().map(|(name, value)| (name.to_owned(), Some(value)))).collect())
+    let mut variables = other_clusters::without_kubernetes();
+    if store.own.is_some() {
+        variables.extend(other_clusters::without(&["ETCDCTL_"]));
+    }
+    variables.extend(set.into_iter().map(|(name, value)| (name.to_owned(), Some(value))));
+    Ok(variables)
 }
 
 /// Many clients send requests for 127.0.0.1 to a proxy too. Each reads only one of these two variables.
@@ -105,8 +81,7 @@ pub(super) fn of_servers(mut variables: Variables) -> Variables {
 
 /// Those of kvorum's own calls of kubectl, which the user's preferences must not change.
 pub(super) fn of_kubectl(mut variables: Variables) -> Variables {
-    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    variables.extend(names.filter(|name| name.starts_with("KUBECTL_")).map(|name| (name, None)));
+    variables.extend(other_clusters::without(&["KUBECTL_"]));
     variables.push(("KUBECTL_KUBERC".to_owned(), Some("false".into())));
     variables.push(("KUBERC".to_owned(), Some("off".into())));
     variables

@@ -14,6 +14,9 @@
 //! POST /download/started          a control plane downloads Kubernetes, until `/download/done` or `/download/failed`
 //! POST /exited?code=1&instance=a  a control plane restarts its command for `failover --supervised`
 //! POST /end?assertion=TEXT        tells `explore` how a test has ended, before its clean-up
+//! POST /faults-without-effect     names each such fault once; an action can follow, to ask only for that one
+//! GET  /is-permanent?action=TEXT  whether a later test could notice this action
+//! POST /kubernetes/save           a control plane records its state, to which `/kubernetes/reset` returns
 //! GET  /progress                  the numbers of the requests and of the faults so far
 //! ```
 //!
@@ -21,7 +24,7 @@
 //! that a web page cannot cause faults.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use axum::Router;
 use axum::extract::State;
@@ -40,7 +43,7 @@ use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde_json::{Value, json};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::control_port::ControlPort;
@@ -70,6 +73,20 @@ pub(super) struct Told {
     pub(super) has_passed: watch::Sender<Option<bool>>,
     /// The response to this request waits.
     pub(super) held: watch::Sender<Option<Turn>>,
+    /// See [`Control::plane_requests`].
+    plane: OnceLock<mpsc::Sender<PlaneRequest>>,
+}
+
+/// What a test asks of the control plane that owns this cluster.
+pub(crate) struct PlaneRequest {
+    pub(crate) operation: PlaneOperation,
+    pub(crate) answer: oneshot::Sender<Result<Value, String>>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum PlaneOperation {
+    Save,
+    Reset,
 }
 
 /// What the command has said about its start.
@@ -117,6 +134,22 @@ impl Told {
             if test_kill_process(plane) == Err(Errno::SRCH) {
                 self.note_download(&journal, plane, DownloadEvent::Failed);
             }
+        }
+    }
+
+    async fn ask_plane(&self, operation: PlaneOperation) -> (StatusCode, Value) {
+        let Some(plane) = self.plane.get() else {
+            let text =
+                "this cluster has no control plane; use `kvorum kubernetes --write-out=json`";
+            return failure(StatusCode::NOT_FOUND, &text);
+        };
+        let (answer, answered) = oneshot::channel();
+        // After a failure, the sender of the answer is dropped too.
+        let _ = plane.send(PlaneRequest { operation, answer }).await;
+        match answered.await {
+            Ok(Ok(answer)) => (StatusCode::OK, answer),
+            Ok(Err(error)) => failure(StatusCode::CONFLICT, &error),
+            Err(_) => failure(StatusCode::CONFLICT, &"the control plane has ended; see its log"),
         }
     }
 
@@ -168,6 +201,13 @@ impl Control {
         // This never ends: it tries again after an error.
         task.spawn(async { drop(axum::serve(listener, router).await) });
         Ok(Control { url, told, _task: task })
+    }
+
+    /// Returns the requests for `/kubernetes`. Only the first call gets any.
+    pub(crate) fn plane_requests(&self) -> mpsc::Receiver<PlaneRequest> {
+        let (sender, requests) = mpsc::channel(1);
+        self.told.plane.get_or_init(|| sender);
+        requests
     }
 }
 
@@ -304,6 +344,10 @@ async fn respond(
     written: &str,
     query: &str,
 ) -> (StatusCode, Value) {
+    if let (&Method::POST, Some(action)) = (method, written.strip_prefix("/faults-without-effect"))
+    {
+        return faults_without_effect(cluster, action, query);
+    }
     let path = percent_decode_str(written).decode_utf8_lossy();
     let mut names_all = false;
     let done = match (method, path.trim_matches('/')) {
@@ -319,6 +363,17 @@ async fn respond(
         (&Method::GET, "progress") => {
             let (requests, faults) = cluster.progress();
             return (StatusCode::OK, json!({ "requests": requests, "faults": faults }));
+        }
+        (&Method::GET, "is-permanent") => {
+            let mut parameters = url::form_urlencoded::parse(query.as_bytes());
+            let is_permanent = parameters.any(|(_, action)| Action::names_permanent_one(&action));
+            return (StatusCode::OK, json!({ "is_permanent": is_permanent }));
+        }
+        (&Method::POST, "kubernetes/save") => {
+            return context.told.ask_plane(PlaneOperation::Save).await;
+        }
+        (&Method::POST, "kubernetes/reset") => {
+            return context.told.ask_plane(PlaneOperation::Reset).await;
         }
         (&Method::POST, "start") => {
             context.told.start.notify_one();
@@ -443,6 +498,18 @@ async fn respond(
         Err(error @ Error::Nobody(_)) if names_all => failure(StatusCode::BAD_REQUEST, &error),
         Err(error) => failure(StatusCode::CONFLICT, &error),
     }
+}
+
+/// `action` is empty, or the path of an action.
+fn faults_without_effect(cluster: &Cluster, action: &str, query: &str) -> (StatusCode, Value) {
+    let only = match action.trim_matches('/') {
+        "" => None,
+        _ => match Action::from_url(action, query) {
+            Ok(action) => Some(action),
+            Err(error) => return failure(StatusCode::BAD_REQUEST, &error),
+        },
+    };
+    (StatusCode::OK, json!({ "faults": cluster.take_warnings(only.as_ref()) }))
 }
 
 fn failure(status: StatusCode, error: &impl ToString) -> (StatusCode, Value) {

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use kvorum::config::{Config, Scheme};
 use kvorum::pb::etcdserverpb::RangeRequest;
 use kvorum::saved_state::Store as _;
-use kvorum::testing::Cluster;
 use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
@@ -56,7 +55,7 @@ pub(super) async fn serve(
     })?;
     let url = url.with_port(listener.local_addr().map_err(|error| error.to_string())?.port());
     let members = usize::try_from(config.test_members).unwrap_or(usize::MAX);
-    let builder = Cluster::builder().members(members).config(move |member| {
+    let builder = super::builder().members(members).config(move |member| {
         let Config {
             heartbeat_interval,
             election_timeout,

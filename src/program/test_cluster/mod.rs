@@ -16,6 +16,7 @@ pub(crate) mod api;
 mod balanced;
 pub(crate) mod certificate_link;
 mod control_port;
+pub(crate) mod other_clusters;
 pub(crate) mod process;
 mod report;
 pub(crate) mod request;
@@ -66,6 +67,12 @@ pub(crate) struct Options {
     pub(crate) log_level: LogLevel,
     /// The program to run on the cluster.
     pub(crate) runs: Option<Runs>,
+}
+
+/// The settings of all clusters of this program. Their tests are other processes, which cannot wait for a leader for
+/// ever, and which ask for the faults that had no effect.
+pub(crate) fn builder() -> Builder {
+    Cluster::builder().fail_without_majority().allow_faults_without_effect()
 }
 
 /// Starts a cluster and waits for the end of the schedule or the program, for a signal, or for the end of
@@ -137,8 +144,7 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         None if std::io::stdout().is_terminal() && cluster.certificates().is_none() => {
             write_line(&format!(
                 "The cluster is ready, and Ctrl-C ends it. To use it in another terminal, run:\n\nexport ETCDCTL_ENDPOINTS=\\\n{}\nexport {}={}\n\n\
-                 Then cause a fault there, for example with `kvorum test-cluster kill leader`.\n\
-                 For the errors that etcd would give, start the cluster with --errors etcd.",
+                 Then cause a fault there, for example with `kvorum test-cluster kill leader`.",
                 cluster.endpoints().join(","),
                 request::VARIABLE,
                 control.url
@@ -164,7 +170,7 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
 
 /// The cluster would log these warnings at its end, but the usual level of its log hides them.
 pub(crate) fn warn_of_unmet_faults(cluster: &Cluster) {
-    for warning in cluster.take_warnings() {
+    for warning in cluster.take_warnings(None) {
         warn(&warning);
     }
 }

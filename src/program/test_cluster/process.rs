@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::supervisor::{self, EXIT_SIGNAL, EXIT_TROUBLE};
+use crate::program::open_files;
 use crate::program::terminal::{warn, without_escapes};
 
 /// How much of the output is kept, and how much of it is shown.
@@ -206,6 +207,7 @@ fn supervised(words: &[OsString], variables: &Variables) -> io::Result<Command> 
     let mut command = supervisor::own_program()?;
     command.args(["test-cluster", supervisor::WORD, &std::process::id().to_string(), "--"]);
     command.args(words);
+    open_files::pass_on(&mut command);
     for (name, value) in variables {
         match value {
             Some(value) => command.env(name, value),

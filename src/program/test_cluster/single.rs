@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kvorum::config::{Config, Scheme, Url};
 use kvorum::server::OpenSockets;
-use kvorum::testing::{Cluster, State};
+use kvorum::testing::State;
 
 use super::api::{Control, HOSTS, overview};
 use super::balanced;
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
         };
     }
     let cluster = tokio::select! {
-        cluster = Cluster::builder().server(config).fail_without_majority().start() => cluster,
+        cluster = super::builder().kvorum_errors().server(config).start() => cluster,
         _ = signals.next() => return Ok(()),
     };
     let cluster = Arc::new(cluster.map_err(|error| error.to_string())?);

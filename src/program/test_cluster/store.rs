@@ -81,8 +81,7 @@ impl Store {
     /// Starts a new cluster, also inside `run`.
     pub(crate) async fn start_own(builder: Builder, port: u16) -> Result<Store, String> {
         let text = |error: kvorum::testing::Error| error.to_string();
-        let cluster =
-            Arc::new(builder.etcd_errors().fail_without_majority().start().await.map_err(text)?);
+        let cluster = Arc::new(builder.start().await.map_err(text)?);
         let control = Control::open(Arc::clone(&cluster), port, false).await?;
         Ok(Store {
             endpoints: cluster.add_client(CLIENT).await.map_err(text)?,

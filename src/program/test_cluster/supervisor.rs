@@ -1,8 +1,8 @@
 //! The process between `run` and its command. It ends all that the command has started, when the command ends and
 //! when `run` ends, also by a SIGKILL.
 //!
-//! On Linux, a process whose parent ends becomes a child of this one. So it also finds daemons that have left the
-//! command's process group. Elsewhere it ends only that group.
+//! It ends the command's process group, and then its [orphans](crate::program::orphans). On Linux, those include daemons
+//! that have left the group.
 //!
 //! A command whose input is a terminal stays in the process group that may use the terminal. The processes that have
 //! left this group then keep running, such as an editor that the user has started from an interactive shell.
@@ -15,13 +15,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::select_all;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, getppid, kill_process, kill_process_group,
-    wait,
-};
+use rustix::process::{Pid, Signal, WaitOptions, getppid, kill_process, kill_process_group, wait};
 use tokio::signal::unix::{self, SignalKind};
 
 use crate::program::failure::Failure;
+use crate::program::open_files;
+use crate::program::orphans::{Orphans, Scope};
 
 /// The word of `kvorum test-cluster` that starts it. The ID of its parent and the command follow.
 pub(crate) const WORD: &str = "supervise";
@@ -62,17 +61,24 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         return Err(Failure::usage("only `kvorum run` can use this word"));
     };
     let parent = parent.to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
-    let trouble =
-        |error| Failure::with_code(format!("cannot supervise the command: {error}"), EXIT_TROUBLE);
+    let trouble = |error| {
+        Failure::with_code(
+            format!(
+                "cannot supervise the command: {error}; check the limits on processes and open files"
+            ),
+            EXIT_TROUBLE,
+        )
+    };
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(trouble)?;
-    adopt_orphans();
+    let mut child = Command::new(program);
+    let orphans = Orphans::track(&mut child);
     let has_terminal = io::stdin().is_terminal();
     let code = runtime.block_on(async {
         let mut signals = Signals::listen(&[KILL, Signal::CHILD]).map_err(trouble)?;
 
-        let mut child = Command::new(program);
         detach(&mut child, has_terminal);
+        open_files::restore(&mut child).map_err(trouble)?;
         let child = child.args(arguments).spawn().map_err(|error| {
             Failure::with_code(
                 format!("cannot start {program:?}: {error}; check the command after --"),
@@ -101,7 +107,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
         let status = std::process::ExitStatus::from_raw(status.as_raw());
         Ok::<_, Failure>(status.code().or(status.signal().map(|signal| EXIT_SIGNAL + signal)))
     })?;
-    kill_children(|child| !has_terminal || getpgid(Some(child)) == Ok(getpgrp()));
+    orphans.kill(if has_terminal { Scope::OwnGroup } else { Scope::All });
     match code {
         Some(0) => Ok(()),
         code => {
@@ -118,22 +124,6 @@ pub(crate) fn own_program() -> io::Result<Command> {
     let mut command = Command::new(own);
     command.arg0("kvorum");
     Ok(command)
-}
-
-/// Makes each descendant whose parent ends a child of this process, if the system can do that.
-pub(crate) fn adopt_orphans() {
-    #[cfg(target_os = "linux")]
-    let _ = rustix::process::set_child_subreaper(Some(getpid()));
-}
-
-/// Kills the children that `must_end` selects, and waits for them.
-pub(crate) fn kill_children(must_end: impl Fn(Pid) -> bool) {
-    let is_killed = |child: &Pid| must_end(*child) && kill_process(*child, Signal::KILL).is_ok();
-    // Their children become children of this process in turn. One that cannot be killed must not block the end.
-    while children().filter(is_killed).count() > 0 {
-        let _ = wait(WaitOptions::empty());
-        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
-    }
 }
 
 /// Gives a command without a terminal a session and a process group of its own. A terminal would stop a mere background group that
@@ -154,16 +144,4 @@ pub(crate) fn detach(command: &mut Command, has_terminal: bool) {
     };
     // SAFETY: these are system calls. They allocate nothing, and take no lock.
     unsafe { command.pre_exec(set) };
-}
-
-/// The children of this process, if the system has /proc.
-fn children() -> impl Iterator<Item = Pid> {
-    let own = getpid().to_string();
-    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(move |entry| {
-        let id = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
-        // `pid (name) state parent …`; the name may contain anything.
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        (String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)? == own)
-            .then_some(id)
-    })
 }

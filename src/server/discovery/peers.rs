@@ -97,7 +97,8 @@ pub async fn when_joining<E: Error>(
     }
 }
 
-/// Returns the first answer of any peer, or the error of each peer.
+/// Returns the first answer of any peer, or the error of each peer. If it should be linearizable, an answer that no
+/// majority has confirmed is used only if there is no other.
 pub(in crate::server) async fn ask<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
@@ -116,14 +117,18 @@ pub(in crate::server) async fn ask<E: Error>(
             Err(error) => errors.push(error.to_string()),
         }
     }
+    let mut unconfirmed: Vec<MembersResponse> = Vec::new();
+    let has_no_leader =
+        |answer: &MembersResponse| answer.responder.as_ref().is_some_and(|peer| !peer.has_leader);
     while let Some(ended) = calls.join_next().await {
         match ended {
+            Ok(Ok(answer)) if linearizable && has_no_leader(&answer) => unconfirmed.push(answer),
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => errors.push(error),
             Err(error) => errors.push(error.to_string()),
         }
     }
-    Err(errors)
+    unconfirmed.into_iter().max_by_key(|answer| answer.applied_index).ok_or(errors)
 }
 
 async fn ask_one(
@@ -158,7 +163,7 @@ pub(in crate::server) mod tests {
     use tonic::transport::{Endpoint, Uri};
 
     use super::*;
-    use crate::pb::kvorumpb::MemberRecord;
+    use crate::pb::kvorumpb::{MemberRecord, Responder};
     use crate::transport::in_process::in_process_channel;
 
     /// How a test peer handles the request.
@@ -232,6 +237,23 @@ pub(in crate::server) mod tests {
             when_joining(&urls, &connect, Timeouts::default()).await.expect("an answer"),
             cluster(7)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_that_joins_prefers_a_confirmed_list_and_then_the_newest() {
+        let answer = |applied_index, has_leader| {
+            let responder = Some(Responder { has_leader, ..Responder::default() });
+            MembersResponse { applied_index, responder, ..cluster(7) }
+        };
+        let connect = connect(move |url| match url {
+            "old" => Peer::Answers(Box::new(answer(1, false))),
+            "new" => Peer::Answers(Box::new(answer(3, false))),
+            _ => Peer::Answers(Box::new(answer(2, true))),
+        });
+        for (asked, expected) in [(["old", "new", "confirmed"], 2), (["old", "new", "old"], 3)] {
+            let answer = when_joining(&urls(&asked), &connect, Timeouts::default()).await.unwrap();
+            assert_eq!(answer.applied_index, expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

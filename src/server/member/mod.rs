@@ -124,7 +124,8 @@ impl Member {
         let settings = settings(config, &limits, &place)?;
         let read_cache = Arc::new(read_cache(config, settings.resident_bytes));
         let durable = Durable { start, log, storage, generations };
-        let assembled = assemble(shared.clone(), durable, network, settings)?;
+        let assembled =
+            assemble(shared.clone(), durable, network, settings, Arc::clone(&read_cache))?;
 
         let hub = assembled.hub_handle;
         let (tracer, export) = tracer(config).unzip();

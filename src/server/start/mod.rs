@@ -19,16 +19,19 @@ mod serve;
 mod warnings;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use self::client_ports::{ClientPorts, EarlyListeners};
 use self::serve::{Serving, Timing};
 use super::first_start::{PeerListeners, Traces};
+use super::leave::Departure;
 use super::member::{Member, Prepared};
+use super::running::{self, Running};
 use super::sockets::Bound;
 use super::{Hooks, OpenSockets, Server, Start, StartError, events};
 use crate::config::Config;
@@ -88,6 +91,16 @@ pub(super) async fn server(
         member.engine.wait_for_lease_deadlines().await;
     }
     let Member { engine, fatal, stop, .. } = member;
+    let running = Running {
+        stop,
+        listeners: ports.into_tasks(early),
+        peers_stop: served.peers_stop,
+        peer_listeners: served.peer_listeners,
+        closing: served.closing,
+        peer_runtime: None,
+    };
+    let running = Arc::new(Mutex::new(Some(running)));
+    let shutdown = running::shut_down(Arc::clone(&running), engine.clone()).boxed().shared();
     Ok(Server {
         engine,
         client_urls,
@@ -97,14 +110,10 @@ pub(super) async fn server(
         router: served.router,
         fatal,
         status: served.status,
-        stop,
-        listeners: ports.into_tasks(early),
-        peers_stop: served.peers_stop,
-        peer_listeners: served.peer_listeners,
-        closing: served.closing,
+        running,
+        shutdown,
         runtime: Handle::current(),
-        peer_runtime: None,
-        is_leaving: AtomicBool::new(false),
+        departure: watch::Sender::new(Departure::None),
     })
 }
 

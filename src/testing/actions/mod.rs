@@ -28,7 +28,7 @@ use self::arguments::Words;
 pub use self::arguments::{InvalidAction, Target};
 pub use self::table::Action;
 pub(super) use self::table::Meets;
-use self::table::{ENTRIES, Entry, Until};
+use self::table::{ENTRIES, Entry, Lasts, Until};
 use crate::config::closest;
 use crate::testing::actions::selector::Selector;
 
@@ -47,6 +47,12 @@ impl Action {
     #[doc(hidden)]
     pub fn check_name(text: &str, others: &[&'static str]) -> Result<(), InvalidAction> {
         named(text, others).map(drop)
+    }
+
+    /// Whether the text begins with the name of an action that a later test could notice.
+    #[doc(hidden)]
+    pub fn names_permanent_one(text: &str) -> bool {
+        named(text, &[]).is_ok_and(|(entry, _)| entry.lasts == Lasts::Permanent)
     }
 
     /// The action in the path of a URL. The query has its options, or the arguments that the path lacks.

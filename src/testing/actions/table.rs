@@ -1,7 +1,7 @@
 //! The table of actions. An entry is all that commands, schedules, the HTTP API and help texts know of one:
 //!
 //! ```text
-//! Variant(argument: Type, …) = syntax, help, what ends its fault, what it meets;
+//! Variant(argument: Type, …) = syntax, help, what ends its fault, what it meets, how long it lasts;
 //! ```
 //!
 //! The first word of the syntax is the name. The arguments are read and written in their order, each by its
@@ -37,10 +37,21 @@ pub(crate) enum Until {
     Restart,
 }
 
+/// How long the effect of an action lasts.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Lasts {
+    /// After `quiet` and a reset of the keys, no later test is affected.
+    Temporary,
+    /// The next test needs a new cluster. For example, an API server keeps the objects that a restore has removed,
+    /// and goes on to use a lease that has expired early.
+    Permanent,
+}
+
 /// An action as text.
 pub(super) struct Entry {
     pub(super) syntax: &'static str,
     pub(super) help: &'static str,
+    pub(super) lasts: Lasts,
     pub(super) read: fn(&mut Words<'_>) -> Result<Action, InvalidAction>,
 }
 
@@ -49,7 +60,7 @@ macro_rules! actions {
         $variant:ident
         $(($($unnamed:ident: $unnamed_type:ty),+))?
         $({$($(#[$doc:meta])* $named:ident: $named_type:ty,)+})?
-        = $syntax:literal, $help:literal, $until:ident, $meets:ident;
+        = $syntax:literal, $help:literal, $until:ident, $meets:ident, $lasts:ident;
     )+) => {
         /// An operation of a [`Cluster`](crate::testing::Cluster), see [`Cluster::apply`](crate::testing::Cluster::apply). The method with the same name has the details.
         ///
@@ -70,6 +81,7 @@ macro_rules! actions {
         pub(super) const ENTRIES: &[Entry] = &[$(Entry {
             syntax: $syntax,
             help: $help,
+            lasts: Lasts::$lasts,
             read: |_words| Ok(Action::$variant
                 $(($(<$unnamed_type>::read(_words)?),+))?
                 $({$($named: <$named_type>::read(_words)?),+})?),
@@ -89,73 +101,77 @@ macro_rules! actions {
                 match self {$(Action::$variant { .. } => Meets::$meets,)+}
             }
 
+            /// Whether a later test can notice it, even after `quiet` and a reset of the keys.
+            pub(crate) fn is_permanent(&self) -> bool {
+                match self {$(Action::$variant { .. } => Lasts::$lasts == Lasts::Permanent,)+}
             }
+        }
     };
 }
 
 actions! {
-    Kill(who: Target) = "kill MEMBER", "ends it at once, as SIGKILL does", Restart, Connections;
-    Stop(who: Target) = "stop MEMBER", "shuts it down gracefully", Restart, Connections;
-    Restart(who: Target) = "restart MEMBER", "starts it again; all: those that are down", Done, Nothing;
-    Pause(who: Target) = "pause MEMBER", "lets it hang with open connections, as SIGSTOP does", Heal, Connections;
-    Resume(who: Target) = "resume MEMBER", "ends a pause", Done, Nothing;
+    Kill(who: Target) = "kill MEMBER", "ends it at once, as SIGKILL does", Restart, Connections, Temporary;
+    Stop(who: Target) = "stop MEMBER", "shuts it down gracefully", Restart, Connections, Temporary;
+    Restart(who: Target) = "restart MEMBER", "starts it again; all: those that are down", Done, Nothing, Temporary;
+    Pause(who: Target) = "pause MEMBER", "lets it hang with open connections, as SIGSTOP does", Heal, Connections, Temporary;
+    Resume(who: Target) = "resume MEMBER", "ends a pause", Done, Nothing, Temporary;
     Cut {
         /// The sender.
         from: Target,
         /// The receiver, which no longer gets anything from the sender.
         to: Target,
-    } = "cut FROM TO", "lets nothing pass from one member to another", Heal, Traffic;
-    Isolate(who: Target) = "isolate MEMBER", "cuts it off from the other members", Heal, Traffic;
+    } = "cut FROM TO", "lets nothing pass from one member to another", Heal, Traffic, Temporary;
+    Isolate(who: Target) = "isolate MEMBER", "cuts it off from the other members", Heal, Traffic, Temporary;
     Partition(groups: Vec<Vec<Target>>) = "partition MEMBER,MEMBER MEMBER",
-        "cuts the network between groups of members; the others are one more group", Heal, Traffic;
+        "cuts the network between groups of members; the others are one more group", Heal, Traffic, Temporary;
     DelayNetwork(who: Target, by: Duration) = "delay-network MEMBER DURATION",
-        "delays what it sends to members and gets from them", Heal, Traffic;
-    NoLeader(length: Duration) = "no-leader DURATION", "keeps the cluster without a leader for so long", Done, Traffic;
-    Heal = "heal", "ends all faults, but restarts no member", Done, Nothing;
-    DelayDisk(who: Target, by: Duration) = "delay-disk MEMBER DURATION", "delays each sync of its log", Heal, Traffic;
-    FailDisk(who: Target) = "fail-disk MEMBER", "lets its next sync fail, so that it stops", Restart, Traffic;
-    FillDisk(who: Target) = "fill-disk MEMBER", "lets it refuse writes, as with a full disk", Heal, Traffic;
-    FreeDisk(who: Target) = "free-disk MEMBER", "ends fill-disk", Done, Nothing;
-    MoveLeader(to: Target) = "move-leader MEMBER", "transfers leadership to it", Done, Traffic;
-    AddMember = "add-member", "adds a member and starts it", Done, Traffic;
-    RemoveMember(who: Target) = "remove-member MEMBER", "removes it from the cluster", Done, Traffic;
-    AdvanceClock(by: Duration) = "advance-clock DURATION", "lets leases expire as if so much time had passed", Done, Traffic;
+        "delays what it sends to members and gets from them", Heal, Traffic, Temporary;
+    NoLeader(length: Duration) = "no-leader DURATION", "keeps the cluster without a leader for so long", Done, Traffic, Temporary;
+    Heal = "heal", "ends all faults, but restarts no member", Done, Nothing, Temporary;
+    DelayDisk(who: Target, by: Duration) = "delay-disk MEMBER DURATION", "delays each sync of its log", Heal, Traffic, Temporary;
+    FailDisk(who: Target) = "fail-disk MEMBER", "lets its next sync fail, so that it stops", Restart, Traffic, Temporary;
+    FillDisk(who: Target) = "fill-disk MEMBER", "lets it refuse writes, as with a full disk", Heal, Traffic, Temporary;
+    FreeDisk(who: Target) = "free-disk MEMBER", "ends fill-disk", Done, Nothing, Temporary;
+    MoveLeader(to: Target) = "move-leader MEMBER", "transfers leadership to it", Done, Traffic, Temporary;
+    AddMember = "add-member", "adds a member and starts it", Done, Traffic, Permanent;
+    RemoveMember(who: Target) = "remove-member MEMBER", "removes it from the cluster", Done, Traffic, Permanent;
+    AdvanceClock(by: Duration) = "advance-clock DURATION", "lets leases expire as if so much time had passed", Done, Traffic, Permanent;
 
-    AddClient(name: String) = "add-client NAME", "answers with endpoints for this client only", Done, Nothing;
+    AddClient(name: String) = "add-client NAME", "answers with endpoints for this client only", Done, Nothing, Temporary;
     IsolateClient(name: String) = "isolate-client NAME|all",
-        "lets nothing pass between the client and the members", Heal, Connections;
+        "lets nothing pass between the client and the members", Heal, Connections, Temporary;
     DelayClient(name: String, by: Duration) = "delay-client NAME|all DURATION",
-        "delays what the client sends and gets", Heal, Traffic;
-    DropConnections(name: String) = "drop-connections NAME|all", "breaks the client's connections", Done, Connections;
+        "delays what the client sends and gets", Heal, Traffic, Temporary;
+    DropConnections(name: String) = "drop-connections NAME|all", "breaks the client's connections", Done, Connections, Temporary;
 
     LoseResponse(requests: Selector) = "lose-response [OPTIONS]",
-        "applies a write, and answers that it timed out", Heal, Selected;
+        "applies a write, and answers that it timed out", Heal, Selected, Temporary;
     FailRequest(error: crate::Error, requests: Selector) = "fail-request ERROR [OPTIONS]",
-        "refuses a request with words of an error of etcd, such as leader-changed", Heal, Selected;
+        "refuses a request with words of an error of etcd, such as leader-changed", Heal, Selected, Temporary;
     DelayRequest(by: Duration, requests: Selector) = "delay-request DURATION [OPTIONS]",
-        "applies a write late, even if its client has given up", Heal, Selected;
+        "applies a write late, even if its client has given up", Heal, Selected, Temporary;
     LateWrite(requests: Selector) = "late-write [OPTIONS]",
-        "answers that a write timed out, and applies it after the next one to its key", Heal, Selected;
+        "answers that a write timed out, and applies it after the next one to its key", Heal, Selected, Temporary;
     HoldResponse(requests: Selector) = "hold-response [OPTIONS]",
-        "applies a write, and stays silent until its client gives up, or for 7 seconds", Heal, Selected;
+        "applies a write, and stays silent until its client gives up, or for 7 seconds", Heal, Selected, Temporary;
     FailRead(requests: Selector) = "fail-read [OPTIONS]",
-        "refuses a read and its repetitions, until its client gives up", Heal, Selected;
-    HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal, Selected;
+        "refuses a read and its repetitions, until its client gives up", Heal, Selected, Temporary;
+    HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal, Selected, Temporary;
     DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
-        "delays the events of watchers", Heal, Selected;
+        "delays the events of watchers", Heal, Selected, Temporary;
     CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]",
-        "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected;
-    Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected;
-    AdvanceRevision = "advance-revision", "puts and deletes a key, as another client could", Done, Nothing;
+        "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected, Temporary;
+    Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected, Temporary;
+    AdvanceRevision = "advance-revision", "puts and deletes a key, as another client could", Done, Nothing, Temporary;
     CompactWatch(watchers: Selector) = "compact-watch [OPTIONS]",
-        "holds watchers until they lack events, compacts, and ends all holds", Done, Selected;
+        "holds watchers until they lack events, compacts, and ends all holds", Done, Selected, Temporary;
     HoldRenewals(lease: Bytes) = "hold-renewals ID|KEY|one|all",
-        "answers no renewal of a lease until it has expired", Heal, Selected;
-    ExpireTokens = "expire-tokens", "lets all tokens of logins expire", Done, Selected;
+        "answers no renewal of a lease until it has expired", Heal, Selected, Temporary;
+    ExpireTokens = "expire-tokens", "lets all tokens of logins expire", Done, Selected, Temporary;
     ExpireLease(lease: Bytes) = "expire-lease ID|KEY|one|all",
-        "revokes a lease that has time left, as only an operator can", Done, Selected;
-    SaveSnapshot = "save-snapshot", "saves a snapshot for restore-snapshot", Done, Nothing;
-    RestoreSnapshot = "restore-snapshot", "restores it on all members, so that the revision goes back", Done, Connections;
-    RestartCommand = "restart-command", "kills the command of run or explore, and starts it again", Done, Selected;
-    Quiet = "quiet", "ends all faults and schedules, and restarts the members that are down", Done, Nothing;
+        "revokes a lease that has time left, as only an operator can", Done, Selected, Permanent;
+    SaveSnapshot = "save-snapshot", "saves a snapshot for restore-snapshot", Done, Nothing, Permanent;
+    RestoreSnapshot = "restore-snapshot", "restores it on all members, so that the revision goes back", Done, Connections, Permanent;
+    RestartCommand = "restart-command", "kills the command of run or explore, and starts it again", Done, Selected, Permanent;
+    Quiet = "quiet", "ends all faults and schedules, and restarts the members that are down", Done, Nothing, Temporary;
 }

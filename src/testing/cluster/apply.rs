@@ -16,13 +16,36 @@ use crate::testing::trace::Event;
 const UP: &[State] = &[Running, Paused];
 const PRESENT: &[State] = &[Running, Paused, Down];
 
+/// What [`Cluster::apply`] has been asked for since the start.
+#[derive(Debug, Clone, Default)]
+pub struct AppliedActions {
+    /// Their number.
+    pub count: u64,
+    /// The first one that no reset can undo. It counts even if it has failed, because it may have begun.
+    pub permanent: Option<Action>,
+}
+
 impl Cluster {
+    /// Says whether the cluster can serve another test.
+    #[doc(hidden)]
+    pub fn applied_actions(&self) -> AppliedActions {
+        self.applied.lock().clone()
+    }
+
+    fn count_action(&self, action: &Action) {
+        let mut applied = self.applied.lock();
+        applied.count += 1;
+        if applied.permanent.is_none() && action.is_permanent() {
+            applied.permanent = Some(action.clone());
+        }
+    }
+
     /// Carries out an action, and records it for [`Cluster::report`].
     ///
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = kvorum::testing::Cluster::builder().etcd_errors().start().await?;
+    /// # let cluster = kvorum::testing::Cluster::start(3).await?;
     /// cluster.apply(&"kill leader".parse()?).await?;
     /// cluster.apply(&"restart all".parse()?).await?;
     /// # Ok(())
@@ -46,6 +69,7 @@ impl Cluster {
     }
 
     async fn apply_as(&self, action: &Action, is_scheduled: bool) -> Result<(), Error> {
+        self.count_action(action);
         self.observer().look();
         let (number, member) =
             (self.journal.next_number(), self.meant(action).map(|one| one.index()));

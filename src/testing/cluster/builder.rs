@@ -42,8 +42,8 @@ pub struct Builder {
     program: Option<PathBuf>,
     refuses_kvorum: bool,
     fails_without_majority: bool,
-    /// `None` if the user has not chosen.
-    has_etcd_errors: Option<bool>,
+    has_etcd_errors: bool,
+    allows_faults_without_effect: bool,
     flags: Vec<String>,
     client_ports: Vec<u16>,
     has_tls: bool,
@@ -71,7 +71,8 @@ impl Default for Builder {
             program: None,
             refuses_kvorum: false,
             fails_without_majority: false,
-            has_etcd_errors: None,
+            has_etcd_errors: true,
+            allows_faults_without_effect: false,
             flags: Vec::new(),
             client_ports: Vec::new(),
             has_tls: false,
@@ -133,23 +134,27 @@ impl Builder {
     }
 
     /// Lets requests that meet a change of leader fail as they do in etcd: a read with `leader changed`, and
-    /// a write that was sent to the old leader with `request timed out`, after 5 seconds. Without this
-    /// setting the members repeat such requests, and a program that mishandles these errors passes.
+    /// a write that was sent to the old leader with `request timed out`, after 5 seconds. This is the default.
     ///
     /// Also as in etcd, a leader refuses writes while it transfers its leadership, a new leader gives each lease its
     /// whole TTL, a renewal waits for a leader that is cut off, and a restart ends a member's simple tokens.
     ///
     /// Members that are processes behave as their program does.
     pub fn etcd_errors(mut self) -> Builder {
-        self.has_etcd_errors = Some(true);
+        self.has_etcd_errors = true;
         self
     }
 
-    /// Lets the members hide changes of leader from their clients. This is the default. But if neither this
-    /// nor [`Builder::etcd_errors`] is chosen, the first fault of a member in a process writes a note to
-    /// standard error.
+    /// Lets the members retry requests after a change of leader, as kvorum's servers do. A client without retries then
+    /// passes, so use this only for a program that never runs with etcd.
     pub fn kvorum_errors(mut self) -> Builder {
-        self.has_etcd_errors = Some(false);
+        self.has_etcd_errors = false;
+        self
+    }
+
+    /// Lets a test pass although one of its faults has affected nothing. See [`Cluster`].
+    pub fn allow_faults_without_effect(mut self) -> Builder {
+        self.allows_faults_without_effect = true;
         self
     }
 
@@ -264,7 +269,7 @@ impl Builder {
                 network: network.clone(),
                 layer: layer.clone(),
                 root_password: self.root_password,
-                has_etcd_errors: self.has_etcd_errors == Some(true),
+                has_etcd_errors: self.has_etcd_errors,
             },
         };
         let runtime = OwnRuntime::new().map_err(|error| Error::Io {
@@ -303,9 +308,8 @@ impl Builder {
             network,
             leader_delay_max,
             fails_without_majority: self.fails_without_majority,
-            hides_errors_unasked: self.has_etcd_errors.is_none()
-                && settings.processes.is_none()
-                && settings.server.is_none(),
+            allows_faults_without_effect: self.allows_faults_without_effect,
+            applied: Default::default(),
             disks: Arc::default(),
             history: journal.record(Timeline::new(settings.program(), String::new(), 1)),
             unmet: journal.record(UnmetFaults::default()),

@@ -46,7 +46,6 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member does not run; [`Error::Refused`];
     /// [`Error::NoLeader`].
     pub async fn move_leader(&self, to: usize) -> Result<(), Error> {
-        self.note_hidden_errors();
         let target = self.member(to)?;
         let target_id = target.running().ok_or_else(|| target.state_error())?.id;
         let leader = self.member(self.leader().await?)?;

@@ -1,7 +1,5 @@
 //! Faults of the members of a test cluster, of their network, disks and clocks.
 
-use std::io::{self, Write as _};
-use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use super::Cluster;
@@ -17,22 +15,7 @@ const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::conf
 /// A longer time without a leader is shortened to this.
 const NO_LEADER_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-const HIDDEN_ERRORS: &str = "\
-kvorum: note: this cluster hides the errors that etcd gives after a fault of a
-        member, so a client without retries can pass. To get these errors, set
-        the option errors to etcd: --errors etcd, or in Rust etcd_errors(). To
-        hide them without this note, use --errors kvorum or kvorum_errors().
-";
-
 impl Cluster {
-    /// Called for each fault of a member. A test shows no log, and hides `eprint!` if it passes.
-    pub(super) fn note_hidden_errors(&self) {
-        static ONCE: Once = Once::new();
-        if self.hides_errors_unasked {
-            ONCE.call_once(|| _ = io::stderr().write_all(HIDDEN_ERRORS.as_bytes()));
-        }
-    }
-
     /// Pauses a member as SIGSTOP does: its connections stay open, and it does not answer. Others
     /// elect a new leader if it leads.
     ///
@@ -40,7 +23,6 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn pause(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        self.note_hidden_errors();
         self.runtime.complete(async move { member.pause().await }).await
     }
 
@@ -68,7 +50,6 @@ impl Cluster {
                 next: "name two members",
             });
         }
-        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts.insert((from, to)));
         Ok(())
     }
@@ -81,7 +62,6 @@ impl Cluster {
         self.member(member)?;
         let others = (0..self.all().len()).filter(|other| *other != member);
         let cuts = others.flat_map(|other| [(member, other), (other, member)]);
-        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts.extend(cuts));
         Ok(())
     }
@@ -106,7 +86,6 @@ impl Cluster {
         let count = self.all().len();
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
         let cuts = pairs.filter(|(from, to)| group(*from) != group(*to)).collect();
-        self.note_hidden_errors();
         self.network.change(|rules| rules.cuts = cuts);
         Ok(())
     }
@@ -132,7 +111,6 @@ impl Cluster {
         if members.iter().filter(|member| member.state() != State::Removed).count() < 2 {
             return Err(Error::Nobody("a single member always leads; use pause, or more members"));
         }
-        self.note_hidden_errors();
         self.network.change(|rules| rules.silent_until = Some(Instant::now() + WAIT_TIMEOUT));
         let is_over = || {
             let mut views = members.iter().filter_map(|member| member.running());
@@ -208,7 +186,6 @@ impl Cluster {
         if !matches!(member.state(), State::Running | State::Paused) {
             return Err(member.state_error());
         }
-        self.note_hidden_errors();
         self.disks.fail(member.index(), disk, true);
         Ok(())
     }

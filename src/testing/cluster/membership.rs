@@ -15,7 +15,6 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member is down.
     pub async fn kill(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        self.note_hidden_errors();
         let killed = self.runtime.complete(async move { member.kill().await }).await;
         // The others may begin an election at once.
         self.observer().look();
@@ -28,7 +27,6 @@ impl Cluster {
     /// [`Error::NoMember`]; [`Error::State`] if the member does not run; [`Error::Failed`].
     pub async fn stop(&self, member: usize) -> Result<(), Error> {
         let member = self.member(member)?;
-        self.note_hidden_errors();
         self.runtime.complete(async move { member.stop().await }).await
     }
 
@@ -121,7 +119,6 @@ impl Cluster {
         let change = Arc::clone(&self.changes).lock_owned().await;
         let index = member;
         let member = self.member(index)?;
-        self.note_hidden_errors();
         let view = member.view().filter(|_| member.state() != State::Removed);
         let id = view.ok_or_else(|| member.state_error())?.id;
         let mut leader = self.leader().await?;

@@ -22,12 +22,14 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tonic::transport::Channel;
 
+pub use self::apply::AppliedActions;
 use self::builder::Builder;
 use self::observer::Observer;
 use self::settings::{Certificates, Settings};
 use self::status::Disks;
 use self::unmet::UnmetFaults;
 use crate::client::Client;
+use crate::testing::actions::Action;
 use crate::testing::error::Error;
 use crate::testing::faults::layer::{Held, Layer};
 use crate::testing::faults::named_clients::Names;
@@ -44,8 +46,11 @@ use crate::testing::trace::journal::{Journal, Recording};
 /// Members with faults on demand, in this process or in processes of their own. See the
 /// [module](super).
 ///
-/// Dropping it ends all members, and waits for their threads and processes. It also logs a warning for each fault of
-/// requests or watchers that has affected nothing.
+/// Dropping it ends all members, and waits for their threads and processes.
+///
+/// # Panics
+/// When it is dropped, if a fault of requests, watchers or leases has affected nothing, because the test has then not
+/// tested it. [`Builder::allow_faults_without_effect`] turns that into a warning in the log.
 pub struct Cluster {
     /// By index. Removed members stay, so that the other indexes do not change.
     members: Arc<RwLock<Vec<Arc<dyn Member>>>>,
@@ -54,8 +59,9 @@ pub struct Cluster {
     leader_delay_max: Duration,
     /// See [`Builder::fail_without_majority`].
     fails_without_majority: bool,
-    /// See [`Builder::kvorum_errors`].
-    hides_errors_unasked: bool,
+    /// See [`Builder::allow_faults_without_effect`].
+    allows_faults_without_effect: bool,
+    applied: Mutex<AppliedActions>,
     disks: Arc<Disks>,
     pub(super) settings: Settings,
     /// Held while a member is added or removed.
@@ -168,10 +174,10 @@ impl Cluster {
         self.history.timeline()
     }
 
-    /// The warnings about faults that have affected nothing. The end of the cluster then does not log them.
+    /// The warnings about faults that have affected nothing: all, or those that equal `only`. Each is returned once.
     #[doc(hidden)]
-    pub fn take_warnings(&self) -> Vec<String> {
-        self.unmet.reader().take_warnings()
+    pub fn take_warnings(&self, only: Option<&Action>) -> Vec<String> {
+        self.unmet.reader().take_warnings(only)
     }
 
     /// The member that the named clients need most.
@@ -277,7 +283,8 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for warning in self.take_warnings() {
+        let warnings = self.take_warnings(None);
+        for warning in &warnings {
             tracing::warn!("{warning}");
         }
         self.members.read().iter().for_each(|member| member.kill_blocking());
@@ -285,5 +292,11 @@ impl Drop for Cluster {
         self.runtime.end();
         // An error is reported when the last member is gone, and with it the directory.
         let _ = self.directory.remove();
+        assert!(
+            warnings.is_empty() || self.allows_faults_without_effect || std::thread::panicking(),
+            "{}\nIf the test expects that, call Builder::allow_faults_without_effect. That also shows the error of a test \
+             that has returned early with `?`.",
+            warnings.join("\n")
+        );
     }
 }

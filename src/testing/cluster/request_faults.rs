@@ -9,6 +9,7 @@ use tonic::Status;
 
 use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use crate::pb::mvccpb::KeyValue;
+use crate::saved_state::IDENTITY_LEASE;
 use crate::testing::actions::Action;
 use crate::testing::actions::selector::{Selector, escaped};
 use crate::testing::cluster::Cluster;
@@ -261,7 +262,8 @@ impl Cluster {
     /// The leases that a key, an ID, `one` or `all` means.
     async fn leases_named(&self, admin: &Admin, name: &Bytes) -> Result<Vec<i64>, Error> {
         let failed = |status: Status| Error::request("find the lease", &status);
-        let all = admin.leases().await.map_err(failed)?;
+        let mut all = admin.leases().await.map_err(failed)?;
+        all.retain(|id| *id != IDENTITY_LEASE);
         let text = String::from_utf8_lossy(name).to_lowercase();
         if text == "all" {
             return Ok(all);

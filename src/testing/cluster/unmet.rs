@@ -90,10 +90,11 @@ impl UnmetFaults {
         self.ended.extend(self.faults.extract_if(.., |fault| *fault != Action::ExpireTokens));
     }
 
-    /// Returns a warning for each fault, and forgets them.
-    pub(super) fn take_warnings(&mut self) -> Vec<String> {
-        let mut faults = std::mem::take(&mut self.ended);
-        faults.append(&mut self.faults);
+    /// Returns a warning for each fault, or for those that equal `only`, and forgets them.
+    pub(super) fn take_warnings(&mut self, only: Option<&Action>) -> Vec<String> {
+        let is_meant = |fault: &mut Action| only.is_none_or(|only| only == fault);
+        let mut faults: Vec<Action> = self.ended.extract_if(.., is_meant).collect();
+        faults.extend(self.faults.extract_if(.., is_meant));
         faults.iter().take(WARNINGS_MAX).map(|fault| self.warning(fault)).collect()
     }
 
@@ -116,6 +117,13 @@ mod tests {
     use crate::testing::{Cluster, Selector};
 
     #[tokio::test]
+    #[should_panic = "the fault `lose-response` had no effect"]
+    async fn a_fault_without_effect_fails_the_test() {
+        let cluster = Cluster::start(1).await.unwrap();
+        cluster.lose_response(Selector::default()).await.unwrap();
+    }
+
+    #[tokio::test]
     async fn an_equal_fault_of_a_later_test_does_not_hide_one_without_effect() {
         let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
         let fault = "lose-response prefix=orders/ count=2".parse().unwrap();
@@ -126,7 +134,7 @@ mod tests {
             cluster.connect(0).put("orders/1", "book").await.unwrap_err();
         }
         cluster.expire_tokens().await.unwrap();
-        let warnings = cluster.take_warnings();
+        let warnings = cluster.take_warnings(None);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("lose-response") && warnings[1].contains("expire-tokens"));
     }
@@ -147,12 +155,12 @@ mod tests {
             cluster.connect(0).put("orders/1", "book").await.unwrap_err();
         }
         assert_eq!(
-            cluster.take_warnings(),
+            cluster.take_warnings(None),
             [
                 "the fault `lose-response prefix=order/` had no effect; did you mean the prefix orders/?",
                 "the fault `cancel-watch` had no effect; check its options, and that it comes before the request",
             ]
         );
-        assert_eq!(cluster.take_warnings(), [""; 0]);
+        assert_eq!(cluster.take_warnings(None), [""; 0]);
     }
 }

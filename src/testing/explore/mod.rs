@@ -112,7 +112,7 @@ impl Default for Explorer {
     fn default() -> Explorer {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         Explorer {
-            builder: Cluster::builder().members(1).kvorum_errors(),
+            builder: Cluster::builder().members(1),
             faults: fault::usual_kinds(),
             parallel: (2 * processors).clamp(PARALLEL.0, PARALLEL.1),
             budget: BUDGET,

@@ -201,7 +201,7 @@ pub(super) async fn run<T: Test>(
     set_up: &impl AsyncFn(&Arc<Cluster>) -> Result<T, Error>,
     Settings { builder, schedule, advances, has_fields, limit }: Settings<'_>,
 ) -> Result<Trial, Error> {
-    let cluster = Arc::new(builder.clone().start().await?);
+    let cluster = Arc::new(builder.clone().allow_faults_without_effect().start().await?);
     if advances {
         cluster.advance_revision().await?;
     }

@@ -60,7 +60,8 @@ async fn a_watch_leaves_a_member_that_has_a_leader_but_applies_nothing() {
             config.election_timeout = 50_000;
         }
     };
-    let cluster = Cluster::builder().members(2).config(patient).start().await.unwrap();
+    let cluster =
+        Cluster::builder().kvorum_errors().members(2).config(patient).start().await.unwrap();
     is_started.store(true, Ordering::Relaxed);
     let behind = cluster.add_member().await.unwrap();
     let (client, _balancer) =

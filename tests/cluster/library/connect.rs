@@ -67,8 +67,14 @@ async fn a_write_is_sent_once_and_its_error_tells_whether_it_may_have_happened()
 
 #[tokio::test]
 async fn it_logs_in_again_over_tls_and_saves_a_backup() {
-    let cluster =
-        Cluster::builder().members(1).tls().root_password("secret").start().await.unwrap();
+    let cluster = Cluster::builder()
+        .kvorum_errors()
+        .members(1)
+        .tls()
+        .root_password("secret")
+        .start()
+        .await
+        .unwrap();
     let files = cluster.certificates().unwrap();
     let connect = Client::connect(cluster.endpoints().join(", "))
         .ca_file(&files.ca)
@@ -172,7 +178,8 @@ async fn a_member_that_has_a_leader_but_applies_nothing_leaves_no_view_behind() 
             config.election_timeout = 50_000;
         }
     };
-    let cluster = Cluster::builder().members(2).config(patient).start().await.unwrap();
+    let cluster =
+        Cluster::builder().kvorum_errors().members(2).config(patient).start().await.unwrap();
     is_started.store(true, Ordering::Relaxed);
     let behind = cluster.add_member().await.unwrap();
     let leader = cluster.leader().await.unwrap();

@@ -64,6 +64,51 @@ async fn a_store_grows_to_three_at_once_and_shrinks_again() {
     assert_eq!(c.client().get("order").await.unwrap().unwrap().value, "paid");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_is_a_failure_unless_the_server_has_asked_for_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let a = start(node(path, "a")).await.unwrap();
+    let joining = |name| node(path, name).join(a.peer_urls()[0].as_str()).unwrap();
+
+    let b = std::sync::Arc::new(start(joining("b")).await.unwrap());
+    tokio::select! {
+        biased;
+        failure = b.wait_for_failure() => panic!("{failure}"),
+        left = soon("the removal", b.leave()) => left.unwrap(),
+    }
+    let (first, second) = tokio::join!(tokio::spawn(b.shutdown()), b.shutdown());
+    assert!(first.unwrap().is_ok() && second.is_ok());
+
+    let c = start(joining("c")).await.unwrap();
+    let id = c.client().status().await.unwrap().member_id;
+    // The connection to a new member counts as healthy only after some seconds.
+    let remove = async {
+        while a.client().remove_member(id).await == Err(Error::UnhealthyCluster) {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    };
+    soon("the removal", remove).await;
+    assert!(soon("the failure", c.wait_for_failure()).await.is_removal());
+    assert!(c.shutdown().await.unwrap_err().is_removal());
+    assert_eq!(a.client().members().await.unwrap().len(), 1);
+    assert_eq!(a.client().remove_member(id).await, Err(Error::MemberNotFound));
+}
+
+#[tokio::test]
+async fn a_directory_is_free_after_a_shutdown_although_the_server_is_still_there() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = node(directory.path(), "a");
+    let first = start(config.clone()).await.unwrap();
+    drop(first.shutdown());
+    first.client().put("order", "paid").await.unwrap();
+    assert!(futures_util::FutureExt::now_or_never(first.shutdown()).is_none(), "it has only begun");
+    first.shutdown().await.unwrap();
+    let second = start(config).await.unwrap();
+    assert_eq!(second.client().get("order").await.unwrap().unwrap().value, "paid");
+    assert_eq!(first.client().put("order", "lost").await, Err(Error::Stopped));
+}
+
 #[tokio::test]
 async fn only_root_joins_a_cluster_with_authentication() {
     let directory = tempfile::tempdir().unwrap();

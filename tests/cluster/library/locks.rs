@@ -28,7 +28,7 @@ async fn holds(client: &Client, guard: &Guard) -> bool {
 
 /// With authentication, followers forward renewals for a program that has no user.
 async fn cluster_with_authentication() -> Cluster {
-    Cluster::builder().root_password("secret").start().await.unwrap()
+    Cluster::builder().kvorum_errors().root_password("secret").start().await.unwrap()
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn check_isolated_holder(offset: usize, held_for: Duration) {
 
 #[tokio::test]
 async fn a_lock_survives_the_leader_but_not_its_own_member() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = Cluster::builder().kvorum_errors().start().await.unwrap();
     let leader = cluster.leader().await.unwrap();
     let client = cluster.client((leader + 1) % 3);
     let session = client.session(600).await.unwrap();

@@ -174,7 +174,13 @@ async fn dropped_reads_do_not_end_the_connection_of_other_calls() {
 
 #[tokio::test]
 async fn an_expired_token_costs_one_login_and_no_watch() {
-    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let cluster = Cluster::builder()
+        .kvorum_errors()
+        .members(1)
+        .root_password("secret")
+        .start()
+        .await
+        .unwrap();
     let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
     let logins = async || {
         let address = address(&cluster, 0);
@@ -200,7 +206,13 @@ async fn an_expired_token_costs_one_login_and_no_watch() {
 
 #[tokio::test]
 async fn a_quiet_watch_outlasts_a_compaction_when_a_new_watch_needs_a_new_token() {
-    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let cluster = Cluster::builder()
+        .kvorum_errors()
+        .members(1)
+        .root_password("secret")
+        .start()
+        .await
+        .unwrap();
     let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
     let mut quiet = client.watch("quiet").await.unwrap();
     for _ in 0..3 {
@@ -259,7 +271,13 @@ async fn a_slow_link_is_no_failure_and_delays_no_renewal() {
 
 #[tokio::test]
 async fn a_login_that_fails_for_a_new_watch_ends_no_other() {
-    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let cluster = Cluster::builder()
+        .kvorum_errors()
+        .members(1)
+        .root_password("secret")
+        .start()
+        .await
+        .unwrap();
     let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
     let mut watcher = client.watch("key").await.unwrap();
     end_tokens(&cluster).await;
@@ -272,7 +290,13 @@ async fn a_login_that_fails_for_a_new_watch_ends_no_other() {
 
 #[tokio::test]
 async fn a_watch_resumes_after_a_new_password_only_if_its_client_knows_it() {
-    let cluster = Cluster::builder().members(1).root_password("secret").start().await.unwrap();
+    let cluster = Cluster::builder()
+        .kvorum_errors()
+        .members(1)
+        .root_password("secret")
+        .start()
+        .await
+        .unwrap();
     let client = Client::connect(cluster.endpoints()).user("root", "secret").await.unwrap();
     let mut watcher = client.watch("key").await.unwrap();
     change_password(&cluster, "secret").await;

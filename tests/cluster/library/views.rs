@@ -48,7 +48,7 @@ async fn a_view_reports_the_differences_after_a_compaction() {
 
 #[tokio::test]
 async fn a_view_that_requires_a_leader_reports_its_loss_once_and_resumes() {
-    check_loss_of_leader(Cluster::builder()).await;
+    check_loss_of_leader(Cluster::builder().kvorum_errors()).await;
 }
 
 #[tokio::test]

@@ -41,8 +41,13 @@ async fn arrives(cluster: &Cluster, member: usize, key: &str) {
     .await;
 }
 
+/// These tests repeat no request, so the members do that after a change of leader.
+fn retrying() -> Builder {
+    Cluster::builder().kvorum_errors()
+}
+
 fn with_election_timeout(election_ms: u64) -> Builder {
-    Cluster::builder().config(move |config| config.election_timeout = election_ms)
+    retrying().config(move |config| config.election_timeout = election_ms)
 }
 
 /// A cluster for a test that needs no election. A busy machine causes none in it, and its requests wait 25 seconds.
@@ -134,7 +139,7 @@ async fn clients_reach_the_endpoints_and_notice_a_kill() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_member_receives_nothing_until_the_network_heals() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = retrying().start().await.unwrap();
     let old = cluster.leader().await.unwrap();
     cluster.isolate(old).await.unwrap();
     let new = cluster.wait_for_leader_other_than(old).await.unwrap();
@@ -172,7 +177,7 @@ async fn a_cut_concerns_one_direction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_the_larger_part_of_a_partition_has_a_leader() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = retrying().start().await.unwrap();
     cluster.partition(&[&[0], &[1, 2]]).await.unwrap();
     let leader = cluster.wait_for_leader_other_than(0).await.unwrap();
     cluster.client(leader).put("key", "1").await.unwrap();
@@ -323,7 +328,7 @@ async fn a_long_delay_of_a_disk_ends_when_it_is_shortened_and_with_a_kill() {
 
 #[tokio::test]
 async fn a_failed_disk_stops_the_member_until_it_restarts() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = retrying().start().await.unwrap();
     let old = cluster.leader().await.unwrap();
     cluster.fail_disk(old).await.unwrap();
     let [one, _] = followers(&cluster, old);
@@ -408,7 +413,7 @@ async fn leases_expire_when_the_clock_advances() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_expire_when_the_clock_advances_during_an_election() {
-    let cluster = Cluster::start(3).await.unwrap();
+    let cluster = retrying().start().await.unwrap();
     let old = cluster.leader().await.unwrap();
     let client = cluster.client(old);
     let lease = client.lease_grant(60).await.unwrap();

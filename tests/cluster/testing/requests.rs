@@ -376,8 +376,8 @@ async fn a_lost_leader_causes_etcds_errors_only_on_request() {
     let judges = judge::find();
     let (etcd, same, own) = tokio::join!(
         errors_when_the_leader_is_lost(Cluster::builder().program(&judges.etcd)),
-        errors_when_the_leader_is_lost(Cluster::builder().etcd_errors()),
         errors_when_the_leader_is_lost(Cluster::builder()),
+        errors_when_the_leader_is_lost(Cluster::builder().kvorum_errors()),
     );
     assert!(etcd.iter().all(Option::is_some), "{etcd:?}");
     assert_eq!((same, own), (etcd, [None, None]));

@@ -74,7 +74,7 @@ fn check(bugs: &[Bug], program: impl Fn(&str) -> Vec<OsString>) {
         for &(name, members, faults, message) in bugs {
             let program = program(name);
             scope.spawn(move || {
-                let flags = ["--members", members, "--faults", faults, "--seed=1", "--strict"];
+                let flags = ["--members", members, "--faults", faults, "--seed=1"];
                 let (code, output) = run("run", &flags, &program, &["--seconds", BUG_SECONDS]);
                 assert!(
                     code == Some(1) && output.contains(message),

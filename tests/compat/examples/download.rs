@@ -523,3 +523,29 @@ fn ssl_cert_file_can_have_the_self_signed_certificate_of_the_mirror() {
         assert!(output.contains(part) && !output.contains("retrying"), "{part}: {output}");
     }
 }
+
+#[test]
+fn installed_programs_are_used_only_if_all_have_the_wanted_version() {
+    let (mirror, assets) = (Mirror::with_stand_ins(), tempfile::tempdir().unwrap());
+    for (of_server, of_kubectl, is_installed) in [
+        ("v1.34.1", "v1.34.2+k3s1", true),
+        ("v1.33.1", "v1.34.2", false),
+        ("v1.34.1", "v1.31.0", false),
+    ] {
+        for (name, version) in [("kube-apiserver", of_server), ("kubectl", of_kubectl)] {
+            // A file that this process has open for writing could not be run by another thread's child.
+            let write = r#"printf '#!/bin/sh\necho installed %s\n' "$1" >"$0" && chmod +x "$0""#;
+            let mut shell = Command::new("sh");
+            shell.args(["-c", write]).arg(assets.path().join(name)).arg(version);
+            assert!(shell.status().unwrap().success());
+        }
+        let cache = tempfile::tempdir().unwrap();
+        let mut command = mirror.command(cache.path(), "1.34");
+        let (_, output) = ended(command.env("KUBEBUILDER_ASSETS", assets.path()).spawn().unwrap());
+        assert!(
+            output.contains(if is_installed { "installed v1.34.1" } else { STAND_IN }),
+            "{output}"
+        );
+        assert_eq!(cached(cache.path()).is_empty(), is_installed);
+    }
+}

@@ -193,3 +193,65 @@ fn pytest_gets_a_control_plane() {
     });
     assert!(passed && output.contains("kvorum: warning: kube-scheduler is missing"), "{output}");
 }
+
+#[test]
+#[ignore = "needs Node.js and a kube-apiserver: just test-envtest"]
+fn node_gets_a_control_plane() {
+    let directory = tempfile::tempdir().unwrap();
+    let (passed, output) = run(directory.path(), |_| {
+        let mut command = Command::new("node");
+        command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/clients/node/test/kubernetes.test.js"));
+        command
+    });
+    assert!(passed && output.contains("pass 1"), "{output}");
+}
+
+/// Arguments for the words of an action's syntax. The faults select ConfigMaps, which the test writes and lists.
+fn example_of(syntax: &str) -> String {
+    let argument = |word| match word {
+        "MEMBER" => "leader",
+        "FROM" | "MEMBER,MEMBER" => "m1",
+        "TO" => "m2",
+        "DURATION" => "300ms",
+        "NAME" | "NAME|all" => "api-server",
+        "ERROR" => "too-many-requests",
+        "ID|KEY|one|all" => "all",
+        "[OPTIONS]" => "--prefix /registry/configmaps/",
+        name => name,
+    };
+    match syntax.split(' ').next().unwrap() {
+        "restart" => "restart all".to_owned(),
+        "partition" => "partition m1 m2,m3".to_owned(),
+        "move-leader" => "move-leader follower".to_owned(),
+        _ => syntax.split(' ').map(argument).collect::<Vec<_>>().join(" "),
+    }
+}
+
+#[test]
+#[ignore = "needs curl and a kube-apiserver: just test-envtest"]
+fn no_action_reaches_the_test_after_a_reset() {
+    let directory = tempfile::tempdir().unwrap();
+    let actions: Vec<String> = kvorum::testing::Action::syntax().map(example_of).collect();
+    fs::write(directory.path().join("actions"), actions.join("\n") + "\n").unwrap();
+    let (passed, output) = run(directory.path(), |_| {
+        let mut command = Command::new("bash");
+        command.arg(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/tests/compat/examples/kubernetes/resets.sh"
+        ));
+        command.env("KUBEBUILDER_ASSETS", assets());
+        command
+    });
+    assert!(passed, "{output}");
+    assert_eq!(
+        output.matches("is undone").count() + output.matches("is permanent").count(),
+        actions.len()
+    );
+    for name in ["add-member", "remove-member", "advance-clock", "expire-lease", "restore-snapshot"]
+    {
+        assert!(
+            output.lines().any(|line| line.starts_with(name) && line.ends_with("is permanent")),
+            "{output}"
+        );
+    }
+}

@@ -134,8 +134,8 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         ),
         (&["--member-flags=--log-level=debug"], "true", 2, "for a whole process"),
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
-        (&["--start=request"], locked, 0, "bug former-lock-holder"),
-        (&["--start=request", "--strict"], locked, 1, "which --strict does not allow"),
+        (&["--start=request"], locked, 1, "bug former-lock-holder"),
+        (&["--start=request", "--strict"], locked, 1, "its requests show a bug"),
         (
             &["--members=2", "--member-flags=--listen-metrics-urls=http://127.0.0.1:1"],
             "true",
@@ -402,14 +402,33 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
 }
 
 #[test]
-fn the_command_gets_no_variable_that_selects_another_store() {
+fn the_command_gets_no_variable_that_selects_another_cluster() {
     let mut command = Command::new(kvorum());
     command.args(["run", "--members=1", "--schedule=end at 1s", "--endpoints-variable=ETCD_URLS"]);
-    for name in ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS", "ETCD_HOST", "ETCD_URLS"] {
+    let of_stores = ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS", "ETCD_HOST", "ETCD_URLS"];
+    for name in of_stores.into_iter().chain(["KUBECONFIG", "KUBERNETES_SERVICE_HOST"]) {
         command.env(name, "real.invalid");
     }
     let output = command.env("ETCDCTL_API", "3").args(["--", "env"]).output().unwrap();
     let variables = String::from_utf8(output.stdout).unwrap();
     assert!(!variables.contains("real.invalid"), "{variables}");
     assert!(variables.contains("ETCDCTL_API=3\n") && variables.contains("ETCD_URLS=http://"));
+}
+
+#[test]
+fn scripts_find_no_kubernetes_cluster_before_there_is_a_control_plane() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--members=1", "--schedule=end at 1s", r#"--ready=echo "$KUBECONFIG" >seen"#];
+    let output = run(directory.path(), &flags, "until [ -s seen ]; do sleep 0.1; done");
+    let seen = std::fs::read_to_string(directory.path().join("seen")).unwrap();
+    assert!(seen.starts_with("/dev/null/"), "{seen}: {output:?}");
+}
+
+#[test]
+fn the_command_has_the_users_limit_of_open_files() {
+    let script =
+        r#"ulimit -Sn 256; "$0" run --members=1 --schedule='end at 1s' -- sh -c 'ulimit -n; env'"#;
+    let output = Command::new("sh").args(["-c", script]).arg(kvorum()).output().unwrap();
+    let printed = text(&output.stdout);
+    assert!(printed.starts_with("256\n") && !printed.contains("OPEN_FILES"), "{output:?}");
 }

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use super::common::process::{Process, strings};
 use super::common::server::kvorum;
 use super::common::wait::until_blocking;
-use super::{json_file, side_by_side};
+use super::json_file;
 
 /// Runs the command to its end.
 fn run(directory: &Path, arguments: &[&str]) -> Output {
@@ -62,22 +62,6 @@ fn a_report_that_can_no_longer_be_written_is_printed() {
     let log = process.log();
     assert!(log.contains("cannot write the report reports/report.html: "), "{log}");
     assert!(log.contains("kill leader (m"), "{log}");
-}
-
-#[test]
-fn a_cluster_that_hides_errors_unasked_says_so_once() {
-    let kills = "--schedule=at 0s: kill follower, after 10ms restart all, pause follower";
-    let cases = [
-        (&[kills][..], 1),
-        (&[kills, "--errors=kvorum"], 0),
-        (&[kills, "--errors=etcd"], 0),
-        (&["--schedule=at 10ms: heal"], 0),
-    ];
-    side_by_side(cases, |(arguments, notes)| {
-        let output = run(Path::new("/"), arguments);
-        assert!(output.status.success(), "{output:?}");
-        assert_eq!(error(&output).matches("this cluster hides").count(), notes, "{arguments:?}");
-    });
 }
 
 /// In CI, the variable with the schedule may not be set.

@@ -1,6 +1,6 @@
 """etcd-compatible servers and clusters for tests, with faults on demand.
 
-    with kvorum.start_cluster(errors="etcd") as cluster:
+    with kvorum.start_cluster() as cluster:
         cluster.put("greeting", "hello")
         cluster.kill("leader")
         assert cluster.get("greeting") == "hello"

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, TypedDict
 from urllib.parse import quote, unquote, urlencode
 
 from ._process import KvorumError, Process, find_binary, run
@@ -147,6 +147,9 @@ class Cluster:
     A member is "m1", "m2", ..., "leader", "follower" or "all". A duration is a text such as "200ms".
     """
 
+    # Those that this process has started and not closed.
+    _open: ClassVar[list[Cluster]] = []
+
     def __init__(
         self,
         ready: Mapping[str, Any],
@@ -167,18 +170,49 @@ class Cluster:
         self.timeout = timeout
         """Each call fails after so many seconds."""
         self._binary, self._root_password, self._process = binary, root_password, process
+        self._allows_faults_without_effect = False
+        self._is_unchecked = False
+        if process:
+            Cluster._open.append(self)
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object, *_: object) -> None:
+        if error_type:
+            self.allow_faults_without_effect()
         self.close()
 
     def close(self) -> None:
-        """Ends the cluster, unless it is attached, and writes its log to standard error."""
+        """Ends the cluster, unless it is attached, and writes its log to standard error.
+
+        Then it fails if a fault has had no effect.
+        """
+        if not self._process:
+            return
+        failure = self._take_failure()
+        Cluster._open.remove(self)
         process, self._process = self._process, None
-        if process:
-            sys.stderr.write(process.end(self.timeout))
+        sys.stderr.write(process.end(self.timeout))
+        if failure:
+            raise failure
+
+    def allow_faults_without_effect(self) -> None:
+        """Lets the current test pass although one of its faults affects nothing."""
+        self._allows_faults_without_effect = self._is_unchecked = True
+
+    def _take_failure(self) -> KvorumError | None:
+        """Ends a test. Returns the error for its faults that have had no effect, if there are any."""
+        is_allowed, self._allows_faults_without_effect = self._allows_faults_without_effect, False
+        self._is_unchecked = False
+        try:
+            faults = json.loads(self._request("POST", "/faults-without-effect"))["faults"]
+        except KvorumError as error:
+            return None if is_allowed else error
+        if is_allowed or not faults:
+            return None
+        advice = "If the test expects that, call allow_faults_without_effect() of the cluster."
+        return KvorumError("\n".join([*faults, advice]))
 
     def log(self) -> str:
         """Returns the last 64 KiB of the members' log. It is empty if the cluster is attached or closed."""
@@ -251,6 +285,7 @@ class Cluster:
     ) -> str:
         """Runs a fault schedule and returns its report. Fails if the report's verdict is a failure."""
         query = {"format": format, **({"max-unavailable": max_unavailable} if max_unavailable else {})}
+        self._is_unchecked = True
         return _request(self.control, "POST", f"/schedule?{urlencode(query)}", timeout, text)
 
     def _request(self, method: str, path: str) -> str:
@@ -264,6 +299,7 @@ class Cluster:
         words = tuple(map(str, words))
         path = "/".join(quote(word, safe="") for word in words if "=" not in word)
         query = urlencode([word.partition("=")[::2] for word in words if "=" in word])
+        self._is_unchecked = True
         self._request("POST", f"/{path}?{query}" if query else f"/{path}")
 
     def start(self) -> None:

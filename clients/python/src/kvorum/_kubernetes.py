@@ -1,15 +1,15 @@
-"""A control plane of `kvorum kubernetes`, which `kvorum state` resets."""
+"""A control plane of `kvorum kubernetes`."""
 
 from __future__ import annotations
 
+import json
 import os
-import shutil
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, TypedDict
 
+from . import _real_cluster
 from ._cluster import Cluster, _options
-from ._process import Process, find_binary
+from ._process import KvorumError, Process, find_binary
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -39,7 +39,11 @@ class KubernetesOptions(TypedDict, total=False):
 
 
 def start_kubernetes(**options: Unpack[KubernetesOptions]) -> Kubernetes:
-    """Starts a control plane and saves its objects. It ends with `close`, `with`, or this process."""
+    """Starts a control plane and saves its objects. It ends with `close`, `with`, or this process.
+
+    From then on, this process cannot reach your real cluster. KUBECONFIG names the control plane while it is
+    the only one, and otherwise no cluster.
+    """
     may_download = options.get("kubernetes_version") or os.environ.get("KVORUM_KUBERNETES_VERSION")
     start_timeout = options.get("timeout", TIMEOUT_SECS + (DOWNLOAD_SECS if may_download else 0))
     binary, timeout = find_binary(), options.pop("timeout", TIMEOUT_SECS)
@@ -48,35 +52,47 @@ def start_kubernetes(**options: Unpack[KubernetesOptions]) -> Kubernetes:
         if isinstance(items := values.get(name), (list, tuple)):
             values[name] = ",".join(map(os.fspath, items))
     flags = [f"--{option}" for option in _options(values)]
-    process = Process(binary, ["kubernetes", "--write-out=json", *flags], start_timeout)
-    plane = Kubernetes(process, binary, timeout)
-    try:
-        plane.save()
-    except BaseException:
-        plane.close()
-        raise
-    return plane
+    return Kubernetes(binary, flags, start_timeout, timeout)
 
 
 class Kubernetes:
     """A running control plane. Each failure is a KvorumError."""
 
-    def __init__(self, process: Process, binary: str, timeout: float) -> None:
-        variables = process.ready["variables"]
-        self.kubeconfig: str = variables["KUBECONFIG"]
-        """The path of a kubeconfig. It has all rights, or those of `service_account`."""
-        self.admin_kubeconfig: str = variables.get("KVORUM_ADMIN_KUBECONFIG", self.kubeconfig)
-        """The path of one that always has all rights."""
-        self.store = Cluster(process.ready["store"], binary, None, timeout, process)
-        """Its store, for faults such as `store.kill("leader")`."""
-        self._process, self._variables, self._settle = process, variables, process.ready["settle"]
-        self._state = Path(self.kubeconfig).with_name("saved.state")
-        self._files: dict[Path, bytes] = {}
+    kubeconfig: str
+    """The path of a kubeconfig. It has all rights, or those of `service_account`."""
+    admin_kubeconfig: str
+    """The path of one that always has all rights."""
+    store: Cluster
+    """Its store, for faults such as `store.kill("leader")`."""
+
+    def __init__(self, binary: str, flags: Sequence[str], start_timeout: float, timeout: float) -> None:
+        self._binary, self._flags, self._directory = binary, flags, os.getcwd()
+        self._start_timeout, self._timeout = start_timeout, timeout
+        self._has_own_save = False
+        self._after_restart: Callable[[], None] = lambda: None
+        self._start()
+
+    def _start(self) -> None:
+        _real_cluster.hide()
+        arguments = ["kubernetes", "--write-out=json", *self._flags]
+        self._process = Process(self._binary, arguments, self._start_timeout, self._directory)
+        self._variables = self._process.ready["variables"]
+        self.kubeconfig = self._variables["KUBECONFIG"]
+        self.admin_kubeconfig = self._variables.get("KVORUM_ADMIN_KUBECONFIG", self.kubeconfig)
+        self.store = Cluster(self._process.ready["store"], self._binary, None, self._timeout, self._process)
+        _real_cluster.add_plane(self.kubeconfig)
+        try:
+            self.store._request("POST", "/kubernetes/save")
+        except BaseException:
+            self.close()
+            raise
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, error_type: object, *_: object) -> None:
+        if error_type:
+            self.store.allow_faults_without_effect()
         self.close()
 
     @property
@@ -86,21 +102,29 @@ class Kubernetes:
 
     def save(self) -> None:
         """Waits until no object changes. `reset` then returns to these objects."""
-        self.store.save_state(self._state, f"--settle={self._settle['save']}")
-        paths = [Path(self.kubeconfig), Path(self.admin_kubeconfig)]
-        if certificates := self._variables.get("KVORUM_WEBHOOK_CERT_DIR"):
-            paths.extend(Path(certificates).iterdir())
-        self._files = {path: path.read_bytes() for path in paths}
+        self.store._request("POST", "/kubernetes/save")
+        self._has_own_save = True
 
     def reset(self) -> None:
-        """Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back."""
-        self.store.quiet()
-        self.store.reset_state(self._state, f"--settle={self._settle['reset']}")
-        for path, content in self._files.items():
-            path.write_bytes(content)
-        # kubectl would remember the CRDs that are gone.
-        shutil.rmtree(self._variables["KUBECACHEDIR"], ignore_errors=True)
+        """Ends all faults, and puts the saved objects, kubeconfigs and webhook certificates back.
+
+        After an action that cannot be undone, such as `advance_clock`, it starts a new control plane, which
+        has other kubeconfigs and another `store`. At its end, it fails if a fault has had no effect.
+        """
+        failure = self.store._take_failure()
+        if action := json.loads(self.store._request("POST", "/kubernetes/reset"))["permanent_action"]:
+            if self._has_own_save:
+                raise KvorumError(
+                    f"a reset cannot undo `{action}`, and a new control plane would lack the objects of "
+                    "`save`; give the test with that action a control plane of its own"
+                )
+            self.close()
+            self._start()
+            self._after_restart()
+        if failure:
+            raise failure
 
     def close(self) -> None:
         """Ends the control plane, and writes kvorum's warnings to standard error."""
+        _real_cluster.remove_plane(self.kubeconfig)
         self.store.close()

@@ -87,7 +87,9 @@ def run(
 class Process:
     """A cluster or a control plane that is ready. It ends and removes its files when this process ends."""
 
-    def __init__(self, binary: str, arguments: Sequence[str], timeout: float) -> None:
+    def __init__(
+        self, binary: str, arguments: Sequence[str], timeout: float, directory: str | None = None
+    ) -> None:
         self._taken_bytes = 0
         # Unlike a pipe, a file needs no reader. It has no name, so it cannot stay behind.
         self._log = tempfile.TemporaryFile()  # noqa: SIM115
@@ -98,6 +100,7 @@ class Process:
                 with theirs:
                     self._child = subprocess.Popen(
                         [binary, *arguments],
+                        cwd=directory,
                         stdin=subprocess.DEVNULL,
                         stdout=theirs.fileno(),
                         stderr=self._log,

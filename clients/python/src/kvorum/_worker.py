@@ -11,12 +11,9 @@ import pytest
 
 from ._kubernetes import Kubernetes, KubernetesOptions, start_kubernetes
 from ._process import KvorumError
+from ._real_cluster import direct_imported_clients
 
 __tracebackhide__ = True
-
-# These packages read KUBECONFIG only when they are imported, so they would use the developer's real cluster.
-CLIENTS = ("kubernetes", "kubernetes.aio", "kubernetes_asyncio")
-LOCATION = "KUBE_CONFIG_DEFAULT_LOCATION"
 
 
 class Worker:
@@ -61,10 +58,4 @@ def direct_clients(plane: Kubernetes, patch: pytest.MonkeyPatch) -> None:
             patch.setenv(name, value.split(os.pathsep)[0], prepend=os.pathsep)
         else:
             patch.setenv(name, value)
-    for client in CLIENTS:
-        for name in (f"{client}.config", f"{client}.config.kube_config"):
-            if module := sys.modules.get(name):
-                patch.setattr(module, LOCATION, plane.kubeconfig, raising=False)
-        # It has the address and the rights of the kubeconfig that was loaded last.
-        if module := sys.modules.get(f"{client}.client.configuration"):
-            patch.setattr(module.Configuration, "_default", None, raising=False)
+    direct_imported_clients(plane.kubeconfig)

@@ -6,12 +6,22 @@
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from typing import Any, cast
 
 import pytest
 
-from . import Cluster, Kubernetes, KubernetesOptions, _explore, _explored, start_cluster, start_server
+from . import (
+    Cluster,
+    Kubernetes,
+    KubernetesOptions,
+    KvorumError,
+    _explore,
+    _explored,
+    _real_cluster,
+    start_cluster,
+    start_server,
+)
 from ._worker import Worker, direct_clients
 
 # pytest would print the options, which can contain a password.
@@ -47,15 +57,57 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(_explore.Totals())
 
 
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    # Fixtures with a wider scope run before the control plane starts. pytest also calls this for the tests
+    # that are not selected, so a test that lacks the fixture is safe when it runs alone.
+    if "kvorum_kubernetes" in metafunc.fixturenames:
+        _real_cluster.hide()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    # Methods of unittest's classes are not generated.
+    if "kvorum_kubernetes" in getattr(item, "fixturenames", ()):
+        _real_cluster.hide()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, None, None]:
+    # A test that has failed or was skipped has not got as far as its faults.
+    if call.excinfo and call.when != "teardown":
+        _allow_faults_without_effect()
+    elif call.excinfo:
+        # The error of a fixture has prevented the check. These faults must not count for the next test.
+        _take_failures()
+    yield
+
+
+def pytest_keyboard_interrupt() -> None:
+    _allow_faults_without_effect()
+
+
+def _allow_faults_without_effect() -> None:
+    for cluster in Cluster._open:
+        cluster.allow_faults_without_effect()
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown() -> None:
+    """Fails the test if a fault has had no effect on a cluster that outlives it."""
+    for failure in _take_failures():
+        raise failure
+
+
+def _take_failures() -> list[KvorumError]:
+    failures = [cluster._take_failure() for cluster in Cluster._open if cluster._is_unchecked]
+    return [failure for failure in failures if failure]
+
+
 def pytest_terminal_summary(terminalreporter: Any) -> None:
     """Shows what kvorum says about the tests that pass. pytest hides their output."""
     reports = [one for stats in terminalreporter.stats.values() for one in stats if hasattr(one, "when")]
-    has_note = False
     for report in [one for one in reports if one.when == "teardown"]:
-        for line, word in re.findall(r"^(kvorum: (note|warning): .*)", report.capstderr, re.MULTILINE):
-            if word == "warning" or not has_note:
-                terminalreporter.write_line(f"{report.nodeid}: {line}", yellow=True)
-            has_note |= word == "note"
+        for line in re.findall(r"^kvorum: warning: .*", report.capstderr, re.MULTILINE):
+            terminalreporter.write_line(f"{report.nodeid}: {line}", yellow=True)
         for _, text in report.get_sections(_explore.SECTION):
             # The details are indented.
             lines = [line for line in text.splitlines() if terminalreporter.verbosity > 0 or line[:1].strip()]
@@ -125,5 +177,7 @@ def kvorum_kubernetes(
     # With the fixture `monkeypatch`, its `undo` would lead a test to the developer's real cluster.
     with pytest.MonkeyPatch.context() as patch:
         direct_clients(plane, patch)
+        plane._after_restart = lambda: direct_clients(plane, patch)
         yield plane
+        plane._after_restart = lambda: None
     sys.stderr.write(plane._process.take_log())

@@ -156,7 +156,13 @@ mod tests {
         fn compact_revision(&self) -> i64 {
             -1
         }
-        fn changes(&self, _: i64, _: usize, _: usize) -> Result<Page, Compacted> {
+        fn changes_of(
+            &self,
+            _: &dyn Fn(&[u8]) -> bool,
+            _: i64,
+            _: usize,
+            _: usize,
+        ) -> Result<Page, Compacted> {
             Ok(Page { changes: Vec::new(), through: 1 })
         }
     }

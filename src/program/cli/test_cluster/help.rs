@@ -21,7 +21,7 @@ pub(super) const OF_START: &[Flag] = &[
     string(
         "errors",
         "",
-        "etcd: requests fail at a change of leader, as in etcd; kvorum: the members repeat them. The default is etcd for run and failover, and otherwise kvorum",
+        "etcd (the default): requests fail at a change of leader, as in etcd; kvorum: the members retry them",
     ),
     string("program", "", "run each member as a process of this program, such as etcd"),
     list("member-flags", "", "flags for each member, such as \"--max-txn-ops=10\""),
@@ -105,7 +105,7 @@ pub(super) const OF_RUN: &[Flag] = &[
     uint("runs", "1", "try so many seeds, until COMMAND fails"),
     uint("seed", "", "the seed of the first run (default random)"),
     switch("shrink", "after a failure, find the few faults that cause it"),
-    switch("strict", "also fail if kvorum sees a bug in the requests"),
+    switch("strict", "has no effect: a bug in the requests always fails the run"),
     list("faults", "", "only these groups or kinds; -KIND leaves one out"),
     duration("timeout", "", "end the faults after this time, and expect an exit"),
     duration("duration", "", "COMMAND is a service: cause faults for this time"),
@@ -188,7 +188,7 @@ pub(super) fn of(mode: Mode) -> String {
         Mode::Run => page(
             "kvorum run --runs 5 --shrink -- go test ./...",
             "Runs the COMMAND after -- while random faults happen. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is that of \
-             COMMAND, 124 if it hangs, and 125 if no fault affected it.",
+             COMMAND, 1 after a bug in its requests, 124 if it hangs, and 125 if no fault affected it.",
             &[OF_RUN, OF_SCHEDULE],
             format!(
                 "Faults (all but the group operator are in the default):\n{}",
@@ -205,7 +205,7 @@ pub(super) fn of(mode: Mode) -> String {
              `kvorum test-cluster actions --help` lists the faults and the other actions.\n",
             example(
                 "rm -f cluster.json\n\
-                 kvorum test-cluster --errors etcd --output cluster.json &\n\
+                 kvorum test-cluster --output cluster.json &\n\
                  until [ -e cluster.json ] || ! kill -0 $!; do sleep 0.01; done\n\
                  kvorum test-cluster --control cluster.json kill leader"
             ),

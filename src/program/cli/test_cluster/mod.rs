@@ -11,7 +11,7 @@ use std::time::Duration;
 use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
 use kvorum::os::input::{SETTINGS_BYTES_MAX, read_file};
 
-use kvorum::testing::{Action, Builder, Cluster, Error, MEMBERS_MAX, Schedule, Selector};
+use kvorum::testing::{Action, Builder, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::help::{COMMANDS, CONTROL, OF_ACTION, OF_SCHEDULE, OF_START, OUTPUT};
@@ -111,8 +111,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     // A schedule is for a new cluster only if no running one is meant.
     let is_for_running = || {
         let is_new = first_given(arguments, &[OF_START, OUTPUT]).is_some();
-        arguments.given.contains("control")
-            || arguments.given.contains("schedule") && !is_new && !control.is_empty()
+        let has_schedule = arguments.given.contains("schedule");
+        let is_for_variable = has_schedule && !is_new && !control.is_empty();
+        arguments.given.contains("control") || is_for_variable
     };
     if is(ACTIONS) {
         return Ok(help::of_actions());
@@ -259,7 +260,7 @@ pub(super) fn members(text: &str) -> Result<usize, Failure> {
 
 fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder, Failure> {
     let flags = flag_words(arguments.get("member-flags"));
-    let mut builder = Cluster::builder().members(members).fail_without_majority();
+    let mut builder = test_cluster::builder().members(members);
     let program = arguments.get("program").trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
         match choice(arguments, "errors", &["etcd", "kvorum"])? {
@@ -301,11 +302,9 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
         });
     }
     builder = builder.flags(flags);
-    builder = match (choice(arguments, "errors", &["etcd", "kvorum"])?, mode) {
-        (Some("etcd"), _) | (None, Mode::Run | Mode::Failover) => builder.etcd_errors(),
-        (None, Mode::Serve) => builder,
-        _ => builder.kvorum_errors(),
-    };
+    if choice(arguments, "errors", &["etcd", "kvorum"])? == Some("kvorum") {
+        builder = builder.kvorum_errors();
+    }
     if let Some(directory) = path(arguments, "save-traces") {
         builder = builder.save_traces(directory);
     }

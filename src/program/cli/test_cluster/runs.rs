@@ -125,7 +125,6 @@ pub(super) fn read(
         duration: time(arguments, "duration")?,
         quiet_time: time(arguments, "quiet-time")?.unwrap_or_default(),
         timeout: time(arguments, "timeout")?,
-        is_strict: arguments.is_set("strict"),
         shrinks: arguments.is_set("shrink"),
         explore: (mode == Mode::Explore)
             .then(|| explore(arguments, schedule, fixed))

@@ -9,8 +9,8 @@
 //! command's [`Report`].
 //!
 //! When a command ends that was told to stop or has got a signal, all that it has started is killed. Otherwise those processes stay, because
-//! a command may start a daemon. On Linux, they are found as children of the supervisor, and the command stays in the
-//! caller's process group. Elsewhere they are the command's own process group, which it gets only if there is no terminal.
+//! a command may start a daemon. They are found as its [orphans](crate::program::orphans). Outside Linux, those must be in the
+//! caller's process group, so a command without a terminal gets a group of its own instead, which is killed as a whole.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -28,8 +28,9 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::program::failure::Failure;
+use crate::program::orphans::{Orphans, Scope};
 use crate::program::signals::Signals;
-use crate::program::test_cluster::supervisor::{adopt_orphans, detach, kill_children, own_program};
+use crate::program::test_cluster::supervisor::{detach, own_program};
 
 /// The first argument of the supervisor. The command follows.
 pub(crate) const WORD: &str = "supervise-lock";
@@ -102,13 +103,17 @@ pub(crate) fn supervise(command: &[OsString]) -> Result<(), Failure> {
             Ok::<_, io::Error>(())
         })
     };
-    supervised().map_err(|error| Failure::new(format!("cannot supervise {program:?}: {error}")))
+    supervised().map_err(|error| {
+        Failure::new(format!(
+            "cannot supervise {program:?}: {error}; check the limits on processes and open files"
+        ))
+    })
 }
 
 async fn run(command: &mut Command, socket: &mut UnixStream) -> io::Result<Report> {
     let mut signals = Signals::listen()?;
     let mut child_ended = signal(SignalKind::child())?;
-    adopt_orphans();
+    let orphans = Orphans::track(command);
     let keeps_group = cfg!(target_os = "linux") || File::open("/dev/tty").is_ok();
     detach(command, keeps_group);
     let command = Pid::from_child(&command.stdin(Stdio::null()).spawn()?);
@@ -146,7 +151,7 @@ async fn run(command: &mut Command, socket: &mut UnixStream) -> io::Result<Repor
         if !keeps_group {
             let _ = kill_process_group(command, Signal::KILL);
         }
-        kill_children(|_| true);
+        orphans.kill(Scope::All);
     }
     Ok(status.as_raw())
 }

@@ -10,6 +10,8 @@ use super::super::client::{Client, failed_condition};
 use super::super::kubectl::{INTERVAL, Kubectl, START_MAX};
 use crate::program::json::{field, items, text};
 
+pub(crate) const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
 /// Waits until clients find those of the CRDs that exist.
 pub(super) async fn wait_for(
     names: &BTreeSet<String>,
@@ -32,7 +34,7 @@ async fn check(
     kubectl: &Kubectl,
     client: &Client,
 ) -> Result<Result<(), String>, String> {
-    let all = match client.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions").await {
+    let all = match client.get(PATH).await {
         Ok(all) => all,
         Err(error) => return Ok(Err(error.to_string())),
     };
@@ -42,7 +44,7 @@ async fn check(
     let mut listed = Ok(());
     for definition in items(&all, "/items") {
         let name = text(definition, "/metadata/name");
-        if !names.contains(name) || served_versions(definition).next().is_none() {
+        if !names.contains(name) || lists(definition).next().is_none() {
             continue;
         }
         if known.contains(name) {
@@ -60,19 +62,25 @@ async fn check(
     Ok(listed)
 }
 
-fn served_versions(definition: &Value) -> impl Iterator<Item = &str> {
+/// The path that lists the objects, for each served version.
+pub(crate) fn lists(definition: &Value) -> impl Iterator<Item = String> {
+    let (group, plural) = (text(definition, "/spec/group"), text(definition, "/spec/names/plural"));
     let served = items(definition, "/spec/versions").filter(|one| field(one, "/served") == true);
-    served.map(|one| text(one, "/name"))
+    served.map(move |one| format!("/apis/{group}/{}/{plural}", text(one, "/name")))
+}
+
+/// Whether the API server can fill the cache of a CRD without help. A conversion webhook runs only during a test.
+pub(crate) fn has_own_cache(definition: &Value) -> bool {
+    text(definition, "/spec/conversion/strategy") != "Webhook"
+        && failed_condition(definition, "Established").is_none()
 }
 
 /// The API server fills the cache of a CRD only after its first request, and refuses lists with status 429 until then.
 async fn list_objects(definition: &Value, client: &Client) -> Result<(), String> {
-    let (group, plural) = (text(definition, "/spec/group"), text(definition, "/spec/names/plural"));
     let mut listed = Ok(());
-    for version in served_versions(definition) {
-        let answer = client.check(&format!("/apis/{group}/{version}/{plural}")).await;
-        listed = listed.and(answer.map_err(|error| format!("{plural}.{group}: {error}")));
+    for path in lists(definition) {
+        let answer = client.check(&path).await;
+        listed = listed.and(answer.map_err(|error| format!("{path}: {error}")));
     }
-    // The cache may need the webhook, which runs only after the start.
-    if text(definition, "/spec/conversion/strategy") == "Webhook" { Ok(()) } else { listed }
+    if has_own_cache(definition) { listed } else { Ok(()) }
 }

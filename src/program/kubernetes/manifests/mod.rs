@@ -4,7 +4,7 @@
 //! the definitions of one object.
 
 mod choice;
-mod crds;
+pub(super) mod crds;
 mod definition;
 mod exported;
 mod sources;

@@ -13,47 +13,56 @@
 use std::env::{self, consts};
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
-use super::mirror::Mirror;
+use super::envtest_site::EnvtestSite;
+use super::release_site::ReleaseSite;
 use super::version::{Release, WantedVersion};
-use super::{download, integrity};
+use super::{API_SERVER, KUBECTL, conda_command, download, integrity};
 use crate::program::terminal::say;
-use crate::program::test_cluster::store::announce_download;
 
-/// Returns a directory with these programs. Uses the network only if one is missing or damaged. Blocks.
-pub(super) fn directory_with(wanted: &WantedVersion, programs: &[&str]) -> Result<PathBuf, String> {
-    let architecture = official_architecture(consts::OS, consts::ARCH)?;
-    let cache = Cache { directory: root()?.join(format!("linux-{architecture}")), architecture };
-    if let Some(release) = cache.find(wanted, programs) {
-        let directory = cache.directory_of(&release);
-        let damaged = cache.unusable(&release, programs)?;
-        if damaged.is_empty() {
-            return Ok(directory);
-        }
-        for program in damaged {
-            say(&format!(
-                "{} is damaged, so it is downloaded again",
-                directory.join(program).display()
-            ));
-        }
-    }
-    announce_download(|| cache.fill(wanted, programs))
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum System {
+    Linux,
+    MacOs,
 }
 
-/// The name of the architecture in the paths of the releases.
-fn official_architecture(system: &str, architecture: &str) -> Result<&'static str, String> {
+/// Where the programs for a system come from.
+enum Source {
+    Releases(ReleaseSite),
+    Envtest(EnvtestSite),
+}
+
+impl Source {
+    fn newest_patch(&self, minor: u32) -> Result<Release, String> {
+        match self {
+            Source::Releases(site) => site.newest_patch(minor),
+            Source::Envtest(site) => site.newest_patch(minor),
+        }
+    }
+
+    fn save(&self, release: &Release, program: &str, to: &Path) -> Result<(), String> {
+        match self {
+            Source::Releases(site) => site.save(release, program, to),
+            Source::Envtest(site) => site.save(release, program, to),
+        }
+    }
+}
+
+/// The system, and the name of the architecture in the paths of the releases.
+fn platform(system: &str, architecture: &str) -> Result<(System, &'static str), String> {
     match (system, architecture) {
-        ("linux", "x86_64") => Ok("amd64"),
-        ("linux", "aarch64") => Ok("arm64"),
-        ("linux", "powerpc64") => Ok("ppc64le"),
-        ("linux", "s390x") => Ok("s390x"),
+        ("linux", "x86_64") => Ok((System::Linux, "amd64")),
+        ("linux", "aarch64") => Ok((System::Linux, "arm64")),
+        ("linux", "powerpc64") => Ok((System::Linux, "ppc64le")),
+        ("linux", "s390x") => Ok((System::Linux, "s390x")),
+        ("macos", "x86_64") => Ok((System::MacOs, "amd64")),
+        ("macos", "aarch64") => Ok((System::MacOs, "arm64")),
         _ => Err(format!(
-            "Kubernetes publishes no servers for {system} on {architecture}. Leave out --kubernetes-version and \
-             $KVORUM_KUBERNETES_VERSION, and install them in one of these ways:\n{}",
-            super::OTHER_SOURCES
+            "there is no download of Kubernetes for {system} on {architecture}. Install it, and put \
+             its directory into $KUBEBUILDER_ASSETS or $PATH"
         )),
     }
 }
@@ -66,49 +75,53 @@ fn root() -> Result<PathBuf, String> {
     Ok(cache.join("kvorum/kubernetes"))
 }
 
-fn newest_patch(mirror: &Mirror, minor: u32) -> Result<Release, String> {
-    let path = format!("stable-1.{minor}.txt");
-    match mirror.text(&path)?.parse() {
-        Ok(WantedVersion::Exact(release)) if release.minor == minor => Ok(release),
-        _ => Err(mirror.invalid(&path, &format!("it names no release of 1.{minor}"))),
-    }
-}
-
 /// The releases for one system.
-struct Cache {
+pub(super) struct Cache {
     directory: PathBuf,
+    system: System,
     architecture: &'static str,
 }
 
 impl Cache {
+    pub(super) fn of_this_machine() -> Result<Cache, String> {
+        let (system, architecture) = platform(consts::OS, consts::ARCH)?;
+        Ok(Cache::new(&root()?, system, architecture))
+    }
+
+    pub(super) fn new(root: &Path, system: System, architecture: &'static str) -> Cache {
+        let name = if system == System::Linux { "linux" } else { "darwin" };
+        Cache { directory: root.join(format!("{name}-{architecture}")), system, architecture }
+    }
+
+    /// Returns a directory that has these programs intact, without the network.
+    pub(super) fn directory_with(
+        &self,
+        wanted: &WantedVersion,
+        programs: &[&str],
+    ) -> Result<Option<PathBuf>, String> {
+        let Some(release) = self.find(wanted, programs) else { return Ok(None) };
+        let (directory, damaged) =
+            (self.directory_of(&release), self.unusable(&release, programs)?);
+        for program in &damaged {
+            say(&format!("{} is damaged, so it is not used", directory.join(program).display()));
+        }
+        Ok(damaged.is_empty().then_some(directory))
+    }
+
     fn directory_of(&self, release: &Release) -> PathBuf {
         self.directory.join(release.to_string())
     }
 
     /// The newest wanted release of which these programs are here.
     fn find(&self, wanted: &WantedVersion, programs: &[&str]) -> Option<Release> {
-        let candidates = match wanted {
-            WantedVersion::Exact(release) => vec![release.clone()],
-            WantedVersion::Minor(minor) => self.patches_of(*minor),
-        };
-        let complete = candidates.into_iter().filter(|release| {
-            programs.iter().all(|program| self.directory_of(release).join(program).is_file())
+        // A directory that cannot be read has nothing. A download then names the cause.
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let releases = entries.filter_map(|entry| Release::parse(entry.file_name().to_str()?));
+        let complete = releases.filter(|release| {
+            let has = |program: &&str| self.directory_of(release).join(program).is_file();
+            wanted.accepts(release) && programs.iter().all(has)
         });
         complete.max_by_key(|release| release.patch)
-    }
-
-    fn patches_of(&self, minor: u32) -> Vec<Release> {
-        let mut patches = Vec::new();
-        // A directory that cannot be read has nothing. A download then names the cause.
-        for entry in fs::read_dir(&self.directory).into_iter().flatten().flatten() {
-            if let Ok(WantedVersion::Exact(release)) = entry.file_name().to_string_lossy().parse()
-                && release.minor == minor
-                && release.prerelease.is_none()
-            {
-                patches.push(release);
-            }
-        }
-        patches
     }
 
     /// The lock ends with the file, or with the process.
@@ -137,30 +150,53 @@ impl Cache {
         Ok(unusable)
     }
 
-    /// Downloads the programs that are missing or damaged, and returns their directory.
-    fn fill(&self, wanted: &WantedVersion, programs: &[&str]) -> Result<PathBuf, String> {
-        let mirror = Mirror::from_environment()?;
+    /// Downloads the programs that are missing or damaged, and returns their directory. Blocks.
+    pub(super) fn fill(
+        &self,
+        wanted: &WantedVersion,
+        programs: &[&str],
+        mirror: Option<&str>,
+    ) -> Result<PathBuf, String> {
+        let source = self.source(wanted, programs, mirror)?;
         let _lock = self.lock(wanted.minor()).map_err(|error| self.unwritable(&error))?;
         // The last holder of the lock may have downloaded the programs. A patch of which only some are here is completed.
-        let known = self.find(wanted, programs).or_else(|| self.find(wanted, &[super::API_SERVER]));
+        let known = self.find(wanted, programs).or_else(|| self.find(wanted, &[API_SERVER]));
         let release = match (known, wanted) {
             (Some(release), _) => release,
             (None, WantedVersion::Exact(release)) => release.clone(),
-            (None, WantedVersion::Minor(minor)) => newest_patch(&mirror, *minor)?,
+            (None, WantedVersion::Minor(minor)) => source.newest_patch(*minor)?,
         };
         for program in self.unusable(&release, programs)? {
-            self.download(&mirror, &release, program)?;
+            self.download(&source, &release, program)?;
         }
         Ok(self.directory_of(&release))
     }
 
-    fn download(&self, mirror: &Mirror, release: &Release, program: &str) -> Result<(), String> {
+    fn source(
+        &self,
+        wanted: &WantedVersion,
+        programs: &[&str],
+        mirror: Option<&str>,
+    ) -> Result<Source, String> {
+        if self.system == System::Linux {
+            return ReleaseSite::new(mirror, self.architecture).map(Source::Releases);
+        }
+        if let Some(program) = programs.iter().find(|name| ![API_SERVER, KUBECTL].contains(name)) {
+            return Err(format!(
+                "there is no download of {program} for macOS, and none of this version is installed. Leave out \
+                 --controllers and --nodes, or install the programs:\n{}",
+                conda_command(Some(wanted))
+            ));
+        }
+        EnvtestSite::open(mirror, self.architecture).map(Source::Envtest)
+    }
+
+    fn download(&self, source: &Source, release: &Release, program: &str) -> Result<(), String> {
         let directory = self.directory_of(release);
         fs::create_dir_all(&directory).map_err(|error| self.unwritable(&error))?;
         let file = directory.join(program);
         let partial = file.with_extension("partial");
-        let path = format!("{release}/bin/linux/{}/{program}", self.architecture);
-        let saved = download::save(mirror, &path, &partial);
+        let saved = source.save(release, program, &partial);
         if let Err(error) = saved.and_then(|()| integrity::make_executable(&partial)) {
             // If this fails too, the next download replaces the file. The directory is removed only if it is empty.
             let _ = fs::remove_file(&partial);
@@ -174,14 +210,5 @@ impl Cache {
 
     fn unwritable(&self, error: &io::Error) -> String {
         download::unwritable(&self.directory, error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_system_without_official_servers_is_told_of_other_sources() {
-        let error = super::official_architecture("macos", "aarch64").unwrap_err();
-        assert!(error.contains("micromamba create") && error.contains("setup-envtest"), "{error}");
     }
 }

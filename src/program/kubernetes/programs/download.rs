@@ -1,4 +1,4 @@
-//! Downloads one program to a file, resumes after a broken connection, and verifies the checksum.
+//! Downloads one file, resumes after a broken connection, and verifies the checksum.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, Read as _};
@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use sha2::{Digest as _, Sha256};
+use sha2::Digest;
 
 use super::mirror::{Mirror, Remainder};
 use super::retry::{DownloadError, Retries};
@@ -22,18 +22,23 @@ const BUFFER_BYTES: usize = 256 << 10;
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Writes a file of the mirror to disk, and syncs it. After an error, the caller must remove the file.
-pub(super) fn save(mirror: &Mirror, path: &str, to: &Path) -> Result<(), String> {
-    let expected = checksum(mirror, &format!("{path}.sha256"))?;
+/// Writes a file of the mirror to disk, and syncs it. `expected` is its checksum in lower-case hexadecimal digits.
+/// After an error, the caller must remove the file.
+pub(super) fn save<Hash: Digest>(
+    mirror: &Mirror,
+    path: &str,
+    expected: &str,
+    to: &Path,
+) -> Result<(), String> {
     let mut found = String::new();
     for _ in 0..DOWNLOADS_MAX {
         say(&format!("downloading {}", mirror.describe(path)));
-        let mut partial = PartialFile::create(to)?;
+        let mut partial = PartialFile::<Hash>::create(to)?;
         let mut retries = Retries::default();
         while let Err(error) = partial.receive_rest(mirror, path) {
             retries.wait(error, partial.len)?;
         }
-        found = format!("{:x}", partial.hash.finalize());
+        found = partial.hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
         if found == expected {
             return partial.file.sync_all().map_err(|error| unwritable(to, &error));
         }
@@ -51,17 +56,17 @@ pub(super) fn unwritable(path: &Path, error: &io::Error) -> String {
 }
 
 /// The bytes that have arrived so far.
-struct PartialFile<'a> {
+struct PartialFile<'a, Hash> {
     path: &'a Path,
     file: File,
     len: u64,
-    hash: Sha256,
+    hash: Hash,
 }
 
-impl<'a> PartialFile<'a> {
-    fn create(path: &'a Path) -> Result<PartialFile<'a>, String> {
+impl<'a, Hash: Digest> PartialFile<'a, Hash> {
+    fn create(path: &'a Path) -> Result<Self, String> {
         let file = File::create(path).map_err(|error| unwritable(path, &error))?;
-        Ok(PartialFile { path, file, len: 0, hash: Sha256::new() })
+        Ok(PartialFile { path, file, len: 0, hash: Hash::new() })
     }
 
     fn receive_rest(&mut self, mirror: &Mirror, path: &str) -> Result<(), DownloadError> {
@@ -92,15 +97,12 @@ impl<'a> PartialFile<'a> {
     }
 }
 
-/// The SHA-256 in a file of the mirror. A file name may follow it.
-fn checksum(mirror: &Mirror, path: &str) -> Result<String, String> {
-    let text = mirror.text(path)?;
-    let word = text.trim_start_matches('\u{feff}').split_whitespace().next().unwrap_or_default();
-    if word.len() != 2 * Sha256::output_size() || !word.bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        return Err(mirror.invalid(path, &"it has no checksum"));
-    }
-    Ok(word.to_ascii_lowercase())
+/// Reads a checksum in hexadecimal digits. A file name may follow it.
+pub(super) fn checksum_in<Hash: Digest>(text: &str) -> Option<String> {
+    let word = text.trim_start_matches('\u{feff}').split_whitespace().next()?;
+    let is_checksum = word.len() == 2 * <Hash as Digest>::output_size()
+        && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_checksum.then(|| word.to_ascii_lowercase())
 }
 
 struct Progress {

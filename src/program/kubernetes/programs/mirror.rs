@@ -1,4 +1,4 @@
-//! Gets files from Kubernetes' release site, or from a mirror of it.
+//! Gets files from a site with the programs of Kubernetes, or from a mirror of it.
 
 use std::fmt::Display;
 use std::io::Read as _;
@@ -15,14 +15,21 @@ use super::retry::{DownloadError, Retries, retry_after};
 
 /// The variable that names a mirror.
 const VARIABLE: &str = "KVORUM_KUBERNETES_MIRROR";
-const OFFICIAL_SITE: &str = "https://dl.k8s.io";
+const EXAMPLE: &str = "https://dl.k8s.io";
 
 const REDIRECTS_MAX: usize = 10;
-/// The largest file with a version or a checksum.
-const TEXT_BYTES_MAX: u64 = 1024;
+/// The largest file with a version, a checksum, or an index of releases.
+const TEXT_BYTES_MAX: u64 = 4 << 20;
+
+/// A directory with files to download. Both paths end with a slash.
+pub(super) struct Site {
+    pub(super) official: &'static str,
+    /// Where a mirror has the same files.
+    pub(super) in_mirror: &'static str,
+}
 
 pub(super) struct Mirror {
-    /// The directory `release`, with a slash at its end.
+    /// The directory of the site, with a slash at its end.
     releases: Url,
     is_official: bool,
     agent: Agent,
@@ -35,16 +42,22 @@ pub(super) struct Remainder {
 }
 
 impl Mirror {
-    /// The one that the user has named, or else the official site.
-    pub(super) fn from_environment() -> Result<Mirror, String> {
-        let given = variable(VARIABLE);
-        let site = given.as_deref().unwrap_or(OFFICIAL_SITE).trim_end_matches('/');
-        let site = site.strip_suffix("/release").unwrap_or(site);
-        let releases = Url::parse(&format!("{site}/release/")).ok();
+    /// The mirror that the user has named.
+    pub(super) fn given() -> Option<String> {
+        variable(VARIABLE)
+    }
+
+    /// Without a `given` mirror, it is the official site.
+    pub(super) fn new(site: &Site, given: Option<&str>) -> Result<Mirror, String> {
+        let directory = given.map_or(site.official.to_owned(), |mirror| {
+            let mirror = mirror.trim_end_matches('/');
+            format!("{}/{}", mirror.strip_suffix("/release").unwrap_or(mirror), site.in_mirror)
+        });
+        let releases = Url::parse(&directory).ok();
         let Some(releases) = releases.filter(|url| ["http", "https"].contains(&url.scheme()))
         else {
             return Err(format!(
-                "${VARIABLE} is no URL of a mirror; write it like {OFFICIAL_SITE}, with http:// or https://"
+                "${VARIABLE} is no URL of a mirror; write it like {EXAMPLE}, with http:// or https://"
             ));
         };
         // Messages would show such a password as a part of the path.
@@ -59,7 +72,7 @@ impl Mirror {
         Ok(Mirror { releases, is_official: given.is_none(), agent: agent::new() })
     }
 
-    /// The URL of a file below `release`, for messages. It has no password.
+    /// The URL of a file of the site, for messages. It has no password.
     pub(super) fn describe(&self, path: &str) -> String {
         let origin = self.releases.origin().ascii_serialization();
         format!("{origin}{}{path}", self.releases.path())

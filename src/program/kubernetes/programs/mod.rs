@@ -1,22 +1,31 @@
-//! Finds the programs of Kubernetes. With a version, they are those of the cache. Otherwise they are where envtest
-//! looks, beside the API server, or in `PATH`.
+//! Finds the programs of Kubernetes. Installed ones are where envtest looks, beside the API server, or in `PATH`.
+//! With a version, they are those of the cache, or else installed ones of that version, or else they are downloaded.
 
 mod agent;
 mod cache;
 mod download;
+mod envtest_site;
 mod integrity;
+#[cfg(test)]
+mod macos_tests;
 mod mirror;
 mod proxy;
+mod release_site;
 mod retry;
 mod version;
 
 use std::env::{split_paths, var_os};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rustix::fs::{Access, access};
 
+use self::cache::Cache;
+use self::mirror::Mirror;
+use self::version::Release;
 pub(crate) use self::version::WantedVersion;
 use crate::program::terminal::warn;
+use crate::program::test_cluster::store::announce_download;
 
 /// The default of `KUBEBUILDER_ASSETS`.
 const ASSETS: &str = "/usr/local/kubebuilder/bin";
@@ -25,11 +34,6 @@ const API_SERVER: &str = "kube-apiserver";
 const KUBECTL: &str = "kubectl";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 const SCHEDULER: &str = "kube-scheduler";
-
-/// The commands that install the programs without kvorum.
-const OTHER_SOURCES: &str = "  \
-    micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server kubernetes-client && export KUBEBUILDER_ASSETS=~/kubernetes/bin\n  \
-    export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)  # lacks kube-controller-manager and kube-scheduler";
 
 pub(super) struct Programs {
     pub(super) api_server: PathBuf,
@@ -40,7 +44,7 @@ pub(super) struct Programs {
 }
 
 impl Programs {
-    /// Downloads those that the cache lacks. Blocks.
+    /// Blocks, and can download them.
     pub(super) fn of_release(
         version: &WantedVersion,
         has_controllers: bool,
@@ -53,18 +57,38 @@ impl Programs {
         if has_nodes {
             names.push(SCHEDULER);
         }
-        let directory = cache::directory_with(version, &names)?;
-        Ok(Programs {
+        let in_directory = |directory: PathBuf| Programs {
             api_server: directory.join(API_SERVER),
             kubectl: directory.join(KUBECTL),
             controller_manager: has_controllers.then(|| directory.join(CONTROLLER_MANAGER)),
             scheduler: has_nodes.then(|| directory.join(SCHEDULER)),
-        })
+        };
+        let cache = Cache::of_this_machine();
+        if let Ok(cache) = &cache
+            && let Some(directory) = cache.directory_with(version, &names)?
+        {
+            return Ok(in_directory(directory));
+        }
+        if let Ok(installed) = Programs::installed(has_controllers, has_nodes)
+            && installed.all().count() == names.len()
+            && installed.all().all(|program| has_version(program, version))
+        {
+            return Ok(installed);
+        }
+        let cache = cache?;
+        announce_download(|| cache.fill(version, &names, Mirror::given().as_deref()))
+            .map(in_directory)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &PathBuf> {
+        let optional = self.controller_manager.iter().chain(&self.scheduler);
+        [&self.api_server, &self.kubectl].into_iter().chain(optional)
     }
 
     /// The error says how to install what is missing.
     pub(super) fn find(has_controllers: bool, has_nodes: bool) -> Result<Programs, String> {
-        let api_server = find(API_SERVER, None)?;
+        let programs = Programs::installed(has_controllers, has_nodes)?;
+        let api_server = &programs.api_server;
         let assets = var_os("KUBEBUILDER_ASSETS").and_then(|path| std::path::absolute(path).ok());
         if let Some(assets) = assets.filter(|assets| !api_server.starts_with(assets)) {
             warn(&format!(
@@ -73,6 +97,11 @@ impl Programs {
                 assets.display()
             ));
         }
+        Ok(programs)
+    }
+
+    fn installed(has_controllers: bool, has_nodes: bool) -> Result<Programs, String> {
+        let api_server = find(API_SERVER, None)?;
         Ok(Programs {
             kubectl: find(KUBECTL, api_server.parent())?,
             controller_manager: has_controllers
@@ -110,15 +139,39 @@ fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> 
 }
 
 fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
-    let advice = if cfg!(target_os = "linux") {
-        "Add --kubernetes-version 1.36 or another version, and kvorum downloads it. In pytest, Node.js and Rust, set \
-         $KVORUM_KUBERNETES_VERSION. Or install it"
-    } else {
-        "Install it"
-    };
     search(name, beside)?.ok_or_else(|| {
-        format!(
-            "{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. {advice} in one of these ways:\n{OTHER_SOURCES}"
-        )
+        let advice = if cfg!(target_os = "linux") || [API_SERVER, KUBECTL].contains(&name) {
+            "Add --kubernetes-version 1.36 or another version, and kvorum downloads it. In pytest, Node.js and Rust, \
+             set $KVORUM_KUBERNETES_VERSION. Or install it"
+        } else {
+            "Install it"
+        };
+        let command = conda_command(None);
+        format!("{name} is neither in $KUBEBUILDER_ASSETS nor in $PATH. {advice}:\n{command}")
     })
+}
+
+/// The command that installs all the programs without kvorum.
+fn conda_command(version: Option<&WantedVersion>) -> String {
+    let pin = match version {
+        None => String::new(),
+        Some(WantedVersion::Minor(minor)) => format!("=1.{minor}"),
+        Some(exact @ WantedVersion::Exact(release)) => {
+            format!("=1.{}.{}", exact.minor(), release.patch)
+        }
+    };
+    format!(
+        "  micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server{pin} kubernetes-client{pin} && \
+         export KUBEBUILDER_ASSETS=~/kubernetes/bin"
+    )
+}
+
+/// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
+fn has_version(program: &Path, wanted: &WantedVersion) -> bool {
+    let arguments: &[&str] =
+        if program.ends_with(KUBECTL) { &["version", "--client"] } else { &["--version"] };
+    let Ok(output) = Command::new(program).args(arguments).output() else { return false };
+    let text = String::from_utf8_lossy(&output.stdout);
+    let release = text.split([' ', '\n', '+']).find_map(Release::parse);
+    release.is_some_and(|release| wanted.accepts(&release))
 }

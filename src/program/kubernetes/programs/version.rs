@@ -30,6 +30,23 @@ impl WantedVersion {
             WantedVersion::Exact(release) => release.minor,
         }
     }
+
+    /// A prerelease must be asked for by its name.
+    pub(super) fn accepts(&self, release: &Release) -> bool {
+        match self {
+            WantedVersion::Minor(minor) => release.minor == *minor && release.prerelease.is_none(),
+            WantedVersion::Exact(wanted) => wanted == release,
+        }
+    }
+}
+
+impl Release {
+    pub(super) fn parse(text: &str) -> Option<Release> {
+        match parse(text)? {
+            WantedVersion::Exact(release) => Some(release),
+            WantedVersion::Minor(_) => None,
+        }
+    }
 }
 
 impl FromStr for WantedVersion {

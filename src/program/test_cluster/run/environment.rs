@@ -15,7 +15,7 @@ use super::super::api::Control;
 use super::super::certificate_link::remove_link_into;
 use super::super::process::{INTERVAL, Variables};
 use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, INSTANCE, SUPERVISED};
-use super::super::{Options, request};
+use super::super::{Options, other_clusters, request};
 use super::Runs;
 
 /// How often the first member is asked to lead. A transfer can time out on a busy machine.
@@ -23,19 +23,6 @@ const TRANSFERS_MAX: usize = 5;
 
 /// The variable that other tools read.
 const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
-
-/// The beginnings of the variables with which etcdctl, Patroni and many services select a store.
-const OF_OTHER_STORES: [&str; 9] = [
-    "ETCDCTL_ENDPOINT",
-    "ETCDCTL_DISCOVERY",
-    "ETCDCTL_PEERS",
-    "ETCD_ENDPOINT",
-    "ETCD_HOST",
-    "ETCD_URL",
-    "ETCD_SERVERS",
-    "ETCD_ADDR",
-    "PATRONI_ETCD",
-];
 
 /// The numbers that runs have now.
 pub(super) type Slots = RefCell<BTreeSet<usize>>;
@@ -195,7 +182,7 @@ impl Environment<'_> {
                 .map(|name| (name, endpoints.join(",").into()))
                 .chain([(INSTANCE, client.into())]);
             let all = own.chain(common.clone()).map(|(name, value)| (name.to_owned(), Some(value)));
-            of_other_stores().map(|name| (name, None)).chain(all).collect()
+            other_clusters::hide_all().into_iter().chain(all).collect()
         };
         let mut clients = Vec::new();
         for name in &runs.clients {
@@ -211,10 +198,4 @@ impl Environment<'_> {
             _slot: slot,
         })
     }
-}
-
-/// The variables of this process that could lead the command to a real store.
-fn of_other_stores() -> impl Iterator<Item = String> {
-    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    names.filter(|name| OF_OTHER_STORES.iter().any(|start| name.starts_with(start)))
 }

@@ -67,8 +67,6 @@ pub(crate) struct Runs {
     /// The length of the quiet end.
     pub(crate) quiet_time: Duration,
     pub(crate) timeout: Option<Duration>,
-    /// Whether a finding fails the run.
-    pub(crate) is_strict: bool,
     pub(crate) shrinks: bool,
     /// Only the command, its clients, its variable, its start and its check count then.
     pub(crate) explore: Option<Explore>,

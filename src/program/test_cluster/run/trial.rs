@@ -115,10 +115,9 @@ impl Trial<'_> {
             _ if code != 0 => return RunResult::Failed(code),
             Some(failed) => (RunResult::Failed(EXIT_TROUBLE), failed),
             None if !timeline.verdict().has_passed => return RunResult::Failed(1),
-            None if runs.is_strict && findings > 0 => (
-                RunResult::Failed(1),
-                format!("{reason}, but kvorum has seen a bug, which --strict does not allow"),
-            ),
+            None if findings > 0 => {
+                (RunResult::Failed(1), format!("{reason}, but its requests show a bug"))
+            }
             None if has_client && timeline.has_met_clients()
                 || self.schedule.as_ref().is_some_and(|it| !it.has_faults()) =>
             {

@@ -26,6 +26,7 @@ use crate::invariant::Must as _;
 use crate::pb::etcdserverpb::{
     AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
 };
+use crate::saved_state::IDENTITY_LEASE;
 use crate::testing::actions::method::Method;
 use crate::testing::faults::named_clients::UNNAMED;
 use crate::testing::trace::seen::{CallError, Seen};
@@ -228,7 +229,9 @@ async fn note_effect(
         passing.layer.tokens.lock().add(login.token.as_bytes());
     } else if method == Method::LeaseGrant {
         // Nobody knows a lease whose response is lost.
-        if let Some(LeaseGrantResponse { id, ttl, .. }) = decode(&frame).filter(|_| !is_lost) {
+        if let Some(LeaseGrantResponse { id, ttl, .. }) = decode(&frame).filter(|_| !is_lost)
+            && id != IDENTITY_LEASE
+        {
             quietly(&passing.layer.leases, |leases| leases.note(id, ttl, false));
             passing
                 .record(Seen::Granted { lease: id, ttl: Duration::from_secs(ttl.unsigned_abs()) });

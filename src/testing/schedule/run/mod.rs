@@ -98,7 +98,7 @@ impl Cluster {
     /// use std::time::Duration;
     /// use kvorum::testing::{Cluster, Schedule, WRITES};
     ///
-    /// let cluster = Cluster::builder().etcd_errors().start().await?;
+    /// let cluster = Cluster::start(3).await?;
     /// let schedule: Schedule = "every 5s for 20s: kill leader, after 2s restart all".parse()?;
     /// let timeline = cluster
     ///     .run(&schedule)

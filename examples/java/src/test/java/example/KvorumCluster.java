@@ -1,6 +1,8 @@
 package example;
 
 import java.io.IOException;
+import java.net.Proxy;
+import java.net.URI;
 import java.util.List;
 import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
@@ -13,6 +15,7 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
     private String endpoints = System.getenv("KVORUM_TEST_ENDPOINTS");
     private final boolean isAttached = !control.isEmpty();
     private Process process;
+    private boolean allowsFaultsWithoutEffect;
 
     /** Takes further flags of `kvorum test-cluster`, such as "--members=5". */
     public KvorumCluster(String... flags) {
@@ -32,13 +35,19 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
         return output;
     }
 
+    /** Lets the current test pass although one of its faults affects nothing. */
+    public void allowFaultsWithoutEffect() {
+        allowsFaultsWithoutEffect = true;
+    }
+
     @Override
     public void beforeEach(ExtensionContext context) throws IOException {
+        allowsFaultsWithoutEffect = false;
         if (isAttached) {
             if (endpoints == null) throw new IOException("unset KVORUM_TEST_CLUSTER, or set KVORUM_TEST_ENDPOINTS too");
             return;
         }
-        process = start(false, "--errors=etcd", flags);
+        process = start(false, "--log-level=error", flags);
         String json = process.inputReader().readLine();
         if (json == null) throw new IOException("kvorum test-cluster did not start: see its standard error above");
         control = json.split("\"control\":\"")[1].split("\"")[0];
@@ -46,10 +55,22 @@ public final class KvorumCluster implements BeforeEachCallback, AfterEachCallbac
     }
 
     @Override
-    public void afterEach(ExtensionContext context) throws InterruptedException {
+    public void afterEach(ExtensionContext context) throws IOException, InterruptedException {
         if (process == null) return;
-        process.destroy();
-        process.waitFor();
+        try {
+            if (!allowsFaultsWithoutEffect && context.getExecutionException().isEmpty()) checkFaults();
+        } finally {
+            process.destroy();
+            process.waitFor();
+        }
+    }
+
+    private void checkFaults() throws IOException {
+        var request = URI.create(control + "/faults-without-effect").toURL().openConnection(Proxy.NO_PROXY);
+        request.setDoOutput(true);
+        request.getOutputStream().close();
+        String answer = new String(request.getInputStream().readAllBytes());
+        if (!answer.contains("\"faults\":[]")) throw new AssertionError(answer.strip());
     }
 
     private static Process start(boolean readsErrors, String first, String... rest) throws IOException {

@@ -1,0 +1,27 @@
+//! What the packages of other languages must have in common with the program.
+
+use std::fs;
+
+use crate::sources::root;
+
+/// The quoted names in the list that begins with `name`.
+fn list(file: &str, name: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join(file)).unwrap();
+    let lines = text.split_once(name).unwrap().1.lines().skip(1);
+    lines.map_while(|line| line.split(['"', '\'']).nth(1)).map(str::to_owned).collect()
+}
+
+/// A package hides them before any program runs, so each has its own list.
+#[test]
+fn all_packages_hide_the_same_variables_of_real_clusters() {
+    let expected = list("src/program/test_cluster/other_clusters.rs", "const OF_KUBERNETES");
+    assert!(expected.iter().any(|name| name == "KUBERNETES_SERVICE_HOST"));
+    for (file, name) in [
+        ("clients/go/controlplane/realcluster.go", "var ofOtherClusters"),
+        ("clients/node/real-cluster.js", "const OF_OTHER_CLUSTERS"),
+        ("clients/python/src/kvorum/_real_cluster.py", "OF_OTHER_CLUSTERS ="),
+        ("clients/rust/src/real_cluster.rs", "const OF_OTHER_CLUSTERS"),
+    ] {
+        assert_eq!(list(file, name), expected, "{file}");
+    }
+}
