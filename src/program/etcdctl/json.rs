@@ -31,7 +31,10 @@ impl Json {
     pub(super) fn encoded(&self, name: &str, bytes: &[u8]) -> String {
         let kind = MESSAGES.get_message_by_name(name);
         let message = kind.and_then(|kind| DynamicMessage::decode(kind, bytes).ok());
-        message.map_or_else(|| "null".to_owned(), |message| members(&message))
+        let Some(message) = message else { return "null".to_owned() };
+        let mut json = String::new();
+        push_message(&mut json, &message);
+        json
     }
 }
 
@@ -68,40 +71,55 @@ pub(super) fn string(text: &str) -> String {
     quoted
 }
 
-fn members(message: &DynamicMessage) -> String {
+fn push_message(json: &mut String, message: &DynamicMessage) {
+    json.push('{');
     let kind = message.descriptor();
-    let fields: Vec<(String, String)> = kind
-        .fields()
-        .filter(|field| message.has_field(field))
-        .map(|field| {
-            let value = value(&message.get_field(&field));
-            match field.containing_oneof() {
-                // The Go field of a oneof has no JSON name, so it is that of the Go field.
-                Some(oneof) if !oneof.is_synthetic() => {
-                    let (first, rest) = oneof.name().split_at(1);
-                    (first.to_uppercase() + rest, object(&[(field.name(), value)]))
-                }
-                _ => (field.name().to_owned(), value),
-            }
-        })
-        .collect();
-    object(&fields)
+    for (position, field) in kind.fields().filter(|field| message.has_field(field)).enumerate() {
+        if position > 0 {
+            json.push(',');
+        }
+        // The Go field of a oneof has no JSON name, so it is that of the Go field.
+        let oneof = field.containing_oneof().filter(|oneof| !oneof.is_synthetic());
+        if let Some(oneof) = &oneof {
+            let (first, rest) = oneof.name().split_at(1);
+            json.extend(["\"", &first.to_uppercase(), rest, "\":{"]);
+        }
+        json.extend(["\"", field.name(), "\":"]);
+        push_value(json, &message.get_field(&field));
+        if oneof.is_some() {
+            json.push('}');
+        }
+    }
+    json.push('}');
 }
 
-fn value(value: &Value) -> String {
+fn push_value(json: &mut String, value: &Value) {
     match value {
-        Value::Bool(value) => value.to_string(),
-        Value::I32(value) | Value::EnumNumber(value) => value.to_string(),
-        Value::I64(value) => value.to_string(),
-        Value::U32(value) => value.to_string(),
-        Value::U64(value) => value.to_string(),
-        Value::F32(value) => value.to_string(),
-        Value::F64(value) => value.to_string(),
-        Value::String(value) => string(value),
-        Value::Bytes(value) => bytes(value),
-        Value::Message(message) => members(message),
-        Value::List(values) => array(values.iter().map(self::value)),
+        Value::Bool(value) => json.push_str(&value.to_string()),
+        Value::I32(value) | Value::EnumNumber(value) => json.push_str(&value.to_string()),
+        Value::I64(value) => json.push_str(&value.to_string()),
+        Value::U32(value) => json.push_str(&value.to_string()),
+        Value::U64(value) => json.push_str(&value.to_string()),
+        Value::F32(value) => json.push_str(&value.to_string()),
+        Value::F64(value) => json.push_str(&value.to_string()),
+        Value::String(value) => json.push_str(&string(value)),
+        Value::Bytes(value) => {
+            json.push('"');
+            STANDARD.encode_string(value, json);
+            json.push('"');
+        }
+        Value::Message(message) => push_message(json, message),
+        Value::List(values) => {
+            json.push('[');
+            for (position, value) in values.iter().enumerate() {
+                if position > 0 {
+                    json.push(',');
+                }
+                push_value(json, value);
+            }
+            json.push(']');
+        }
         // etcd's messages have no maps.
-        Value::Map(_) => "null".to_owned(),
+        Value::Map(_) => json.push_str("null"),
     }
 }

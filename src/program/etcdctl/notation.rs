@@ -43,7 +43,7 @@ pub(super) fn quote(bytes: &[u8]) -> String {
                 '\r' => quoted.push_str("\\r"),
                 '\t' => quoted.push_str("\\t"),
                 ' '..='~' => quoted.push(symbol),
-                '\0'..='\u{7f}' => quoted.push_str(&format!("\\x{:02x}", u32::from(symbol))),
+                '\0'..='\u{7f}' => quoted.extend(escaped(symbol as u8).map(char::from)),
                 _ if is_printable(symbol) => quoted.push(symbol),
                 '\u{80}'..='\u{ffff}' => {
                     quoted.push_str(&format!("\\u{:04x}", u32::from(symbol)));
@@ -51,10 +51,16 @@ pub(super) fn quote(bytes: &[u8]) -> String {
                 _ => quoted.push_str(&format!("\\U{:08x}", u32::from(symbol))),
             }
         }
-        chunk.invalid().iter().for_each(|byte| quoted.push_str(&format!("\\x{byte:02x}")));
+        quoted.extend(chunk.invalid().iter().flat_map(|byte| escaped(*byte).map(char::from)));
     }
     quoted.push('"');
     quoted
+}
+
+/// Writes a byte as `\x61`. `format!` would take most of the time of a large output.
+pub(super) fn escaped(byte: u8) -> [u8; 4] {
+    let digit = |value: u8| if value < 10 { b'0' + value } else { b'a' + value - 10 };
+    [b'\\', b'x', digit(byte >> 4), digit(byte & 15)]
 }
 
 /// Rust escapes the same symbols as Go, and combining ones only at the start of a text.

@@ -2,6 +2,7 @@
 
 use kvorum::pb::mvccpb::KeyValue;
 
+use super::notation::escaped;
 use super::text::Text;
 
 /// Adds a key and its value. `--hex` writes each byte as `\x61`.
@@ -13,11 +14,10 @@ pub(super) fn key_value(text: &mut Text, kv: &KeyValue) {
 }
 
 fn field(text: &mut Text, bytes: &[u8]) {
-    match text.is_hex {
-        true => {
-            let digits: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-            text.line(digits);
-        }
-        false => text.line(bytes),
+    if text.is_hex {
+        text.bytes.extend(bytes.iter().flat_map(|byte| escaped(*byte)));
+        text.line("");
+    } else {
+        text.line(bytes);
     }
 }
