@@ -1,10 +1,11 @@
 //! The replicated part: the leases and the keys attached to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::MAX_TTL_SECS;
+use super::keys::Keys;
 use crate::error::Error;
 use crate::invariant::{Must as _, invariant};
 use crate::pb::leasepb;
@@ -13,7 +14,7 @@ use crate::pb::leasepb;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
     record: leasepb::Lease,
-    keys: BTreeSet<Bytes>,
+    keys: Keys,
 }
 
 impl Lease {
@@ -34,13 +35,18 @@ impl Lease {
     }
 
     /// The keys that will be deleted with the lease, ascending.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> + DoubleEndedIterator {
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.keys.iter()
+    }
+
+    /// The number of its keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
     }
 
     /// The first of its keys that is not below `start`.
     pub(crate) fn first_key_from(&self, start: &Bytes) -> Option<&Bytes> {
-        self.keys.range::<Bytes, _>(start..).next()
+        self.keys.first_from(start)
     }
 
     /// The stored form of the lease. It does not contain the keys: each key's record contains its
@@ -64,7 +70,7 @@ impl Lessor {
     /// Restores leases from storage. The caller then attaches their keys with [`Lessor::attach`].
     pub fn restore(records: impl IntoIterator<Item = leasepb::Lease>) -> Lessor {
         let leases =
-            records.into_iter().map(|record| (record.id, Lease { record, keys: BTreeSet::new() }));
+            records.into_iter().map(|record| (record.id, Lease { record, keys: Keys::default() }));
         Lessor { leases: leases.collect(), owner: BTreeMap::new() }
     }
 
@@ -81,7 +87,7 @@ impl Lessor {
             return Err(Error::LeaseExists);
         }
         let record = leasepb::Lease { id, ttl: ttl_secs, remaining_ttl: 0 };
-        self.leases.insert(id, Lease { record, keys: BTreeSet::new() });
+        self.leases.insert(id, Lease { record, keys: Keys::default() });
         Ok(())
     }
 
@@ -89,16 +95,16 @@ impl Lessor {
     /// revision.
     pub fn revoke(&mut self, id: i64) -> Result<Vec<Bytes>, Error> {
         let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound)?;
-        for key in &lease.keys {
+        for key in lease.keys() {
             let owner = self.owner.remove(key);
             invariant!(owner == Some(id), "the keys of lease {id:x} refer to it");
         }
-        Ok(lease.keys.into_iter().collect())
+        Ok(lease.keys().cloned().collect())
     }
 
     /// Attaches a key to a lease and detaches it from its previous lease. Lease 0 only detaches it.
     /// If the lease does not exist, nothing changes.
-    pub fn attach(&mut self, key: &Bytes, id: i64) -> Result<(), Error> {
+    pub fn attach(&mut self, key: &[u8], id: i64) -> Result<(), Error> {
         if id == 0 {
             self.detach(key);
             return Ok(());
@@ -110,8 +116,10 @@ impl Lessor {
             return Ok(());
         }
         self.detach(key);
+        // The caller's key is a slice of its version, and would keep the value in memory.
+        let key = Bytes::copy_from_slice(key);
         self.leases.get_mut(&id).must("the lease was found").keys.insert(key.clone());
-        self.owner.insert(key.clone(), id);
+        self.owner.insert(key, id);
         Ok(())
     }
 

@@ -28,6 +28,7 @@
 //! It should advance while the machine sleeps.
 
 mod expiry;
+mod keys;
 mod lessor;
 
 pub(crate) use expiry::{Expiry, Renewal};

@@ -425,7 +425,11 @@ proptest! {
             for key in 0..8_u8 {
                 prop_assert_eq!(lessor.lease_of(&[key]), owner.get(&key).copied().unwrap_or(0));
             }
-            prop_assert_eq!(lessor.iter().map(|lease| lease.keys().len()).sum::<usize>(), owner.len());
+            prop_assert_eq!(lessor.iter().map(|lease| lease.key_count()).sum::<usize>(), owner.len());
+            for (lease, start) in lessor.iter().flat_map(|lease| (0..9).map(move |start| (lease, start))) {
+                let first = owner.range(start..).find(|(_, id)| **id == lease.id()).map(|(key, _)| *key);
+                prop_assert_eq!(lease.first_key_from(&vec![start].into()).map(|key| key[0]), first);
+            }
             prop_assert!(lessor.iter().map(Lease::id).eq(ids.iter().copied()));
             prop_assert_eq!(lessor.iter().len(), ids.len());
         }

@@ -86,7 +86,7 @@ impl LeaseKeys {
 fn ranges(lease: &Lease) -> Ranges {
     // As in etcd, a range end is exclusive, so the appended zero byte includes `last`. An empty end means a single key.
     match lease.keys().next().zip(lease.keys().next_back()) {
-        Some((first, last)) if lease.keys().len() > KEYS_MAX => {
+        Some((first, last)) if lease.key_count() > KEYS_MAX => {
             vec![(first.clone(), [last.as_ref(), b"\0"].concat().into())]
         }
         _ => lease.keys().map(|key| (key.clone(), Bytes::new())).collect(),

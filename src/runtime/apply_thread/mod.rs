@@ -670,7 +670,7 @@ fn may_check_many_keys(state: &StateMachine, decoded: &VecDeque<Decoded>) -> boo
         return false;
     }
     let is_large = |put: &PutRequest| {
-        state.lessor().get(put.lease).is_some_and(|lease| lease.keys().len() > QUICK_LEASE_KEYS_MAX)
+        state.lessor().get(put.lease).is_some_and(|lease| lease.key_count() > QUICK_LEASE_KEYS_MAX)
     };
     let mut requests = decoded.iter().filter_map(|entry| entry.command.as_ref()?.request.as_ref());
     requests.any(|request| match request {

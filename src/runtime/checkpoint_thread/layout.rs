@@ -119,7 +119,8 @@ impl CheckpointThread {
             return Ok(());
         }
         let mut delta = self.shared.state.write().take_delta();
-        if delta.dirty.is_empty() || self.overflows_with(&delta) {
+        // A leader that stops has just changed each idle lease, and replaying that is many times faster than writing it.
+        if delta.dirty.has_at_most_leases() || self.overflows_with(&delta) {
             return Ok(());
         }
         self.set_installed_if_ahead_of_log(&mut delta);

@@ -43,7 +43,12 @@ pub struct Dirty {
 impl Dirty {
     /// Whether nothing changed.
     pub fn is_empty(&self) -> bool {
-        self.records.is_empty() && self.removed == 0 && self.leases.is_empty() && !self.rest
+        self.has_at_most_leases() && self.leases.is_empty()
+    }
+
+    /// Whether nothing else than leases changed.
+    pub(crate) fn has_at_most_leases(&self) -> bool {
+        self.records.is_empty() && self.removed == 0 && !self.rest
     }
 }
 
@@ -83,7 +88,7 @@ impl StateMachine {
         let everything = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
         store.scan(&everything, store.revision(), usize::MAX, usize::MAX, &mut |key, version| {
             if version.lease != 0 {
-                attach_lease(&mut lessor, &Bytes::copy_from_slice(key), version.lease);
+                attach_lease(&mut lessor, key, version.lease);
             }
         });
         StateMachine {

@@ -3,8 +3,6 @@
 //! The `record_` methods add a change to the next checkpoint, and to the rolling hash that members compare. `effects`
 //! collects what the apply thread must act on: events for watchers, and leases whose deadlines start or end.
 
-use bytes::Bytes;
-
 use super::{StateMachine, header};
 use crate::error::Error;
 use crate::lease::{Lease, Lessor};
@@ -59,7 +57,7 @@ impl StateMachine {
 }
 
 /// Updates the lease of `key` to that of its newest version. A `lease` of 0 means none.
-pub(super) fn attach_lease(lessor: &mut Lessor, key: &Bytes, lease: i64) {
+pub(super) fn attach_lease(lessor: &mut Lessor, key: &[u8], lease: i64) {
     // Puts with an unknown lease are refused. If a stored record has an unknown lease, the key is
     // treated as having none.
     if lessor.attach(key, lease).is_err() {
@@ -69,6 +67,8 @@ pub(super) fn attach_lease(lessor: &mut Lessor, key: &Bytes, lease: i64) {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

@@ -623,3 +623,27 @@ fn a_renewal_cancels_the_remainder_in_the_checkpoint_too() {
     member.done(Request::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints: vec![whole] }));
     assert_eq!(stored_secs(&mut member), Some(0));
 }
+
+#[test]
+fn a_version_that_moves_to_disk_is_freed_although_its_key_has_a_lease() {
+    let mut member = Member::new();
+    member.done(grant(7));
+    member.done(put("a", 7));
+    member.effects = Effects::default();
+    let (revision, _, kv) = member.state.take_delta().dirty.records.remove(0);
+    let place = Place::simulated(Bytes::copy_from_slice(&kv));
+    member.state.store_mut().move_to(b"a", revision, place);
+    assert!(kv.is_unique(), "the lease or the history still has the value");
+    assert_eq!(Vec::from_iter(member.state.store().records()), [(revision, false, kv)]);
+}
+
+#[test]
+fn the_last_checkpoint_of_a_leader_is_needed_only_for_other_changes_than_those_of_leases() {
+    let mut member = Member::new();
+    member.done(grant(7));
+    member.state.take_delta();
+    member.done(remainders(TERM, &[(7, 20)]));
+    assert!(member.state.dirty().has_at_most_leases() && !member.state.dirty().is_empty());
+    member.done(put("a", 7));
+    assert!(!member.state.dirty().has_at_most_leases());
+}
