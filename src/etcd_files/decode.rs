@@ -110,7 +110,7 @@ pub(super) fn bad_row(bucket: Bucket, key: &[u8], problem: &'static str) -> Deco
 /// Reads a file and calls `visit` with each record of a key, in revision order. The bytes of a
 /// record are slices of a larger buffer: copy what you keep.
 ///
-/// [`DecodeError`], and the errors of `visit`.
+/// # Errors
 /// [`DecodeError`], and those of `visit`.
 pub fn read<E: From<DecodeError>>(
     database: &Database,

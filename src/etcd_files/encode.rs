@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{Bucket, REMOVED, meta};
-use crate::mvcc::{Record, Revision};
+use crate::mvcc::Revision;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthTable};
@@ -36,8 +36,8 @@ pub struct Rest {
 }
 
 impl Rest {
-    /// Returns the rows of a bucket, sorted by key. Returns none for [`Bucket::Key`]: [`key_row`]
-    /// makes those rows.
+    /// Returns the rows of a bucket, sorted by key. Returns none for [`Bucket::Key`], whose rows are the
+    /// store's records under their [`Revision::record_key`].
     pub fn rows(&self, bucket: Bucket) -> Box<dyn Iterator<Item = Row> + '_> {
         match bucket {
             // Encoded one by one, because there may be millions of leases.
@@ -86,11 +86,6 @@ impl Rest {
         }
         rows
     }
-}
-
-/// Returns the row of a version or tombstone of a key.
-pub fn key_row((revision, tombstone, kv): Record) -> Row {
-    (Bytes::from(revision.record_key(tombstone)), kv)
 }
 
 fn lease_row(lease: &Lease) -> Row {

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use super::older::Older;
 use super::tree::Counted;
 use super::{Revision, Version};
-use crate::invariant::invariant;
+use crate::invariant::{Must as _, invariant};
 use crate::values::Kv;
 
 /// The versions of one key.
@@ -73,8 +73,7 @@ impl Chain {
         if self.newest.revision.main <= at {
             return self.live();
         }
-        let version = self.get(self.count_below(at + 1).checked_sub(1)?);
-        version.filter(|version| !version.is_tombstone())
+        self.replaced_by(self.count_below(at + 1))
     }
 
     /// Whether the key was put or deleted at this main revision.
@@ -82,11 +81,26 @@ impl Chain {
         self.count_below(main) < self.count_below(main + 1)
     }
 
-    /// The version that was created at `revision`, and the version before it.
+    /// The version that was created at `revision`, and the version that it replaced.
     pub(super) fn change_at(&self, revision: Revision) -> Option<(&Version, Option<&Version>)> {
         let position = self.older.count_below(revision);
         let version = self.get(position).filter(|version| version.revision == revision)?;
-        Some((version, position.checked_sub(1).and_then(|before| self.get(before))))
+        Some((version, self.replaced_by(position)))
+    }
+
+    /// The versions that were created from main revision `from` on, each with the version that it replaced.
+    pub(super) fn changes_from(
+        &self,
+        from: i64,
+    ) -> impl ExactSizeIterator<Item = (&Version, Option<&Version>)> {
+        (self.count_below(from)..self.older.len() + 1).map(|position| {
+            (self.get(position).must("the position is in the chain"), self.replaced_by(position))
+        })
+    }
+
+    /// The version before this position, unless the key did not exist.
+    fn replaced_by(&self, position: usize) -> Option<&Version> {
+        self.get(position.checked_sub(1)?).filter(|before| !before.is_tombstone())
     }
 
     /// The version that was created at `revision`.
@@ -139,10 +153,7 @@ impl Chain {
     /// The number of oldest versions that compaction to `compact_revision` drops.
     fn dropped_by(&self, compact_revision: i64) -> usize {
         let below = self.count_below(compact_revision);
-        match below.checked_sub(1).and_then(|before| self.get(before)) {
-            Some(before) if !before.is_tombstone() => below - 1,
-            _ => below,
-        }
+        below - usize::from(self.replaced_by(below).is_some())
     }
 
     /// The number of versions below main revision `bound`.

@@ -28,6 +28,9 @@ use super::record::read_records_with;
 use super::store::Store;
 use crate::values::ReadError;
 
+/// Records are hashed in batches of this many bytes, because the CRC of a short input is several times slower.
+const BATCH_BYTES: usize = 32 << 10;
+
 /// A HashKV computation in progress. It runs in steps, so that the store is never locked for long.
 /// Between steps the store may be written and compacted, as long as every [`Store::compact_step`]
 /// respects [`HashKv::compact_revision`].
@@ -88,22 +91,28 @@ impl HashKv {
         self.digest_with(|| {})
     }
 
-    /// Like [`HashKv::digest`], and calls `between` before each record. One step can make a whole window
+    /// Like [`HashKv::digest`], and calls `between` after each batch. One step can make a whole window
     /// of [`RevisionWalk`] ready.
     pub(crate) fn digest_with(
         &mut self,
         mut between: impl FnMut(),
     ) -> Result<Option<u32>, ReadError> {
         let Phase::Walk(walk) = &mut self.phase else { return Ok(None) };
+        let mut batch = Vec::new();
         while let found = walk.take_some()
             && !found.is_empty()
         {
             for (revision, tombstone, kv) in read_records_with(found, &mut between)? {
-                between();
-                self.crc = crc32c::crc32c_append(self.crc, &revision.record_key(tombstone));
-                self.crc = crc32c::crc32c_append(self.crc, &kv);
+                revision.append_record_key(tombstone, &mut batch);
+                batch.extend_from_slice(&kv);
+                if batch.len() >= BATCH_BYTES {
+                    self.crc = crc32c::crc32c_append(self.crc, &batch);
+                    batch.clear();
+                    between();
+                }
             }
         }
+        self.crc = crc32c::crc32c_append(self.crc, &batch);
         Ok(walk.is_done().then_some(self.crc))
     }
 

@@ -1,14 +1,16 @@
 //! The changes of the store in revision order.
 //!
-//! An entry has only what compaction and counting need, and the key, under which the tree has the
-//! version. [`Store::history_from`](super::Store) looks it up there.
+//! An entry shares its key and its record with the tree. So hashes, snapshots and checkpoints read the history
+//! without a search of the tree, which would cost several cache misses for each entry. Only watchers and
+//! compaction search it, for the version that a change replaced.
 
 use std::collections::VecDeque;
 
 use super::keys::Key;
-use super::record::record_bytes;
+use super::record::{StoredRecord, record_bytes, tombstone};
 use super::{KeyRange, Revision, Version};
 use crate::invariant::{Must as _, invariant};
+use crate::values::Kv;
 
 /// Maximum number of creates and deletes remembered for counting keys at past revisions, 8 bytes
 /// each. For older revisions, [`History::created_since`] returns `None`.
@@ -41,11 +43,23 @@ pub(super) struct Entry {
     /// The size of the record that the change replaced; 0 if there was none.
     pub(super) replaced_bytes: u32,
     pub(super) key: Key,
+    /// [`Version::kv`] of the version that the change created.
+    kv: Kv,
 }
 
 impl Entry {
     pub(super) fn revision(&self) -> Revision {
         Revision::new(self.main, self.sub.into())
+    }
+
+    /// The only other version without bytes is the one that marks a revision bump, and it has no key.
+    pub(super) fn is_delete(&self) -> bool {
+        self.kv.is_empty() && !self.key.is_empty()
+    }
+
+    pub(super) fn record(&self) -> StoredRecord {
+        let kv = if self.is_delete() { tombstone(&self.key) } else { self.kv.clone() };
+        (self.revision(), self.is_delete(), kv)
     }
 }
 
@@ -75,6 +89,7 @@ impl History {
             sub: u32::try_from(next.sub).ok().must("a write has at most SUB_MAX changes"),
             replaced_bytes: u32::try_from(replaced_bytes).unwrap_or(u32::MAX),
             key: Key::clone(key),
+            kv: version.kv.clone(),
         };
         // Not by `version.version`: rescued data can lack the changes between two versions.
         let is_create = prev.is_none() && !version.is_tombstone();
@@ -91,6 +106,13 @@ impl History {
             && let Some(number) = self.counted.pop_front()
         {
             self.counted_above = self.counted_above.max(self.numbered(number).main);
+        }
+    }
+
+    /// Follows a version to its new place, if its change is in the history.
+    pub(super) fn relocate(&mut self, version: &Version) {
+        if let Ok(at) = self.entries.binary_search_by_key(&version.revision, Entry::revision) {
+            self.entries.get_mut(at).must("the entry was found").kv = version.kv.clone();
         }
     }
 

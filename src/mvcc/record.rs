@@ -63,6 +63,7 @@ impl Change {
 }
 
 /// Builds the record of `version`, a version of `key`.
+#[cfg(test)]
 pub(super) fn record(key: &[u8], version: &Version) -> StoredRecord {
     let deleted = version.is_tombstone();
     (version.revision, deleted, if deleted { tombstone(key) } else { version.kv.clone() })
@@ -88,7 +89,7 @@ pub(crate) fn read_records_with(
 }
 
 /// The stored value of a tombstone for `key`.
-fn tombstone(key: &[u8]) -> Kv {
+pub(super) fn tombstone(key: &[u8]) -> Kv {
     let key = Bytes::copy_from_slice(key);
     Kv::Memory(encode(&KeyValue { key, ..KeyValue::default() }))
 }
@@ -138,9 +139,19 @@ const REVISION_KEY_BYTES: usize = 17;
 impl Revision {
     /// The key under which etcd stores the record of this revision. Keys sort in revision order.
     pub fn record_key(self, tombstone: bool) -> Vec<u8> {
-        let mark: &[u8] = if tombstone { b"t" } else { b"" };
-        let (main, sub) = (self.main.to_be_bytes(), self.sub.to_be_bytes());
-        [main.as_slice(), b"_", sub.as_slice(), mark].concat()
+        let mut key = Vec::with_capacity(REVISION_KEY_BYTES + usize::from(tombstone));
+        self.append_record_key(tombstone, &mut key);
+        key
+    }
+
+    /// Appends [`Revision::record_key`] to `out`.
+    pub(crate) fn append_record_key(self, tombstone: bool, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.main.to_be_bytes());
+        out.push(b'_');
+        out.extend_from_slice(&self.sub.to_be_bytes());
+        if tombstone {
+            out.push(b't');
+        }
     }
 }
 

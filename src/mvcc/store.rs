@@ -12,8 +12,8 @@
 //!                                                which created or deleted a key
 //! ```
 //!
-//! The history has only keys and revisions. The versions are in the tree, as encoded
-//! `mvccpb.KeyValue`s in memory or on disk ([`Kv`]). A value is encoded once, when it is put.
+//! The tree and the history share each version's encoded `mvccpb.KeyValue`, which is in memory or on
+//! disk ([`Kv`]). A value is encoded once, when it is put.
 //! Checkpoints, readers and watchers use these bytes unchanged.
 //!
 //! **Counting.** The tree counts the keys that exist now. For a recent revision, the store corrects
@@ -44,7 +44,7 @@ use bytes::Bytes;
 
 use super::chain::Chain;
 use super::history::{Entry, History};
-use super::record::{encode, record, size_bytes};
+use super::record::{encode, size_bytes};
 use super::tree::Tree;
 use super::{Change, Gaps, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
@@ -234,9 +234,8 @@ impl Store {
         budget: usize,
         visit: &mut dyn FnMut(&[u8], &KeyUsage),
     ) -> Option<Bytes> {
-        let chains = self.tree.iter_from(&range.start, None, false);
         let mut seen = 0;
-        for (key, chain) in chains.take_while(|(key, _)| range.end.is_after(&range.start, key)) {
+        for (key, chain) in self.chains_in(range) {
             if seen >= budget {
                 return Some(Bytes::copy_from_slice(key));
             }
@@ -281,37 +280,51 @@ impl Store {
     }
 
     /// The history from `from` on in revision order: the main revision of each change, and the change if its key is
-    /// wanted and compaction has not freed its version. Only those need a search of the tree.
+    /// wanted. Only those need a search of the tree. `from` must not be compacted.
     pub(super) fn history_from(
         &self,
-        from: Revision,
+        from: i64,
         is_wanted: &dyn Fn(&[u8]) -> bool,
-    ) -> impl Iterator<Item = (i64, Option<Change>)> {
-        let change = move |entry: &Entry| {
-            if !is_wanted(&entry.key) {
-                return None;
-            }
-            let (version, prev) = self.change_of(entry)?;
-            Some(Change::new(&entry.key, version, prev.filter(|prev| !prev.is_tombstone())))
+    ) -> impl ExactSizeIterator<Item = (i64, Option<Change>)> {
+        let change = |entry: &Entry| {
+            let found =
+                self.tree.get(&entry.key).and_then(|chain| chain.change_at(entry.revision()));
+            let (version, prev) = found.must("a change that is not compacted has its version");
+            Change::new(&entry.key, version, prev)
         };
-        self.history.from(from).map(move |entry| (entry.main, change(entry)))
+        let entries = self.history.from(Revision::new(from, 0));
+        entries.map(move |entry| (entry.main, is_wanted(&entry.key).then(|| change(entry))))
+    }
+
+    /// The changes of the keys in `ranges` from `from` on in revision order, found in the tree. `None` if there are
+    /// more than `budget` keys and changes to examine. `from` must not be compacted.
+    pub(super) fn changes_in(
+        &self,
+        ranges: &[KeyRange],
+        from: i64,
+        budget: usize,
+    ) -> Option<impl Iterator<Item = Change>> {
+        let (mut found, mut left) = (Vec::new(), budget);
+        for (key, chain) in ranges.iter().flat_map(|range| self.chains_in(range)) {
+            let changes = chain.changes_from(from);
+            left = left.checked_sub(1 + changes.len())?;
+            found.extend(changes.map(|(version, prev)| (key, version, prev)));
+        }
+        found.sort_unstable_by_key(|(_, version, _)| version.revision);
+        // The ranges may overlap.
+        found.dedup_by_key(|(_, version, _)| version.revision);
+        Some(found.into_iter().map(|(key, version, prev)| Change::new(key, version, prev)))
+    }
+
+    /// The keys in `range` with their versions, including deleted keys.
+    fn chains_in<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = (&'a [u8], &'a Chain)> {
+        let chains = self.tree.iter_from(&range.start, None, false);
+        chains.take_while(|(key, _)| range.end.is_after(&range.start, key))
     }
 
     /// The records of the changes from `from` on in revision order.
     pub(super) fn records_from(&self, from: Revision) -> impl Iterator<Item = StoredRecord> {
-        self.history.from(from).filter_map(|entry| {
-            let (version, _) = self.change_of(entry)?;
-            Some(record(&entry.key, version))
-        })
-    }
-
-    /// The version that a change created, and the one before it; `None` if compaction has freed it.
-    fn change_of(&self, entry: &Entry) -> Option<(&Version, Option<&Version>)> {
-        let revision = entry.revision();
-        let found = self.tree.get(&entry.key).and_then(|chain| chain.change_at(revision));
-        let is_compacted = revision.main < self.compact_revision;
-        invariant!(found.is_some() || is_compacted, "the change at {revision:?} has its version");
-        found
+        self.history.from(from).map(Entry::record)
     }
 
     /// Frees the memory of a version that is on disk at `place`. Ignores a version that does not exist
@@ -321,6 +334,7 @@ impl Store {
             if let Some(version) = chain.version_mut(revision) {
                 let len = std::mem::replace(&mut version.kv, Kv::Disk(place)).len();
                 invariant!(version.kv.len() == len, "{revision:?} has the same size on disk");
+                self.history.relocate(version);
             }
         });
     }
@@ -333,6 +347,7 @@ impl Store {
                 return Some(kv.clone());
             }
             version.kv = to.clone();
+            self.history.relocate(version);
             None
         })?
     }
@@ -408,6 +423,9 @@ impl Store {
     /// Drops the version that a change replaced, and the version that the change created if that is a
     /// tombstone. Returns how many it dropped. All earlier changes must have been processed.
     fn drop_replaced_by(&mut self, entry: &Entry) -> usize {
+        if entry.replaced_bytes == 0 && !entry.is_delete() {
+            return 0;
+        }
         let key = entry.key.as_ref();
         let (mut freed_bytes, mut removed) = (0, 0);
         let compacted = self.tree.update(key, |chain| {

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::mvcc::watch::{Compacted, History, Page};
+use crate::mvcc::watch::{Compacted, History, Page, Watched};
 use crate::os::memory::{Reservation, TooLarge};
 use crate::snapshot::state_lock::StateLock;
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
@@ -46,12 +46,12 @@ impl History for StateHistory {
 
     fn changes_of(
         &self,
-        is_watched: &dyn Fn(&[u8]) -> bool,
+        watched: &Watched<'_>,
         from: i64,
         max_changes: usize,
         max_bytes: usize,
     ) -> Result<Page, Compacted> {
-        self.state.blocking_read().store().changes_of(is_watched, from, max_changes, max_bytes)
+        self.state.blocking_read().store().changes_of(watched, from, max_changes, max_bytes)
     }
 
     /// Reads these versions from disk, and replaces each with its copy in memory. After a read error, calls

@@ -5,7 +5,7 @@ use std::fs;
 use kvorum::etcd_files::bolt::format::fnv1a;
 use kvorum::etcd_files::bolt::write::{Plan, Writer};
 use kvorum::etcd_files::decode::{self, DecodeError};
-use kvorum::etcd_files::encode::{self, Rest};
+use kvorum::etcd_files::encode::Rest;
 use kvorum::etcd_files::file::SnapshotFile;
 use kvorum::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
 use kvorum::random::Rng;
@@ -28,10 +28,10 @@ fn database() -> Vec<u8> {
     let records = state.take_delta().dirty.records;
     let pass = |writer: &mut Writer| -> Plan {
         for bucket in Bucket::ALL {
-            rest.rows(bucket).for_each(|(key, value)| writer.row(key, value).unwrap());
+            rest.rows(bucket).for_each(|(key, value)| writer.row(&key, &value).unwrap());
             if bucket == Bucket::Key {
-                let rows = records.iter().cloned().map(encode::key_row);
-                rows.for_each(|(key, value)| writer.row(key, value).unwrap());
+                let rows = records.iter().map(|(at, deleted, kv)| (at.record_key(*deleted), kv));
+                rows.for_each(|(key, value)| writer.row(&key, value).unwrap());
             }
             writer.end_bucket(bucket.name()).unwrap();
         }

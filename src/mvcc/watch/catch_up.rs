@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::fan_out::Receivers;
-use super::history::EXAMINED_MAX;
+use super::history::{EXAMINED_MAX, Watched};
 use super::index::{Index, Slot};
 use super::large::{LARGE_PREV_BYTES, Unbuilt};
 use super::{Compacted, HAS_STREAM, History, Outbox, Page, Stream, StreamId, Watchers, header};
@@ -129,8 +129,10 @@ impl<O: Outbox> Watchers<O> {
             }
             let Some(&(from, _)) = state.behind.first() else { continue };
             let group = self.group(stream, from);
-            let is_watched = |key: &[u8]| group.index.has(key);
-            let moved = match history.changes_of(&is_watched, from, READ_CHANGES, READ_BYTES) {
+            let ranges = group.watchers.iter().map(|&(_, slot)| self.slab.get(slot).range.clone());
+            let watched =
+                Watched { ranges: &Vec::from_iter(ranges), has: &|key| group.index.has(key) };
+            let moved = match history.changes_of(&watched, from, READ_CHANGES, READ_BYTES) {
                 Ok(mut page) => {
                     // `deliver` will send the changes after the position.
                     page.cut(self.position);

@@ -1,11 +1,23 @@
 //! The history from which watchers that are behind read, one [`Page`] at a time.
 
-use crate::mvcc::{Change, Revision, Store};
+use bytes::Bytes;
+
+use crate::mvcc::{Change, KeyRange, RangeEnd, Store};
 use crate::os::memory::{Reservation, TooLarge};
 use crate::values::{Kv, read_into};
 
 /// Number of examined changes, watched or not, after which a page ends. This limits how long the state is locked.
 pub(super) const EXAMINED_MAX: usize = 16_384;
+/// Up to so many watched keys and changes are read from the tree instead. Then a watcher of a few keys does not pay
+/// for the changes of all others. A larger limit would cost each page of the other watchers more.
+pub(super) const FROM_TREE_MAX: usize = 2048;
+
+/// The keys that some watchers need.
+pub(crate) struct Watched<'a> {
+    pub ranges: &'a [KeyRange],
+    /// Whether one of the ranges contains a key.
+    pub has: &'a dyn Fn(&[u8]) -> bool,
+}
 
 /// The changes of the store since its last compaction.
 pub(crate) trait History {
@@ -26,13 +38,14 @@ pub(crate) trait History {
     ///
     /// The compact revision and the changes are read atomically. Their records may be on disk.
     fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
-        self.changes_of(&|_| true, from, max_changes, max_bytes)
+        let all = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
+        self.changes_of(&Watched { ranges: &[all], has: &|_| true }, from, max_changes, max_bytes)
     }
 
     /// Like [`History::changes`], but leaves out the keys that are not watched. They do not count for the limits.
     fn changes_of(
         &self,
-        is_watched: &dyn Fn(&[u8]) -> bool,
+        watched: &Watched<'_>,
         from: i64,
         max_changes: usize,
         max_bytes: usize,
@@ -65,7 +78,7 @@ impl History for Store {
 
     fn changes_of(
         &self,
-        is_watched: &dyn Fn(&[u8]) -> bool,
+        watched: &Watched<'_>,
         from: i64,
         max_changes: usize,
         max_bytes: usize,
@@ -74,8 +87,14 @@ impl History for Store {
         if from < compact_revision {
             return Err(Compacted { compact_revision });
         }
-        let changes = self.history_from(Revision::new(from, 0), is_watched);
-        Ok(Page::collect(changes, self.revision(), max_changes, max_bytes))
+        let history = self.history_from(from, watched.has);
+        Ok(match self.changes_in(watched.ranges, from, FROM_TREE_MAX.min(history.len())) {
+            Some(few) => {
+                let few = few.map(|change| (change.revision.main, Some(change)));
+                Page::collect(few, self.revision(), max_changes, max_bytes)
+            }
+            None => Page::collect(history, self.revision(), max_changes, max_bytes),
+        })
     }
 }
 

@@ -18,12 +18,12 @@
 //! never iterates over the hash map.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
 use super::super::{KeyRange, RangeEnd};
-use crate::invariant::Must as _;
+use crate::invariant::{Must as _, invariant};
 
 /// The position of a watcher in the registry.
 pub(super) type Slot = usize;
@@ -76,19 +76,18 @@ impl Index {
     }
 }
 
-/// Slots in ascending order. A sorted vector, because watchers change rarely but are iterated for
-/// every change.
+/// Slots in ascending order.
 #[derive(Debug, Default)]
-struct Slots(Vec<Slot>);
+struct Slots(BTreeSet<Slot>);
 
 impl Slots {
     fn add(&mut self, slot: Slot) {
-        let at = self.0.binary_search(&slot).err().must("a watcher is in an index only once");
-        self.0.insert(at, slot);
+        let is_new = self.0.insert(slot);
+        invariant!(is_new, "a watcher is in an index only once");
     }
 
     fn take(&mut self, slot: Slot) {
-        self.0.remove(self.0.binary_search(&slot).ok().must(WAS_ADDED));
+        self.0.take(&slot).must(WAS_ADDED);
     }
 }
 
@@ -111,7 +110,7 @@ struct Node {
 impl Node {
     fn leaf(start: Bytes, end: RangeEnd, slot: Slot) -> Box<Node> {
         let furthest = end.clone();
-        let slots = Slots(vec![slot]);
+        let slots = Slots(BTreeSet::from([slot]));
         Box::new(Node { start, end, slots, furthest, height: 1, left: None, right: None })
     }
 

@@ -57,7 +57,7 @@ use bytes::Bytes;
 
 use self::budget::Budget;
 use self::fan_out::{Batch, Receivers};
-pub(crate) use self::history::{Compacted, History, Page, change_bytes};
+pub(crate) use self::history::{Compacted, History, Page, Watched, change_bytes};
 use self::index::{Index, Slot};
 use self::slab::Slab;
 use super::{Change, KeyRange};

@@ -13,6 +13,7 @@ use prost::Message;
 
 use super::catch_up::READ_CHANGES;
 use super::fan_out::MERGED_LAG_MIN;
+use super::history::{EXAMINED_MAX, FROM_TREE_MAX};
 use super::*;
 use crate::mvcc::{Revision, Store};
 use crate::pb::mvccpb::event::EventType;
@@ -104,7 +105,7 @@ impl History for Past {
 
     fn changes_of(
         &self,
-        is_watched: &dyn Fn(&[u8]) -> bool,
+        watched: &Watched<'_>,
         from: i64,
         max_changes: usize,
         max_bytes: usize,
@@ -115,7 +116,7 @@ impl History for Past {
         let at = self.all.partition_point(|change| change.revision.main < from);
         let changes = self.all[at..].iter();
         let changes =
-            changes.map(|one| (one.revision.main, is_watched(&one.key).then(|| one.clone())));
+            changes.map(|one| (one.revision.main, (watched.has)(&one.key).then(|| one.clone())));
         Ok(Page::collect(changes, self.revision, max_changes, max_bytes))
     }
 }
@@ -1135,13 +1136,13 @@ fn a_read_of_history_is_shared_by_those_on_the_way() {
         }
         fn changes_of(
             &self,
-            is_watched: &dyn Fn(&[u8]) -> bool,
+            watched: &Watched<'_>,
             from: i64,
             changes: usize,
             bytes: usize,
         ) -> Result<Page, Compacted> {
             self.1.set(self.1.get() + 1);
-            self.0.changes_of(is_watched, from, changes, bytes)
+            self.0.changes_of(watched, from, changes, bytes)
         }
     }
     let mut bench = Bench::new();
@@ -1177,17 +1178,63 @@ fn a_stream_far_behind_does_not_keep_the_others_waiting() {
     assert_eq!(bench.watchers.behind, 1);
 }
 
+fn page_of(store: &Store, ranges: &[KeyRange], from: i64, max_changes: usize) -> Page {
+    let has = &|key: &[u8]| ranges.iter().any(|range| range.contains(key));
+    store.changes_of(&Watched { ranges, has }, from, max_changes, usize::MAX).unwrap()
+}
+
 #[test]
-fn changes_that_nobody_watches_end_a_page_only_after_many() {
-    let mut store = crate::mvcc::Store::new();
-    let count = super::history::EXAMINED_MAX as i64;
+fn changes_that_nobody_watches_end_a_page_only_after_many_and_only_for_many_watched_keys() {
+    let mut store = Store::new();
+    let mut write = store.write();
+    for number in 0..FROM_TREE_MAX {
+        write.put(format!("quiet {number}").into(), Bytes::new(), 0);
+    }
+    write.commit();
+    let count = EXAMINED_MAX as i64;
     for number in 0..count + 10 {
         let key = if number % 5000 == 0 { "quiet" } else { "busy" };
         store.write().put(key.into(), Bytes::new(), 0);
     }
-    let page =
-        |from| store.changes_of(&|key| key == b"quiet", from, READ_CHANGES, usize::MAX).unwrap();
-    let revisions = Vec::from_iter(page(2).changes.iter().map(|change| change.revision.main));
-    assert_eq!((revisions, page(2).through), (vec![2, 5002, 10_002, 15_002], count + 1));
-    assert_eq!(page(count + 2), Page { changes: Vec::new(), through: store.revision() });
+    let found = |range: &KeyRange, from| {
+        let page = page_of(&store, std::slice::from_ref(range), from, READ_CHANGES);
+        (Vec::from_iter(page.changes.iter().map(|change| change.revision.main)), page.through)
+    };
+    let revisions = vec![3, 5003, 10_003, 15_003];
+    let many = KeyRange::from_wire("quiet".into(), "r".into());
+    assert_eq!(found(&many, 3), (revisions.clone(), count + 2));
+    assert_eq!(found(&many, count + 3), (Vec::new(), store.revision()));
+    assert_eq!(found(&KeyRange::single("quiet".into()), 3), (revisions, store.revision()));
+}
+
+#[test]
+fn the_tree_and_the_history_have_the_same_pages() {
+    for seed in 0..20 {
+        let (mut random, mut store) = (Rng::new(seed), Store::new());
+        let key = |random: &mut Rng| Bytes::from(vec![b'a' + random.below(20) as u8]);
+        for _ in 0..300 {
+            let mut write = store.write();
+            for _ in 0..=random.below(3) {
+                if random.below(3) == 0 {
+                    write.delete_range(&KeyRange::single(key(&mut random)));
+                } else {
+                    write.put(key(&mut random), "value".into(), 0);
+                }
+            }
+        }
+        store.compact(100).unwrap();
+        store.compact_step(i64::MAX, random.below(300));
+        for from in 100..store.revision() + 2 {
+            let range = KeyRange::from_wire(key(&mut random), key(&mut random));
+            let ranges = [KeyRange::single(key(&mut random)), range];
+            let has = &|key: &[u8]| ranges.iter().any(|range| range.contains(key));
+            let expected =
+                Page::collect(store.history_from(from, has), store.revision(), 9, usize::MAX);
+            let page = page_of(&store, &ranges, from, 9);
+            assert_eq!(page.changes, expected.changes, "seed {seed}, from {from}");
+            // Only the tree knows that no other watched change follows.
+            let later = page_of(&store, &ranges, expected.through + 1, 1).changes;
+            assert_eq!(page_of(&store, &ranges, page.through + 1, 1).changes, later, "seed {seed}");
+        }
+    }
 }

@@ -67,7 +67,9 @@ pub(crate) use self::permissions::Check;
 use self::permissions::Permissions;
 use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
-use crate::mvcc::watch::{Compacted, History, Outbox, Page, StreamId, Watchers, change_bytes};
+use crate::mvcc::watch::{
+    Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,
+};
 use crate::os::{memory, task};
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
@@ -588,7 +590,7 @@ impl<H: History> History for PageCacheOnly<'_, H> {
     /// Returns an empty page, because this type is only used to load values.
     fn changes_of(
         &self,
-        _: &dyn Fn(&[u8]) -> bool,
+        _: &Watched<'_>,
         from: i64,
         _: usize,
         _: usize,

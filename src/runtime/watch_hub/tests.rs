@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::*;
 use crate::mvcc::watch::tests::{Client, Past, Seen, create_at_random};
-use crate::mvcc::watch::{Compacted, Page};
+use crate::mvcc::watch::{Compacted, Page, Watched};
 use crate::os::task;
 use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
 use crate::pb::mvccpb::Event;
@@ -31,12 +31,12 @@ impl History for Arc<Mutex<Past>> {
 
     fn changes_of(
         &self,
-        is_watched: &dyn Fn(&[u8]) -> bool,
+        watched: &Watched<'_>,
         from: i64,
         changes: usize,
         bytes: usize,
     ) -> Result<Page, Compacted> {
-        self.lock().changes_of(is_watched, from, changes, bytes)
+        self.lock().changes_of(watched, from, changes, bytes)
     }
 }
 

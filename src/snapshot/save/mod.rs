@@ -35,7 +35,7 @@ use super::held::{HELD_BYTES_MAX, Held};
 use super::pins::{Pin, Pins};
 use super::state_lock::StateLock;
 use crate::etcd_files::bolt::write::{Plan, WriteError, Writer};
-use crate::etcd_files::encode::{self, Rest};
+use crate::etcd_files::encode::Rest;
 use crate::etcd_files::{Bucket, Digest};
 use crate::metrics::Metrics;
 use crate::mvcc::{Record, RevisionWalk, read_records_with};
@@ -216,7 +216,7 @@ impl Save {
     fn pass(&mut self, mut writer: Writer, out: &mut Out<'_>) -> Result<Plan, SaveError> {
         for bucket in Bucket::ALL {
             for (key, value) in self.rest.rows(bucket) {
-                writer.row(key, value)?;
+                writer.row(&key, &value)?;
                 out.take(&mut writer)?;
             }
             if bucket == Bucket::Key {
@@ -232,6 +232,7 @@ impl Save {
 
     fn keys(&mut self, writer: &mut Writer, out: &mut Out<'_>) -> Result<(), SaveError> {
         let (mut walk, mut slice) = (self.start.clone(), TimeSlice::begin());
+        let mut key = Vec::new();
         while !walk.is_done() {
             slice.yield_if_over();
             {
@@ -247,11 +248,24 @@ impl Save {
             while let found = walk.take_some()
                 && !found.is_empty()
             {
-                for record in read_records_with(found, &mut || slice.yield_if_over())? {
+                if writer.is_planning() && !out.sink.replaces() {
+                    for (revision, tombstone, kv) in found {
+                        key.clear();
+                        revision.append_record_key(tombstone, &mut key);
+                        writer.plan_row(&key, kv.len())?;
+                    }
                     slice.yield_if_over();
-                    let (key, value) = encode::key_row(out.sink.replace(record));
-                    writer.row(key, value)?;
-                    out.take(writer)?;
+                    continue;
+                }
+                for record in read_records_with(found, &mut || slice.yield_if_over())? {
+                    let (revision, tombstone, kv) = out.sink.replace(record);
+                    key.clear();
+                    revision.append_record_key(tombstone, &mut key);
+                    writer.row(&key, &kv)?;
+                    if writer.ready_bytes() >= BLOB_BYTES {
+                        out.take(writer)?;
+                        slice.yield_if_over();
+                    }
                 }
             }
             // While nothing is sent, only this check detects that the client is gone.
@@ -271,6 +285,11 @@ trait Sink {
         false
     }
 
+    /// Whether [`Sink::replace`] can change the length of a record, so that the first pass must read it too.
+    fn replaces(&self) -> bool {
+        false
+    }
+
     fn replace(&mut self, record: Record) -> Record {
         record
     }
@@ -284,6 +303,10 @@ struct ToFile<F> {
 impl<F: FnMut(Record) -> Record> Sink for ToFile<F> {
     fn take(&mut self, blob: Blob) -> Result<(), SaveError> {
         self.file.write_all(&blob.bytes).map_err(|error| SaveError::File(error.to_string()))
+    }
+
+    fn replaces(&self) -> bool {
+        true
     }
 
     fn replace(&mut self, record: Record) -> Record {

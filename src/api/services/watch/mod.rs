@@ -141,7 +141,7 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
-    use crate::mvcc::watch::{Compacted, History, Page};
+    use crate::mvcc::watch::{Compacted, History, Page, Watched};
     use crate::pb::etcdserverpb::watch_request::RequestUnion;
     use crate::pb::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchCreateRequest};
     use crate::runtime::watch_hub::{Feed, HubHandle, WatchConfig, WatchHub};
@@ -158,7 +158,7 @@ mod tests {
         }
         fn changes_of(
             &self,
-            _: &dyn Fn(&[u8]) -> bool,
+            _: &Watched<'_>,
             _: i64,
             _: usize,
             _: usize,

@@ -26,6 +26,7 @@ use super::format::{
     LEAF_ELEMENT_BYTES, LEAF_PAGE, LeafElement, META_BYTES, META_PAGE, Meta, PAGE_BYTES,
     PAGE_HEADER_BYTES, PageHeader,
 };
+use crate::invariant::invariant;
 
 /// The page of the freelist, after the two metas.
 const FREELIST: u64 = 2;
@@ -124,8 +125,22 @@ impl Writer {
     ///
     /// # Errors
     /// [`WriteError::OutOfOrder`], [`WriteError::Size`].
-    pub fn row(&mut self, key: Bytes, value: Bytes) -> Result<(), WriteError> {
+    pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         self.tree.row(&mut self.pages, 0, key, value)
+    }
+
+    /// Like [`Writer::row`] in the first pass, which does not need the value.
+    ///
+    /// # Errors
+    /// Those of [`Writer::row`].
+    pub fn plan_row(&mut self, key: &[u8], value_len: usize) -> Result<(), WriteError> {
+        invariant!(self.is_planning(), "the second pass has the values");
+        self.tree.make_room(&mut self.pages, 0, key, value_len)
+    }
+
+    /// Whether this is the first pass.
+    pub fn is_planning(&self) -> bool {
+        self.plan.is_none()
     }
 
     /// Ends the current bucket and names it. It contains all rows since the last bucket.
@@ -151,7 +166,7 @@ impl Writer {
     pub fn end(&mut self) -> Result<Plan, WriteError> {
         let mut tree = std::mem::take(&mut self.tree);
         for (name, header) in std::mem::take(&mut self.buckets) {
-            tree.row(&mut self.pages, BUCKET_ELEMENT, name, header)?;
+            tree.row(&mut self.pages, BUCKET_ELEMENT, &name, &header)?;
         }
         let root = tree.end(&mut self.pages);
         let made = Plan { root, pages: self.pages.next };
@@ -207,18 +222,22 @@ fn fill_page(content_bytes: usize, out: &mut BytesMut) {
 /// The tree of one bucket: the part that is not in pages yet.
 #[derive(Debug, Default)]
 struct Tree {
-    leaf: Vec<Row>,
-    leaf_bytes: usize,
-    last_key: Bytes,
+    leaf: Leaf,
+    last_key: Vec<u8>,
     /// The branches, from the level above the leaves upwards.
     branches: Vec<Branch>,
 }
 
-#[derive(Debug)]
-struct Row {
-    flags: u32,
-    key: Bytes,
-    value: Bytes,
+/// Rows without a page.
+#[derive(Debug, Default)]
+struct Leaf {
+    first_key: Bytes,
+    /// Their `pos` is the offset in `content`.
+    elements: Vec<LeafElement>,
+    /// The keys and values. Empty in the first pass.
+    content: Vec<u8>,
+    /// The size of the elements, keys and values.
+    bytes: usize,
 }
 
 /// Children without a parent page: the first key and the page number of each.
@@ -233,34 +252,50 @@ impl Tree {
         &mut self,
         pages: &mut Pages,
         flags: u32,
-        key: Bytes,
-        value: Bytes,
+        key: &[u8],
+        value: &[u8],
     ) -> Result<(), WriteError> {
-        if key.is_empty() || key.len() > KEY_MAX_BYTES || value.len() > VALUE_MAX_BYTES {
-            return Err(WriteError::Size { key: key.len(), value: value.len() });
+        self.make_room(pages, flags, key, value.len())?;
+        if pages.is_written {
+            self.leaf.content.extend_from_slice(key);
+            self.leaf.content.extend_from_slice(value);
         }
-        if key <= self.last_key {
+        Ok(())
+    }
+
+    /// Adds a row without its content.
+    fn make_room(
+        &mut self,
+        pages: &mut Pages,
+        flags: u32,
+        key: &[u8],
+        value_len: usize,
+    ) -> Result<(), WriteError> {
+        if key.is_empty() || key.len() > KEY_MAX_BYTES || value_len > VALUE_MAX_BYTES {
+            return Err(WriteError::Size { key: key.len(), value: value_len });
+        }
+        if key <= self.last_key.as_slice() {
             return Err(WriteError::OutOfOrder);
         }
-        let bytes = LEAF_ELEMENT_BYTES + key.len() + value.len();
-        if !self.leaf.is_empty() && PAGE_HEADER_BYTES + self.leaf_bytes + bytes > PAGE_BYTES {
+        key.clone_into(&mut self.last_key);
+        let bytes = LEAF_ELEMENT_BYTES + key.len() + value_len;
+        if self.leaf.bytes > 0 && PAGE_HEADER_BYTES + self.leaf.bytes + bytes > PAGE_BYTES {
             self.end_leaf(pages);
         }
-        self.last_key = key.clone();
-        self.leaf_bytes += bytes;
-        self.leaf.push(Row { flags, key, value });
+        let leaf = &mut self.leaf;
+        if leaf.elements.is_empty() {
+            leaf.first_key = Bytes::copy_from_slice(key);
+        }
+        // The casts lose nothing: the total is below 4 GiB, because the size of a row is limited.
+        let (pos, key_len, value_len) =
+            (leaf.content.len() as u32, key.len() as u32, value_len as u32);
+        leaf.elements.push(LeafElement { flags, pos, key_len, value_len });
+        leaf.bytes += bytes;
         Ok(())
     }
 
     fn end_leaf(&mut self, pages: &mut Pages) {
-        let id = pages.begin(LEAF_PAGE, self.leaf.len(), self.leaf_bytes);
-        let first = self.leaf.first().map(|row| row.key.clone()).unwrap_or_default();
-        if pages.is_written {
-            write_leaf(&self.leaf, &mut pages.out);
-            fill_page(self.leaf_bytes, &mut pages.out);
-        }
-        self.leaf.clear();
-        self.leaf_bytes = 0;
+        let (first, id) = self.leaf.write(pages);
         self.child(pages, 0, first, id);
     }
 
@@ -284,7 +319,7 @@ impl Tree {
     /// Writes the remaining pages and returns the page number of the root.
     fn end(mut self, pages: &mut Pages) -> u64 {
         // A bucket without rows has one empty leaf.
-        if !self.leaf.is_empty() || self.branches.is_empty() {
+        if !self.leaf.elements.is_empty() || self.branches.is_empty() {
             self.end_leaf(pages);
         }
         let mut level = 0;
@@ -324,23 +359,24 @@ impl Branch {
     }
 }
 
-fn write_leaf(rows: &[Row], out: &mut BytesMut) {
-    let mut pos = rows.len() * LEAF_ELEMENT_BYTES;
-    for row in rows {
-        let (key_len, value_len) = (row.key.len(), row.value.len());
-        // The casts lose nothing: the total is below 4 GiB, because the size of a row is limited.
-        let element = LeafElement {
-            flags: row.flags,
-            pos: pos as u32,
-            key_len: key_len as u32,
-            value_len: value_len as u32,
-        };
-        element.encode(out);
-        pos = pos + key_len + value_len - LEAF_ELEMENT_BYTES;
-    }
-    for row in rows {
-        out.put_slice(&row.key);
-        out.put_slice(&row.value);
+impl Leaf {
+    /// Moves the rows to a page. Returns its first key and its page number.
+    fn write(&mut self, pages: &mut Pages) -> (Bytes, u64) {
+        let count = self.elements.len();
+        let id = pages.begin(LEAF_PAGE, count, self.bytes);
+        if pages.is_written {
+            for (index, element) in self.elements.iter().enumerate() {
+                // In the file, the position counts from the element.
+                let pos = element.pos + ((count - index) * LEAF_ELEMENT_BYTES) as u32;
+                LeafElement { pos, ..*element }.encode(&mut pages.out);
+            }
+            pages.out.put_slice(&self.content);
+            fill_page(self.bytes, &mut pages.out);
+        }
+        self.elements.clear();
+        self.content.clear();
+        self.bytes = 0;
+        (std::mem::take(&mut self.first_key), id)
     }
 }
 

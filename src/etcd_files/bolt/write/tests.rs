@@ -16,7 +16,11 @@ fn file(buckets: &[(&'static str, Rows)]) -> Vec<u8> {
 fn pass(mut writer: Writer, buckets: &[(&'static str, Rows)], file: &mut Vec<u8>) -> Plan {
     for (name, rows) in buckets {
         for (key, value) in rows {
-            writer.row(key.clone(), value.clone()).unwrap();
+            if writer.is_planning() {
+                writer.plan_row(key, value.len()).unwrap();
+            } else {
+                writer.row(key, value).unwrap();
+            }
             // The size of the pieces does not matter.
             while let Some(piece) = writer.take(1000) {
                 file.extend_from_slice(&piece);
@@ -168,11 +172,11 @@ fn long_keys_leave_no_branch_with_an_only_child() {
 fn what_bbolt_cannot_hold_is_refused() {
     let mut writer = Writer::planning();
     let key = |len: usize| Bytes::from(vec![b'k'; len]);
-    assert_eq!(writer.row(key(0), Bytes::new()), Err(WriteError::Size { key: 0, value: 0 }));
-    assert!(writer.row(key(KEY_MAX_BYTES + 1), Bytes::new()).is_err());
-    writer.row(key(2), Bytes::new()).unwrap();
-    assert_eq!(writer.row(key(2), Bytes::new()), Err(WriteError::OutOfOrder));
-    assert_eq!(writer.row(key(1), Bytes::new()), Err(WriteError::OutOfOrder));
+    assert_eq!(writer.row(&key(0), b""), Err(WriteError::Size { key: 0, value: 0 }));
+    assert!(writer.row(&key(KEY_MAX_BYTES + 1), b"").is_err());
+    writer.row(&key(2), b"").unwrap();
+    assert_eq!(writer.row(&key(2), b""), Err(WriteError::OutOfOrder));
+    assert_eq!(writer.row(&key(1), b""), Err(WriteError::OutOfOrder));
     writer.end_bucket("b").unwrap();
     assert_eq!(writer.end_bucket("a"), Err(WriteError::OutOfOrder));
 }
@@ -182,7 +186,7 @@ fn rows_that_were_not_planned_make_no_file() {
     let plan = pass(Writer::planning(), &[("key", numbered(10, |_| 1000))], &mut Vec::new());
     let mut writer = Writer::writing(plan);
     for (key, value) in numbered(20, |_| 1000) {
-        writer.row(key, value).unwrap();
+        writer.row(&key, &value).unwrap();
     }
     writer.end_bucket("key").unwrap();
     assert_eq!(writer.end(), Err(WriteError::NotAsPlanned));
