@@ -194,8 +194,7 @@ impl Store {
         looked_max: usize,
         visit: &mut dyn FnMut(&[u8], &Version),
     ) -> Option<Bytes> {
-        let oldest = self.readable_from;
-        invariant!(at >= oldest, "a read at {at} has its versions, which begin at {oldest}");
+        self.check_readable(at);
         if range.is_empty() {
             return None;
         }
@@ -222,6 +221,11 @@ impl Store {
             visit(key, version);
         }
         None
+    }
+
+    fn check_readable(&self, at: i64) {
+        let oldest = self.readable_from;
+        invariant!(at >= oldest, "a read at {at} has its versions, which begin at {oldest}");
     }
 
     /// Calls `visit` with the sizes of the keys in `range`, without compacted versions, until it has seen
@@ -292,6 +296,7 @@ impl Store {
             let (version, prev) = found.must("a change that is not compacted has its version");
             Change::new(&entry.key, version, prev)
         };
+        self.check_readable(from);
         let entries = self.history.from(Revision::new(from, 0));
         entries.map(move |entry| (entry.main, is_wanted(&entry.key).then(|| change(entry))))
     }
@@ -324,6 +329,7 @@ impl Store {
 
     /// The records of the changes from `from` on in revision order.
     pub(super) fn records_from(&self, from: Revision) -> impl Iterator<Item = StoredRecord> {
+        self.check_readable(from.main);
         self.history.from(from).map(Entry::record)
     }
 
@@ -492,9 +498,9 @@ impl Store {
 /// Deliberate bugs, for the tests of invariants.
 #[cfg(test)]
 impl Store {
-    /// Removes a key from the tree, but not from the history.
-    pub(crate) fn lose(&mut self, key: &[u8]) {
-        self.tree.remove(key);
+    /// Notes that compaction has freed versions that all readers need.
+    pub(crate) fn free_too_much(&mut self) {
+        self.readable_from = i64::MAX;
     }
 
     /// Adds a change to the history that is later than the next write.

@@ -46,7 +46,7 @@ async fn stops(who: &str, damage: fn(&mut Store), reach: impl AsyncFnOnce(&Serve
 }
 
 async fn read_stops(who: &str, reach: impl AsyncFnOnce(&Server)) {
-    stops(who, |store| store.lose(b"k"), reach).await;
+    stops(who, Store::free_too_much, reach).await;
 }
 
 /// A small write is usually applied in a quick turn, and a large one by the apply thread.

@@ -111,7 +111,8 @@ impl CheckpointThread {
     }
 
     /// Adds the changes since the last delta to sled, so that sled has all keys of a stopped member. The apply
-    /// thread must have ended. Does nothing if they do not fit, because the log has them too.
+    /// thread must have ended. The log has them too, so nothing is written if they do not fit, or if they are only
+    /// remaining TTLs. A leader that stops has just saved one for each idle lease, and sled is slow with so many.
     pub(super) fn write_last_changes(&mut self) -> Result<(), StorageError> {
         let is_in_sled =
             self.store.storage().is_some_and(|storage| storage.usage().layout == Layout::Sled);
@@ -119,8 +120,7 @@ impl CheckpointThread {
             return Ok(());
         }
         let mut delta = self.shared.state.write().take_delta();
-        // A leader that stops has just changed each idle lease, and replaying that is many times faster than writing it.
-        if delta.dirty.has_at_most_leases() || self.overflows_with(&delta) {
+        if delta.dirty.has_at_most_remaining_ttls() || self.overflows_with(&delta) {
             return Ok(());
         }
         self.set_installed_if_ahead_of_log(&mut delta);

@@ -20,7 +20,7 @@
 //!
 //! A *snapshot*, in the sense of `--snapshot-count`, is a delta after which the log is truncated. A snapshot is due
 //! after that many entries, or after 256 MiB of entries. At shutdown, the last changes are written too if the
-//! versions are in sled, unless only leases have changed.
+//! versions are in sled, unless they are only remaining TTLs of leases.
 //!
 //! Invariants:
 //! * The head is written in one batch with all data other than versions. After a crash before that batch, the versions

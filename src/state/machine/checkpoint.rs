@@ -36,18 +36,18 @@ pub struct Dirty {
     pub leases: BTreeMap<i64, Option<leasepb::Lease>>,
     /// Changed authentication rows: the new content, or `None` if removed.
     pub auth: BTreeMap<(AuthTable, Bytes), Option<Bytes>>,
-    /// Whether the checkpoint head or the members changed.
+    /// Whether the checkpoint head, the members or `auth` changed, or a lease was granted or revoked.
     pub rest: bool,
 }
 
 impl Dirty {
     /// Whether nothing changed.
     pub fn is_empty(&self) -> bool {
-        self.has_at_most_leases() && self.leases.is_empty()
+        self.has_at_most_remaining_ttls() && self.leases.is_empty()
     }
 
-    /// Whether nothing else than leases changed.
-    pub(crate) fn has_at_most_leases(&self) -> bool {
+    /// Whether nothing changed but the remaining TTLs of leases.
+    pub(crate) fn has_at_most_remaining_ttls(&self) -> bool {
         self.records.is_empty() && self.removed == 0 && !self.rest
     }
 }

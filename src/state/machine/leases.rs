@@ -16,6 +16,7 @@ impl StateMachine {
         let LeaseGrantRequest { id, ttl } = request;
         self.lessor.grant(id, ttl)?;
         self.record_lease(id);
+        self.dirty.rest = true;
         effects.leases.push(LeaseChange::Granted(id));
         Ok(Response::LeaseGrant(LeaseGrantResponse {
             header: header(self.store.revision()),
@@ -35,6 +36,7 @@ impl StateMachine {
         let (_, changes) = write.commit();
         self.record_changes(changes, effects);
         self.record_lease(id);
+        self.dirty.rest = true;
         effects.leases.push(LeaseChange::Revoked(id));
         Ok(())
     }

@@ -12,7 +12,7 @@
 //! checkpoint head is [abandoned](abandon), so that the half-changed state is neither served nor stored.
 //!
 //! A change is noted in up to three places. `dirty` collects it for the checkpoint, where `dirty.rest` marks a change
-//! of the members or of metadata such as alarms. `rolling` is the hash that members compare to detect divergence.
+//! that is no version and no remaining TTL. `rolling` is the hash that members compare to detect divergence.
 //! `effects` tells the apply thread what to do afterwards, such as notifying watchers.
 
 mod checkpoint;

@@ -638,12 +638,15 @@ fn a_version_that_moves_to_disk_is_freed_although_its_key_has_a_lease() {
 }
 
 #[test]
-fn the_last_checkpoint_of_a_leader_is_needed_only_for_other_changes_than_those_of_leases() {
+fn a_stop_leaves_only_remaining_ttls_to_the_log() {
     let mut member = Member::new();
     member.done(grant(7));
     member.state.take_delta();
     member.done(remainders(TERM, &[(7, 20)]));
-    assert!(member.state.dirty().has_at_most_leases() && !member.state.dirty().is_empty());
-    member.done(put("a", 7));
-    assert!(!member.state.dirty().has_at_most_leases());
+    assert!(member.state.dirty().has_at_most_remaining_ttls() && !member.state.dirty().is_empty());
+    for request in [grant(8), revoke(8), put("a", 7)] {
+        member.state.take_delta();
+        member.done(request);
+        assert!(!member.state.dirty().has_at_most_remaining_ttls());
+    }
 }
