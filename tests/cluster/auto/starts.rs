@@ -202,7 +202,7 @@ fn a_member_that_a_forced_one_has_removed_joins_as_its_log_says() {
     nodes[0].assert_has_the_key();
     nodes[1].start(&template());
     nodes[1].process.ended();
-    let advice = "--initial-cluster-state=auto, start with the same flags";
+    let advice = "=auto (in Rust: Config::join or create_or_join), start with the same flags";
     assert!(nodes[1].process.log().contains(advice));
     nodes[1].lose_volume();
     nodes[1].start(&template());
