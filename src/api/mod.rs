@@ -20,6 +20,8 @@
 //! - A `grpc-timeout` ends a call up to a millisecond late. Clients enforce the same deadline themselves.
 //! - `/metrics` returns Prometheus' text format also to clients that prefer the binary format. They accept both.
 
+#[cfg(test)]
+mod fake_service;
 #[cfg(feature = "gateway")]
 pub mod gateway;
 pub mod http;

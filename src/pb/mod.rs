@@ -1,4 +1,4 @@
-//! Messages and services generated from `proto/`; see `tests/project/proto.rs` for how.
+//! Messages and clients generated from `proto/`; see `tests/project/proto.rs` for how.
 //!
 //! Responses with stored records (`RangeResponse::kvs`, `WatchResponse::events`, the `prev_kv`
 //! fields) contain them encoded, as `bytes`, so the server sends the stored bytes without decoding

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use prost::Message as _;
+use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::Type;
 
 const FILES: &[&str] = &[
@@ -44,6 +45,8 @@ fn generate() -> BTreeMap<PathBuf, Vec<u8>> {
     generated.insert(PathBuf::from("descriptor.bin"), descriptors.encode_to_vec());
 
     for file in &mut descriptors.file {
+        // Nothing uses the generated client or server of this service.
+        file.service.retain(|service| service.name() != "Usage");
         for message in &mut file.message_type {
             let name = message.name().to_owned();
             for field in &mut message.field {
@@ -54,6 +57,15 @@ fn generate() -> BTreeMap<PathBuf, Vec<u8>> {
             }
         }
     }
+    generated.extend(code(descriptors.clone(), false));
+    // The client port has its own dispatch (`src/api/services`), so only the peer port needs a generated server.
+    let with_servers = code(descriptors, true).into_iter();
+    generated.extend(with_servers.filter(|(name, _)| name == Path::new("kvorumpb.rs")));
+    generated
+}
+
+fn code(descriptors: FileDescriptorSet, has_servers: bool) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut generated = BTreeMap::new();
     let out = tempfile::tempdir().expect("a temporary directory");
     let by_hand = |builder: tonic_prost_build::Builder, name: &&str| {
         builder.extern_path(format!(".etcdserverpb.{name}"), format!("crate::pb::txn::{name}"))
@@ -62,6 +74,7 @@ fn generate() -> BTreeMap<PathBuf, Vec<u8>> {
         .iter()
         .fold(tonic_prost_build::configure(), by_hand)
         .bytes(".")
+        .build_server(has_servers)
         .out_dir(out.path())
         .emit_rerun_if_changed(false)
         .compile_fds(descriptors)

@@ -2,38 +2,28 @@
 //!
 //! It prints `ready HOST:PORT`, and ends when its standard input is closed.
 
+use std::convert::Infallible;
 use std::io;
 
-use kvorum::pb::health::health_server::{Health, HealthServer};
 use kvorum::pb::health::{HealthCheckRequest, HealthCheckResponse};
-use tonic::codegen::tokio_stream;
+use tonic::body::Body;
+use tonic::server::Grpc;
 use tonic::transport::server::{Server, TcpIncoming};
 use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
 
 use crate::error::Failure;
 
 /// The argument with which kvorum-bench becomes this server.
 pub const COMMAND: &str = "serve-empty";
 
-struct Empty;
+async fn check(_: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+    Ok(Response::new(HealthCheckResponse::default()))
+}
 
-#[tonic::async_trait]
-impl Health for Empty {
-    type WatchStream = tokio_stream::Empty<Result<HealthCheckResponse, Status>>;
-
-    async fn check(
-        &self,
-        _: Request<HealthCheckRequest>,
-    ) -> Result<Response<HealthCheckResponse>, Status> {
-        Ok(Response::new(HealthCheckResponse::default()))
-    }
-
-    async fn watch(
-        &self,
-        _: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        Ok(Response::new(tokio_stream::empty()))
-    }
+async fn answer(request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+    Ok(Grpc::new(ProstCodec::default()).unary(service_fn(check), request).await)
 }
 
 /// Serves until standard input is closed.
@@ -47,6 +37,6 @@ fn serve() -> io::Result<()> {
     let _entered = runtime.enter();
     let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into())?.with_nodelay(Some(true));
     println!("ready {}", incoming.local_addr()?);
-    runtime.spawn(Server::builder().serve_with_incoming(HealthServer::new(Empty), incoming));
+    runtime.spawn(Server::builder().serve_with_incoming(service_fn(answer), incoming));
     io::copy(&mut io::stdin(), &mut io::sink()).map(drop)
 }

@@ -12,10 +12,9 @@ use tonic::Streaming;
 use tower::ServiceExt as _;
 
 use super::*;
+use crate::api::fake_service::{Reply, streaming, unary};
 use crate::os::task;
 use crate::pb::etcdserverpb as pb;
-use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
-use crate::pb::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::pb::mvccpb;
 
 const LIMIT: usize = 4096;
@@ -39,12 +38,20 @@ fn record(key: &[u8], value: &[u8]) -> Bytes {
     record.encode_to_vec().into()
 }
 
-type Reply<T> = Result<tonic::Response<T>, Status>;
+impl Fake {
+    fn router() -> Router {
+        let unimplemented = async || Status::unimplemented("").into_http::<Body>();
+        Router::new()
+            .route("/etcdserverpb.KV/Range", post(|call: Request| unary(call, Fake::range)))
+            .route("/etcdserverpb.KV/Put", post(|call: Request| unary(call, Fake::put)))
+            .route("/etcdserverpb.KV/Txn", post(|call: Request| unary(call, Fake::txn)))
+            .route("/etcdserverpb.KV/Compact", post(|call: Request| unary(call, Fake::compact)))
+            .route("/etcdserverpb.Watch/Watch", post(|call: Request| streaming(call, Fake::watch)))
+            .fallback(unimplemented)
+    }
 
-#[tonic::async_trait]
-impl Kv for Fake {
     /// The response contains the key, the limit and the order as values. Some keys cause errors.
-    async fn range(&self, request: tonic::Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
+    async fn range(request: tonic::Request<pb::RangeRequest>) -> Reply<pb::RangeResponse> {
         let metadata = request.metadata();
         let seen = ["authorization", "token", "content-type", "grpc-x"]
             .map(|name| metadata.get(name).map(|value| value.to_str().unwrap().to_owned()));
@@ -70,29 +77,13 @@ impl Kv for Fake {
         Ok(reply)
     }
 
-    type RangeStreamStream = ReceiverStream<Result<pb::RangeStreamResponse, Status>>;
-
-    async fn range_stream(
-        &self,
-        _: tonic::Request<pb::RangeRequest>,
-    ) -> Reply<Self::RangeStreamStream> {
-        Err(Status::unimplemented("not here"))
-    }
-
-    async fn put(&self, request: tonic::Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
+    async fn put(request: tonic::Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         let request = request.into_inner();
         let prev_kv = record(&request.key, &request.value);
         Ok(tonic::Response::new(pb::PutResponse { header: header(8), prev_kv }))
     }
 
-    async fn delete_range(
-        &self,
-        _: tonic::Request<pb::DeleteRangeRequest>,
-    ) -> Reply<pb::DeleteRangeResponse> {
-        Err(Status::unimplemented("not here"))
-    }
-
-    async fn txn(&self, request: tonic::Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+    async fn txn(request: tonic::Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         let request = request.into_inner();
         let compared = request.compare.first().map(|compare| compare.result == 1);
         let succeeded = compared.unwrap_or_default() && request.success.len() == 2;
@@ -104,24 +95,17 @@ impl Kv for Fake {
     }
 
     async fn compact(
-        &self,
         request: tonic::Request<pb::CompactionRequest>,
     ) -> Reply<pb::CompactionResponse> {
         let revision = request.into_inner().revision;
         Ok(tonic::Response::new(pb::CompactionResponse { header: header(revision) }))
     }
-}
-
-#[tonic::async_trait]
-impl Watch for Fake {
-    type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
     /// Sends one response per request, with the requested ID. The ID -1 makes the call fail. The
     /// call ends with the last request.
     async fn watch(
-        &self,
         request: tonic::Request<Streaming<pb::WatchRequest>>,
-    ) -> Reply<Self::WatchStream> {
+    ) -> Reply<ReceiverStream<Result<pb::WatchResponse, Status>>> {
         use pb::watch_request::RequestUnion;
         let mut requests = request.into_inner();
         let (sender, receiver) = mpsc::channel(1);
@@ -173,9 +157,7 @@ fn gateway() -> Router {
 }
 
 fn gateway_for(max_message_bytes: usize) -> Router {
-    let grpc = tonic::service::Routes::new(KvServer::new(Fake))
-        .add_service(WatchServer::new(Fake))
-        .into_axum_router()
+    let grpc = Fake::router()
         .route("/etcdserverpb.Maintenance/Snapshot", post(snapshot));
     router(grpc, max_message_bytes).unwrap()
 }
@@ -584,7 +566,7 @@ async fn grpc_and_json_and_probes_are_served_on_one_port() {
     use crate::pb::etcdserverpb::kv_client::KvClient;
     use crate::transport::listener::{Listener, ServeOptions, SocketOptions, serve};
 
-    let grpc = tonic::service::Routes::new(KvServer::new(Fake)).into_axum_router();
+    let grpc = Fake::router();
     let metrics = Metrics::new().unwrap();
     let endpoints =
         http::client_router(Arc::new(FakeSource::default()), metrics, Duration::from_secs(5));

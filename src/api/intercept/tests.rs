@@ -1,101 +1,64 @@
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codegen::Service as _;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 
 use super::messages::Passed;
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
+use crate::api::fake_service::{Reply, streaming, unary};
 use crate::os::task;
 use crate::os::test_log::TestLog;
-use crate::pb::etcdserverpb::kv_server::{Kv, KvServer};
-use crate::pb::etcdserverpb::watch_server::{Watch, WatchServer};
-use crate::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest,
-    TxnResponse, WatchRequest, WatchResponse,
-};
+use crate::pb::etcdserverpb::{CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, WatchRequest, WatchResponse};
 use crate::transport::listener::Connection;
 
 const LIMIT: u32 = 1000;
 
-type Reply<T> = Result<tonic::Response<T>, Status>;
+async fn fake_put(_: tonic::Request<PutRequest>) -> Reply<PutResponse> {
+    let header = Some(ResponseHeader { revision: 5, ..ResponseHeader::default() });
+    Ok(tonic::Response::new(PutResponse { header, ..PutResponse::default() }))
+}
 
-/// `put` succeeds, `range` never responds, and `compact` fails.
-struct FakeKv;
+async fn fake_range(_: tonic::Request<RangeRequest>) -> Reply<RangeResponse> {
+    std::future::pending().await
+}
 
-#[tonic::async_trait]
-impl Kv for FakeKv {
-    async fn put(&self, _: tonic::Request<PutRequest>) -> Reply<PutResponse> {
-        let header = Some(ResponseHeader { revision: 5, ..ResponseHeader::default() });
-        Ok(tonic::Response::new(PutResponse { header, ..PutResponse::default() }))
-    }
-    async fn range(&self, _: tonic::Request<RangeRequest>) -> Reply<RangeResponse> {
-        std::future::pending().await
-    }
-    async fn compact(&self, _: tonic::Request<CompactionRequest>) -> Reply<CompactionResponse> {
-        Err(status(Error::Compacted))
-    }
-    async fn delete_range(
-        &self,
-        _: tonic::Request<DeleteRangeRequest>,
-    ) -> Reply<DeleteRangeResponse> {
-        Err(Status::internal("not used"))
-    }
-    async fn txn(&self, _: tonic::Request<TxnRequest>) -> Reply<TxnResponse> {
-        Err(Status::internal("not used"))
-    }
-    type RangeStreamStream = ReceiverStream<Result<RangeStreamResponse, Status>>;
-    async fn range_stream(
-        &self,
-        _: tonic::Request<RangeRequest>,
-    ) -> Reply<Self::RangeStreamStream> {
-        Err(Status::internal("not used"))
-    }
+async fn fake_compact(_: tonic::Request<CompactionRequest>) -> Reply<CompactionResponse> {
+    Err(status(Error::Compacted))
 }
 
 /// Sends one response per request, and reports when its stream is dropped.
-struct FakeWatch {
+async fn fake_watch(
+    request: tonic::Request<Streaming<WatchRequest>>,
     dropped: Arc<Notify>,
-}
-
-#[tonic::async_trait]
-impl Watch for FakeWatch {
-    type WatchStream = ReceiverStream<Result<WatchResponse, Status>>;
-    async fn watch(
-        &self,
-        request: tonic::Request<Streaming<WatchRequest>>,
-    ) -> Reply<Self::WatchStream> {
-        let (responses, stream) = mpsc::channel(8);
-        let dropped = self.dropped.clone();
-        task::spawn(async move {
-            let mut inbound = request.into_inner();
-            let answer = async {
-                while let Some(message) = inbound.message().await.transpose() {
-                    let answer = message.map(|_| WatchResponse::default());
-                    responses.send(answer).await.unwrap();
-                }
-                std::future::pending::<()>().await;
-            };
-            tokio::select! {
-                () = responses.closed() => dropped.notify_one(),
-                () = answer => {}
+) -> Reply<ReceiverStream<Result<WatchResponse, Status>>> {
+    let (responses, stream) = mpsc::channel(8);
+    task::spawn(async move {
+        let mut inbound = request.into_inner();
+        let answer = async {
+            while let Some(message) = inbound.message().await.transpose() {
+                let answer = message.map(|_| WatchResponse::default());
+                responses.send(answer).await.unwrap();
             }
-        });
-        Ok(tonic::Response::new(ReceiverStream::new(stream)))
-    }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = responses.closed() => dropped.notify_one(),
+            () = answer => {}
+        }
+    });
+    Ok(tonic::Response::new(ReceiverStream::new(stream)))
 }
 
 struct Fakes {
-    kv: KvServer<FakeKv>,
-    watch: WatchServer<FakeWatch>,
+    dropped: Arc<Notify>,
 }
 
 impl Dispatch for Fakes {
@@ -105,12 +68,17 @@ impl Dispatch for Fakes {
     ) -> Option<BoxFuture<Response, Infallible>> {
         if request.headers().contains_key("echo") {
             let body = tonic::body::Body::new(request.into_body());
-            Some(Box::pin(async { Ok(Response::new(body)) }))
-        } else if request.uri().path().starts_with("/etcdserverpb.KV/") {
-            Some(self.kv.clone().call(request))
-        } else {
-            Some(self.watch.clone().call(request))
+            return Some(Box::pin(async { Ok(Response::new(body)) }));
         }
+        let dropped = Arc::clone(&self.dropped);
+        let watch = move |requests| fake_watch(requests, Arc::clone(&dropped));
+        Some(match request.uri().path() {
+            "/etcdserverpb.KV/Put" => Box::pin(unary(request, fake_put).map(Ok)),
+            "/etcdserverpb.KV/Range" => Box::pin(unary(request, fake_range).map(Ok)),
+            "/etcdserverpb.KV/Compact" => Box::pin(unary(request, fake_compact).map(Ok)),
+            "/etcdserverpb.Watch/Watch" => Box::pin(streaming(request, watch).map(Ok)),
+            _ => return None,
+        })
     }
 
     fn has_service(&self, name: &str) -> bool {
@@ -158,8 +126,7 @@ fn rig_with(slow_unary: Duration) -> Rig {
             Box::new(move || learner.load(Ordering::SeqCst))
         },
     };
-    let watch = WatchServer::new(FakeWatch { dropped: dropped.clone() });
-    let services = Fakes { kv: KvServer::new(FakeKv), watch };
+    let services = Fakes { dropped: dropped.clone() };
     let layer = Intercept::new(services, settings, metrics.clone());
     Rig { layer, metrics, leader, leader_checks, learner, dropped }
 }

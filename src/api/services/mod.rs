@@ -3,7 +3,7 @@
 //! A service passes requests to the engine. Only Lock and Election contain algorithms, because etcd
 //! implements them on top of its client.
 //!
-//! Each service lists its methods. The generated servers of `pb` are not used: they would add about 200
+//! Each service lists its methods. Generated servers would add about 200
 //! functions for each method to every build.
 
 mod auth;
