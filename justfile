@@ -108,7 +108,7 @@ build-tests:
 build-third-party:
     for package in third-party chaos; do {{cargo_outside}} test --locked --no-run --manifest-path tests/$package/Cargo.toml || exit 1; done
 
-# Build the earlier releases from the git history. Needs protoc.
+# Build the last release from the git history. Needs protoc.
 build-releases:
     tests/upgrade.sh --no-run
 
@@ -209,7 +209,7 @@ coredns:
     cargo build --release
     tests/compat/replace/coredns.sh target/release/kvorum
 
-# Upgrade three members under load from each release, which is built from the git history.
+# Upgrade three members under load from the last release, which is built from the git history.
 upgrade *commits:
     tests/upgrade.sh {{commits}}
 

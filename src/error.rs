@@ -188,13 +188,6 @@ pub enum Error {
     /// A downgrade is already enabled. Cancel it first.
     #[error("etcdserver: cluster has a downgrade job in progress")]
     DowngradeInProcess,
-    /// A member cannot downgrade. The text names the member and the next step.
-    #[error("{0}")]
-    MemberCannotDowngrade(String),
-    /// A member runs an earlier kvorum, or may do so, and would not understand the request. The text
-    /// names the member and the next step.
-    #[error("{0}")]
-    MemberTooOld(String),
     /// Unknown downgrade action.
     #[error("etcdserver: unknown method")]
     UnknownMethod,

@@ -28,10 +28,8 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
 pub struct ProtocolVersion(pub u32);
 
 impl ProtocolVersion {
-    /// Keys, leases, alarms and members.
-    pub const FIRST: ProtocolVersion = ProtocolVersion(1);
-    /// Users and roles, the cluster version and downgrades.
-    pub const AUTH: ProtocolVersion = ProtocolVersion(2);
+    /// The oldest version with which this build forms a cluster: that of kvorum 0.1.0.
+    pub const OLDEST: ProtocolVersion = ProtocolVersion(2);
     /// Gaps in the revisions, after a restore.
     pub const GAPS: ProtocolVersion = ProtocolVersion(3);
     /// The protocol version of this build.

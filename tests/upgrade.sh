@@ -1,19 +1,14 @@
 #!/bin/sh
-# Builds the released commits, or the commits given, from the git history into target/upgrade, and
+# Builds the last release, or the commits given, from the git history into target/upgrade, and
 # upgrades a cluster from each of them. A program that is there already is not built again.
 #
 #     tests/upgrade.sh [--no-run] [COMMIT…]
-#
-# With KVORUM_UPGRADE=recent, the default is only the two newest releases.
 set -eu
 
 cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
-if [ $# = 0 ]; then
-    set -- 33c6825 2844bf6 5e64a32 995dd34 da76c87 4965974 daadb898 b376116e c83b16f6
-    [ "${KVORUM_UPGRADE:-}" != recent ] || shift $(($# - 2))
-fi
+[ $# != 0 ] || set -- c83b16f6
 out=$PWD/target/upgrade
 
 # Begins with a copy of the dependencies that this checkout has compiled. cargo uses those that match.

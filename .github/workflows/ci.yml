@@ -28,7 +28,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-          # The test of upgrades builds the earlier releases.
+          # The test of upgrades builds the last release.
           fetch-depth: 0
       - uses: ./.github/actions/rust
       - uses: actions/setup-go@v7

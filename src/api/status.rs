@@ -54,8 +54,6 @@ pub(crate) fn code(error: &Error) -> Code {
         | Error::BadLeaderTransferee
         | Error::NotLeader
         | Error::DowngradeInProcess
-        | Error::MemberCannotDowngrade(_)
-        | Error::MemberTooOld(_)
         | Error::RuntimeEnded(_)
         | Error::NoRuntime(_)
         | Error::Unreachable(_)
@@ -322,8 +320,6 @@ mod tests {
             (Error::Stopped, Unavailable, "etcdserver: server stopped"),
             (Error::SnapshotGivenUp("slow".to_owned()), Aborted, "slow"),
             (Error::Unimplemented("not here"), Unimplemented, "not here"),
-            (Error::MemberCannotDowngrade("not m1".to_owned()), FailedPrecondition, "not m1"),
-            (Error::MemberTooOld("not m2".to_owned()), FailedPrecondition, "not m2"),
             (
                 Error::ResponseTooLarge { sizes: "it is large".to_owned(), is_applied: true },
                 ResourceExhausted,

@@ -333,8 +333,6 @@ impl Engine {
         }
         let request = Request::Auth(AuthChange { change: Some(change) });
         let commit = |engine: Engine, identity| async move {
-            // The state must first record that members now need the protocol version that supports users and roles.
-            engine.use_auth_protocol().await?;
             response!(Auth, engine.commit(identity, request).await?)
         };
         self.audited(kind, subject, identity, commit).await

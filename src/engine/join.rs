@@ -48,9 +48,8 @@ impl Engine {
         };
         let step = join::next_step(&members, &node, max_learners, is_gone);
         // The membership changes only if the node is reachable: it must confirm the bytes of `proof` at one of its peer
-        // URLs. An earlier kvorum sends no proof, so it cannot be checked.
+        // URLs.
         if matches!(step, JoinStep::Add(_) | JoinStep::Remove(_))
-            && !node.proof.is_empty()
             && let Err(reason) = self.peers().reach_node(&node.peer_urls, &node.proof).await
         {
             return Ok(Outcome::Unreachable(reason));

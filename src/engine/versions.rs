@@ -6,14 +6,9 @@
 //! - While a downgrade is enabled, it sets the cluster version to the target.
 //! - After a cancel, and after an update of all members, it raises the cluster version again.
 //! - When all members have the target version, the downgrade is complete, and the leader cancels it.
-//! - When a member has missed a change, it proposes the newest versions again.
 //!
 //! [`crate::state::downgrade`] has the rules. They need the versions of all members, so the leader
 //! asks for them every second.
-//!
-//! A member of an earlier kvorum reports no version, and ignores changes of the versions. So a
-//! downgrade cannot be enabled while such a member answers. If it has missed changes, the leader
-//! corrects this after the member's update.
 //!
 //! **Concurrent changes.** A change is a compare-and-swap. The proposer reads the versions, and may then wait for
 //! other members. The command therefore carries the applied index of that read. If a later entry has set the
@@ -25,7 +20,7 @@
 
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::Engine;
@@ -33,11 +28,11 @@ use crate::error::Error;
 use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::pb::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use crate::pb::kvorumpb::command::Request;
-use crate::pb::kvorumpb::{Identity, MemberRecord, MembersRequest, MembersResponse, VersionsSet};
+use crate::pb::kvorumpb::{Identity, MembersRequest, MembersResponse, VersionsSet};
 use crate::peer::identity::responder_of;
 use crate::snapshot::outline::Outline;
 use crate::state::downgrade::{
-    VersionState, check, is_complete, missed_update, next_cluster_version,
+    VersionState, check, is_complete, next_cluster_version,
 };
 use crate::state::{Access, Response};
 use crate::version::{ETCD_VERSION, Minor, ProtocolVersion};
@@ -52,40 +47,8 @@ fn local_versions(state: &Outline) -> Option<VersionState> {
     Some(VersionState {
         cluster: Minor::parse(&state.cluster_version)?,
         target: state.downgrade_target.as_deref().and_then(Minor::parse),
-        set_at: state.versions_set_at,
         applied: state.applied.index,
     })
-}
-
-/// The versions of a member that answered; `None` if it runs an earlier kvorum.
-fn reported_versions(answer: &MembersResponse) -> Option<VersionState> {
-    Some(VersionState {
-        cluster: Minor::parse(&answer.cluster_version)?,
-        target: Minor::parse(&answer.downgrade_target),
-        set_at: answer.versions_set_at,
-        applied: answer.applied_index,
-    })
-}
-
-/// Another member, and its response if there was one.
-type PeerResponse = (MemberRecord, Option<MembersResponse>);
-
-/// Refuses a downgrade if a member that answers would ignore it.
-fn check_members_can_downgrade(responses: &[PeerResponse]) -> Result<(), Error> {
-    let is_earlier = |answer: &MembersResponse| answer.server_version.is_empty();
-    let earlier = responses.iter().find(|(_, answer)| answer.as_ref().is_some_and(is_earlier));
-    let Some((member, _)) = earlier else { return Ok(()) };
-    let MemberRecord { id, name, .. } = member;
-    Err(Error::MemberCannotDowngrade(format!(
-        "kvorum: member {id:x} (name {name:?}) runs an earlier kvorum, which cannot downgrade: update \
-         it, then enable the downgrade again"
-    )))
-}
-
-/// The server versions of all members; `None` if one did not answer or runs an earlier kvorum.
-fn server_versions(responses: &[PeerResponse]) -> Option<Vec<Minor>> {
-    let others = responses.iter().map(|(_, answer)| Minor::parse(&answer.as_ref()?.server_version));
-    others.chain([Minor::parse(ETCD_VERSION)]).collect()
 }
 
 impl Engine {
@@ -94,9 +57,8 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::WrongDowngradeVersionFormat`], [`Error::InvalidDowngradeTargetVersion`],
-    /// [`Error::DowngradeInProcess`], [`Error::UnknownMethod`]; [`Error::MemberCannotDowngrade`] if a
-    /// member runs an earlier kvorum; [`Error::TooManyRequests`] if others change the versions all the
-    /// time; no response from the cluster.
+    /// [`Error::DowngradeInProcess`], [`Error::UnknownMethod`]; [`Error::TooManyRequests`] if others
+    /// change the versions all the time; no response from the cluster.
     pub async fn downgrade(&self, request: DowngradeRequest) -> Result<DowngradeResponse, Error> {
         tokio::task::coop::consume_budget().await;
         let identity = self.authorize(Access::Root)?;
@@ -118,10 +80,6 @@ impl Engine {
             if let Some(target) = target {
                 check(before.cluster, before.target.is_some(), target)?;
             }
-            if action == DowngradeAction::Enable {
-                check_members_can_downgrade(&self.fetch_peer_versions().await)?;
-            }
-            // A cancel is committed even if this member knows of no downgrade: another may.
             let is_done = if action == DowngradeAction::Validate {
                 true
             } else {
@@ -164,46 +122,17 @@ impl Engine {
         }
     }
 
-    /// Records in the state that [`ProtocolVersion::AUTH`] is in use, even while authentication is disabled. To do so,
-    /// proposes the current versions unchanged, unless an entry has already set them. The state treats any entry that
-    /// has set the versions (`versions_set_at > 0`) as that marker.
-    pub(super) async fn use_auth_protocol(&self) -> Result<(), Error> {
-        let state = self.outline();
-        if state.versions_set_at > 0 {
-            return Ok(());
-        }
-        let unchanged = VersionsSet {
-            cluster_version: state.cluster_version.clone(),
-            downgrade_target: String::new(),
-            // With 0, the command changes nothing if another entry sets the versions first.
-            decided_at: 0,
-        };
-        self.begin_indirect_proposal()?;
-        // This proposal is not traced, so that the client's trace has one proposal, as in etcd.
-        self.parts.proposer.propose(Request::ClusterVersionSet(unchanged)).await.map(drop)
-    }
-
-    /// Keeps the cluster version up to date and equal on all members while this member is the leader.
+    /// Keeps the cluster version up to date while this member is the leader.
     /// Runs until the future is dropped.
     pub(crate) async fn monitor_cluster_version(self) {
         loop {
             sleep(INTERVAL).await;
             let Some(own) = self.versions_if_leader() else { continue };
-            let responses = self.fetch_peer_versions().await;
-            let answers =
-                responses.iter().filter_map(|(_, answer)| reported_versions(answer.as_ref()?));
-            let known: Vec<VersionState> = answers.chain([own]).collect();
-            // Bring a member that missed a change up to date before the cluster version changes again.
-            let next = if let Some(newest) = missed_update(&known) {
-                // The values may be another member's, but the compare-and-swap uses the index of this member's read.
-                VersionState { applied: own.applied, ..newest }
-            } else {
-                // If a member's server version is unknown, the list is empty, and the cluster version stays as it is.
-                let versions = server_versions(&responses).unwrap_or_default();
-                let next = next_cluster_version(own.cluster, own.target, &versions);
-                let Some(cluster) = next else { continue };
-                VersionState { cluster, ..own }
+            let Some(versions) = self.server_versions().await else { continue };
+            let Some(cluster) = next_cluster_version(own.cluster, own.target, &versions) else {
+                continue;
             };
+            let next = VersionState { cluster, ..own };
             if let Err(error) = self.set_versions(None, Request::ClusterVersionSet, next).await {
                 tracing::warn!(
                     %error,
@@ -221,7 +150,7 @@ impl Engine {
             sleep(every).await;
             let Some(own) = self.versions_if_leader() else { continue };
             let Some(target) = own.target else { continue };
-            let versions = server_versions(&self.fetch_peer_versions().await);
+            let versions = self.server_versions().await;
             if !versions.is_some_and(|versions| is_complete(target, &versions)) {
                 continue;
             }
@@ -270,51 +199,19 @@ impl Engine {
         Ok(true)
     }
 
-    /// Asks all other members for their versions.
-    async fn fetch_peer_versions(&self) -> Vec<PeerResponse> {
-        let mut calls = JoinSet::new();
-        let members = self.member_records().into_iter();
-        for member in members.filter(|member| member.id != self.member_id()) {
-            let client = self.parts.peers.client(member.id);
-            let request_timeout = self.request_timeout();
-            calls.spawn(async move {
-                let answer = async {
-                    let mut client = client?;
-                    let call = client.members(MembersRequest::default());
-                    Some(timeout(request_timeout, call).await.ok()?.ok()?.into_inner())
-                };
-                // Another member may have the address of one that is down, so a response with a different id is
-                // dropped.
-                let answer =
-                    answer.await.filter(|response| responder_of(response, member.id) == member.id);
-                (member, answer)
-            });
-        }
-        calls.join_all().await
+    /// The server versions of all members; `None` if one does not answer.
+    async fn server_versions(&self) -> Option<Vec<Minor>> {
+        let mut ids: Vec<u64> = self.member_records().iter().map(|member| member.id).collect();
+        ids.retain(|id| *id != self.member_id());
+        let others = join_all(ids.into_iter().map(|id| self.server_version_of(id))).await;
+        others.into_iter().chain([Minor::parse(ETCD_VERSION)]).collect()
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_earlier_member_prevents_a_downgrade() {
-        let member =
-            |id, name: &str| MemberRecord { id, name: name.to_owned(), ..MemberRecord::default() };
-        let current = MembersResponse {
-            server_version: ETCD_VERSION.to_owned(),
-            ..MembersResponse::default()
-        };
-        let refusal = |responses: &[PeerResponse]| {
-            check_members_can_downgrade(responses).err().map(|error| error.to_string())
-        };
-        let m1 = (member(26, "m1"), Some(current));
-        assert_eq!(refusal(&[]), None);
-        assert_eq!(refusal(std::slice::from_ref(&m1)), None);
-        assert_eq!(refusal(&[m1.clone(), (member(27, "m2"), None)]), None);
-        let earlier = (member(28, "m3"), Some(MembersResponse::default()));
-        let earlier = refusal(&[earlier, m1]).unwrap();
-        assert!(earlier.contains("member 1c (name \"m3\") runs an earlier kvorum"), "{earlier}");
+    async fn server_version_of(&self, member: u64) -> Option<Minor> {
+        let mut client = self.parts.peers.client(member)?;
+        let call = client.members(MembersRequest::default());
+        let response = timeout(self.request_timeout(), call).await.ok()?.ok()?.into_inner();
+        // Another member may have the address of one that is down.
+        if responder_of(&response) == member { Minor::parse(&response.server_version) } else { None }
     }
 }

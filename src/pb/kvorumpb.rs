@@ -107,8 +107,7 @@ pub mod auth_change {
         TokenKey(::prost::bytes::Bytes),
     }
 }
-/// The cluster version and the downgrade. Always both, so that all members agree afterwards: one that
-/// ran an earlier kvorum has ignored the changes of that time.
+/// The cluster version and the downgrade. A command always sets both.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VersionsSet {
     /// `X.Y.0`
@@ -345,7 +344,7 @@ pub struct ProbeRequest {
 pub struct ProbeResponse {
     #[prost(bool, tag = "1")]
     pub may_run: bool,
-    /// Why the member was not reached at `new_urls`; empty if it was. An earlier kvorum never sets it.
+    /// Why the member was not reached at `new_urls`; empty if it was.
     #[prost(string, optional, tag = "2")]
     pub unreachable: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -369,7 +368,7 @@ pub struct RaftMessagesReply {
     /// Commands that are not named are in the leader's log, or lost; so they may come to be committed.
     #[prost(message, repeated, tag = "2")]
     pub refusals: ::prost::alloc::vec::Vec<Refusal>,
-    /// If set, bytes keep arriving, and this many `RaftMessages` of the call are complete. An earlier kvorum never sets it.
+    /// If set, bytes keep arriving, and this many `RaftMessages` of the call are complete.
     #[prost(uint64, optional, tag = "3")]
     pub arrived: ::core::option::Option<u64>,
 }
@@ -393,7 +392,7 @@ pub struct Proposal {
     #[prost(string, tag = "4")]
     pub traceparent: ::prost::alloc::string::String,
     /// The sender's applied index when it checked this change of membership. The receiver refuses the change with BUSY
-    /// if its log may have another one after that index. An earlier kvorum neither sends nor reads it.
+    /// if its log may have another one after that index.
     #[prost(uint64, optional, tag = "5")]
     pub checked_at: ::core::option::Option<u64>,
 }
@@ -557,7 +556,7 @@ pub struct MembersResponse {
     pub cluster_id: u64,
     #[prost(message, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<MemberRecord>,
-    /// The etcd version that the receiver is compatible with. Empty: it does not know downgrades.
+    /// The etcd version that the receiver is compatible with.
     #[prost(string, tag = "3")]
     pub server_version: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -571,11 +570,9 @@ pub struct MembersResponse {
     /// The last entry that the receiver has applied.
     #[prost(uint64, tag = "7")]
     pub applied_index: u64,
-    /// The highest level of commands that the receiver applies. 0: it does not know `Confirm`, and
-    /// its level is 2 if it has a server_version, otherwise 1.
+    /// The highest level of commands that the receiver applies.
     #[prost(uint32, tag = "8")]
     pub level: u32,
-    /// An earlier kvorum does not say who it is.
     #[prost(message, optional, tag = "10")]
     pub responder: ::core::option::Option<Responder>,
 }

@@ -9,9 +9,6 @@
 //! caller ── call "from B", proof ──▶ A ── Confirm(proof) ──▶ peer URL of B
 //! ```
 //!
-//! A member of an earlier kvorum has no proof. Calls without a proof are accepted in its name if such a
-//! member answers at its URL, and until it has confirmed a proof.
-//!
 //! The *claims* of a call are the IDs, the protocol version and the proof in its metadata. A *link* is this member's
 //! outgoing connection to one peer.
 
@@ -24,9 +21,9 @@ use futures_util::future::select_ok;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::identity::{CallerClaims, protocol_of};
+use super::identity::CallerClaims;
 use super::{Peers, refusal};
 use crate::os::task;
 use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest};
@@ -53,7 +50,7 @@ impl Peers {
     pub async fn admit(&self, claims: CallerClaims, needs_proof: bool) -> Result<(), Status> {
         let from = claims.from;
         if self.is_too_old(&claims) {
-            return Err(refusal::too_old(from));
+            return Err(refusal::too_old(from, claims.protocol));
         }
         if needs_proof && !self.shared.proofs.is_confirmed(&claims) {
             // Wait for one of the `CONFIRMATIONS_MAX` permits. The semaphore is never closed, so this cannot fail.
@@ -62,14 +59,9 @@ impl Peers {
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
                 Status::permission_denied(format!(
                     "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
-                     that member, check that its peer URLs (etcdctl member list) can be reached, \
-                     and update it if it runs an earlier kvorum"
+                     that member, check that its peer URLs (etcdctl member list) can be reached"
                 ))
             })?;
-        }
-        // A link that has not reached the caller yet learns the caller's protocol version from this call.
-        if let Some((protocol, link)) = claims.protocol.zip(self.links.read().get(&from)) {
-            link.note_protocol(protocol);
         }
         Ok(())
     }
@@ -101,11 +93,8 @@ impl Peers {
         })
     }
 
-    /// Whether the caller's protocol version is known to be lower than the version that the cluster uses. An earlier
-    /// kvorum sends no version with its calls, so the version that its link has recorded counts then.
     fn is_too_old(&self, claims: &CallerClaims) -> bool {
-        let protocol = claims.protocol.or_else(|| self.links.read().get(&claims.from)?.protocol());
-        protocol.is_some_and(|protocol| protocol < *self.shared.protocol.borrow())
+        claims.protocol < *self.shared.protocol.borrow()
     }
 
     /// Asks the claimed member to confirm the proof, and caches the proof if it does. The error is the reason.
@@ -114,6 +103,7 @@ impl Peers {
         if self.shared.proofs.is_confirmed(claims) {
             return Ok(());
         }
+        let proof = Bytes::copy_from_slice(&claims.proof.ok_or("the call has no proof")?);
         let urls = self.urls_of(claims.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
         let is_denied = AtomicBool::new(false);
@@ -121,7 +111,7 @@ impl Peers {
         loop {
             // Another server can answer at an outdated URL, so a denial counts only if no URL confirms.
             let calls = urls.iter().map(|url| async {
-                if self.confirm_at(url, claims).await? {
+                if self.confirm_at(url, claims.from, proof.clone()).await? {
                     return Ok(());
                 }
                 is_denied.store(true, Ordering::Relaxed);
@@ -173,26 +163,13 @@ impl Peers {
         first_ok(requests).await.ok()
     }
 
-    /// Asks the member at `url` whether it made the call. Also returns true for a call without a proof, if that member
-    /// runs a kvorum that has no proofs.
-    async fn confirm_at(&self, url: &str, claims: &CallerClaims) -> Result<bool, String> {
-        let failed = |status: Status| format!("{url}: {}", refusal::reason(&status));
+    /// Asks `member` at `url` whether the proof is its own.
+    async fn confirm_at(&self, url: &str, member: u64, proof: Bytes) -> Result<bool, String> {
         let channel = (self.shared.connector)(url).map_err(|error| error.to_string())?;
-        let mut client = super::client(channel, self.shared.caller(claims.from));
-        let proof = claims.proof.map(|proof| Bytes::copy_from_slice(&proof)).unwrap_or_default();
+        let mut client = super::client(channel, self.shared.caller(member));
         match client.confirm(ConfirmRequest { proof }).await {
             Ok(response) => Ok(response.into_inner().is_own),
-            // An earlier kvorum lacks `Confirm`. Other servers and proxies return this code too, so check who responds.
-            Err(status) if status.code() == Code::Unimplemented && claims.proof.is_none() => {
-                let response = client.members(MembersRequest::default()).await;
-                let response = response.map_err(failed)?.into_inner();
-                // `level` is the reported protocol version, and is 0 only in a kvorum without `Confirm`. `protocol_of`
-                // then infers the version, which must be at least the one that the cluster uses.
-                Ok(response.cluster_id == claims.cluster_id
-                    && response.level == 0
-                    && protocol_of(&response) >= *self.shared.protocol.borrow())
-            }
-            Err(status) => Err(failed(status)),
+            Err(status) => Err(format!("{url}: {}", refusal::reason(&status))),
         }
     }
 }

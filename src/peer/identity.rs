@@ -39,9 +39,9 @@ pub struct CallerClaims {
     pub from: u64,
     /// The intended receiver.
     pub to: u64,
-    /// The protocol version of the caller. An earlier kvorum sends none.
-    pub protocol: Option<ProtocolVersion>,
-    /// The token that authenticates the caller, derived from its [`Secret`]. An earlier kvorum sends none.
+    /// The protocol version of the caller, or 0 if it names none.
+    pub protocol: ProtocolVersion,
+    /// The token that authenticates the caller, derived from its [`Secret`].
     pub proof: Option<Hash>,
 }
 
@@ -51,11 +51,8 @@ impl CallerClaims {
         let number = |key| metadata.get(key)?.to_str().ok()?.parse::<u64>().ok();
         let proof = metadata.get_bin(PROOF).and_then(|proof| proof.to_bytes().ok());
         let proof = proof.and_then(|proof| proof.as_ref().try_into().ok());
-        // Ignore the protocol version of a call without a proof: a kvorum that sends no proof sends no version.
-        let protocol = proof
-            .and(number(PROTOCOL_HEADER))
-            .and_then(|protocol| protocol.try_into().ok())
-            .map(ProtocolVersion);
+        let protocol = number(PROTOCOL_HEADER).and_then(|protocol| protocol.try_into().ok());
+        let protocol = ProtocolVersion(protocol.unwrap_or(0));
         let (cluster_id, from, to) = (number(CLUSTER)?, number(FROM)?, number(TO)?);
         Some(CallerClaims { cluster_id, from, to, protocol, proof })
     }
@@ -72,21 +69,9 @@ pub fn client(metadata: &MetadataMap) -> Result<Option<kvorumpb::Identity>, Stat
     client.map(Some).ok_or_else(|| Status::invalid_argument(CLIENT))
 }
 
-/// The protocol version of the member that sent this response. An earlier kvorum reports 0, so its version is inferred
-/// from the fields that it sets.
-pub(super) fn protocol_of(response: &MembersResponse) -> ProtocolVersion {
-    // `level` is the protocol version's name on the wire. Of the kvorums that do not report it, only those that support
-    // authentication set `server_version`.
-    match response.level {
-        0 if response.server_version.is_empty() => ProtocolVersion::FIRST,
-        0 => ProtocolVersion::AUTH,
-        protocol => ProtocolVersion(protocol),
-    }
-}
-
-/// The ID of the member that sent this response. An earlier kvorum does not report it, so `called` is assumed.
-pub(crate) fn responder_of(response: &MembersResponse, called: u64) -> u64 {
-    response.responder.as_ref().map_or(called, |responder| responder.member_id)
+/// The ID of the member that sent this response, or 0 if the server names none.
+pub(crate) fn responder_of(response: &MembersResponse) -> u64 {
+    response.responder.as_ref().map_or(0, |responder| responder.member_id)
 }
 
 /// The bytes of a [`Secret`].
@@ -214,7 +199,7 @@ mod tests {
                 CallerClaims::read(request.metadata()).unwrap();
             assert_eq!(
                 (cluster_id, from, to, protocol),
-                (u64::MAX, 7, 8, Some(ProtocolVersion::OWN))
+                (u64::MAX, 7, 8, ProtocolVersion::OWN)
             );
             assert_eq!(client(request.metadata()).unwrap(), sent);
         }

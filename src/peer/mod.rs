@@ -32,7 +32,8 @@
 //!   incoming messages to a [`Receiver`]. `admission` checks that a caller is who it says,
 //!   and [`directories`] that it still has the data with which it took part before.
 //! - **One direction is enough.** If the URLs of a peer fail, a link uses a [`reverse`] connection.
-//! - **Versions.** `protocol_versions` keeps commands away from members that would ignore them.
+//! - **Versions.** A member whose [`ProtocolVersion`] is lower than the one in use is sent nothing, and its calls are
+//!   refused, until it is updated.
 //!
 //! A *link* is the queue and the connections for one peer. A *proof* is a token in a call that authenticates the
 //! calling member. A *directory ID* is the random ID of a member's data directory.
@@ -47,7 +48,6 @@ mod link;
 mod new_urls;
 mod probe;
 pub mod proofs;
-mod protocol_versions;
 pub mod pull;
 mod queue;
 mod receiver;
@@ -231,7 +231,7 @@ fn client(channel: Channel, caller: Caller) -> Client {
 
 impl Peers {
     /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member. The cluster is
-    /// assumed to use the first protocol version until `set_protocol` is called.
+    /// assumed to use the oldest protocol version until `set_protocol` is called.
     pub fn new(
         identity: Identity,
         directories: Directories,
@@ -253,9 +253,15 @@ impl Peers {
             timeouts,
             new_contact: Notify::new(),
             late: watch::Sender::new(()),
-            protocol: watch::Sender::new(ProtocolVersion::FIRST),
+            protocol: watch::Sender::new(ProtocolVersion::OLDEST),
         };
         Peers { shared: Arc::new(shared), links: Arc::default() }
+    }
+
+    /// Sets the protocol version that is in use. Only a change wakes the links, which then disconnect from peers with a
+    /// lower version.
+    pub fn set_protocol(&self, protocol: ProtocolVersion) {
+        self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }
 
     /// The key of the proofs in this member's calls.
@@ -321,7 +327,6 @@ impl Peers {
             let response = client.members(MembersRequest::default());
             let limit = self.shared.timeouts.exchange(ACCEPT_TIMEOUT);
             let response = tokio::time::timeout(limit, response).await.ok()?.ok()?;
-            // An earlier kvorum sends no IDs, and an empty set conflicts with nothing.
             let theirs = DirectoryIds::read(response.metadata()).unwrap_or_default();
             self.shared.directories.check(&theirs).ok()?;
             let response = response.into_inner();
@@ -367,8 +372,6 @@ impl Peers {
             let link =
                 links.entry(peer.id).or_insert_with(|| Link::new(Arc::clone(&self.shared), peer));
             link.set_urls(&peer.peer_urls);
-            // As in etcd, a member that was added has no name until it starts and publishes one.
-            link.has_started = !peer.name.is_empty();
         }
     }
 

@@ -6,7 +6,6 @@
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::directories::DirectoryIds;
 use super::identity::responder_of;
@@ -22,14 +21,11 @@ enum Verdict {
     Reached,
     /// The peer has not reached this member, for this reason.
     Unreachable(String),
-    /// The peer runs an earlier kvorum.
-    Unsupported,
     NoAnswer,
 }
 
 impl Peers {
-    /// Checks that a peer reaches this member at one of `urls`. If only peers of an earlier kvorum answer, which cannot
-    /// check that, this member calls the URLs itself.
+    /// Checks that a peer reaches this member at one of `urls`.
     ///
     /// # Errors
     /// The reason, for the log.
@@ -38,21 +34,15 @@ impl Peers {
         for link in self.links.read().values().filter(|link| link.active_since().is_some()) {
             verdicts.extend(link.client(None).map(|client| self.ask_to_reach(client, urls)));
         }
-        let mut failure = None;
-        let mut has_earlier_peer = false;
+        let mut failure = "no other member answers".to_owned();
         while let Some(verdict) = verdicts.next().await {
             match verdict {
                 Verdict::Reached => return Ok(()),
-                Verdict::Unreachable(reason) => failure = Some(reason),
-                Verdict::Unsupported => has_earlier_peer = true,
+                Verdict::Unreachable(reason) => failure = reason,
                 Verdict::NoAnswer => {}
             }
         }
-        match failure {
-            Some(reason) => Err(reason),
-            None if has_earlier_peer => self.reach(self.shared.identity.member_id, urls).await,
-            None => Err("no other member answers".to_owned()),
-        }
+        Err(failure)
     }
 
     async fn ask_to_reach(&self, mut peer: Client, urls: &[String]) -> Verdict {
@@ -64,9 +54,8 @@ impl Peers {
             Ok(Ok(response)) => match response.into_inner().unreachable {
                 Some(reason) if reason.is_empty() => Verdict::Reached,
                 Some(reason) => Verdict::Unreachable(reason),
-                None => Verdict::Unsupported,
+                None => Verdict::NoAnswer,
             },
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Verdict::Unsupported,
             Ok(Err(_)) | Err(_) => Verdict::NoAnswer,
         }
     }
@@ -100,8 +89,7 @@ impl Peers {
         let directories = DirectoryIds::read(response.metadata()).unwrap_or_default();
         let is_own_cluster = response.get_ref().cluster_id == self.shared.identity.cluster_id
             && self.shared.directories.check(&directories).is_ok();
-        // A member that asks for this check says who it is. The ID 0 stands for a server that does not.
-        if is_own_cluster && responder_of(response.get_ref(), 0) == member {
+        if is_own_cluster && responder_of(response.get_ref()) == member {
             Ok(())
         } else {
             Err("another server answers there".to_owned())

@@ -2,7 +2,7 @@
 //!
 //! Both are kept in the file `member/peer-proofs`. So two members that have met still recognize each other after
 //! restarts, when one of them no longer answers at its URLs. Without the file, a member makes a new key and asks
-//! at the URLs again. The file is therefore not synced, and earlier versions can ignore it.
+//! at the URLs again. The file is therefore not synced.
 //!
 //! A *proof* is a token with which a member authenticates its calls. It is *confirmed* once the member, asked at its
 //! peer URLs, has said that the token is its own.
@@ -27,9 +27,8 @@ pub(crate) const FILE_NAME: &str = "peer-proofs";
 /// At this number of proofs, a member evicts the proofs of removed members.
 const PROOFS_MAX: usize = 128;
 
-/// The last proof of each member, or `None` if it has none. Hashed, so that neither the file nor the time of a
-/// comparison reveals it.
-type Confirmed = BTreeMap<u64, Option<Hash>>;
+/// The last proof of each member. Hashed, so that neither the file nor the time of a comparison reveals it.
+type Confirmed = BTreeMap<u64, Hash>;
 
 /// This member's key, and the cache of its peers' confirmed proofs.
 pub struct Proofs {
@@ -67,11 +66,9 @@ impl Proofs {
         Secret::of(self.key)
     }
 
-    /// Whether the caller's proof is the last one that the claimed member has confirmed. A call without a proof matches
-    /// only if that member was found to run an earlier kvorum, which has no proofs.
+    /// Whether the caller's proof is the last one that the claimed member has confirmed.
     pub(super) fn is_confirmed(&self, claims: &CallerClaims) -> bool {
-        let hashed = hashed(claims);
-        self.confirmed.lock().get(&claims.from) == Some(&hashed)
+        hashed(claims).is_some_and(|hash| self.confirmed.lock().get(&claims.from) == Some(&hash))
     }
 
     /// Caches a confirmed proof in memory, in place of that member's previous one. A full cache first evicts the proofs
@@ -81,7 +78,7 @@ impl Proofs {
         if confirmed.len() >= PROOFS_MAX {
             confirmed.retain(|id, _| is_member(*id));
         }
-        confirmed.insert(claims.from, hashed(claims));
+        confirmed.extend(hashed(claims).map(|hash| (claims.from, hash)));
     }
 
     /// Replaces the file. Does nothing for a member in memory, after `close`, or if no key could be generated. Blocks.
@@ -103,15 +100,11 @@ fn hashed(claims: &CallerClaims) -> Option<Hash> {
     claims.proof.map(|proof| sha256(&proof))
 }
 
-/// Encodes the file. Omits the members that run a kvorum without proofs. They may have been upgraded by the time this
-/// member next starts, and calls without a proof must then no longer be accepted in their name.
 fn encode(key: KeyBytes, confirmed: &Confirmed) -> Vec<u8> {
     let mut bytes = key.to_vec();
     for (member, hash) in confirmed {
-        if let Some(hash) = hash {
-            bytes.extend(member.to_le_bytes());
-            bytes.extend(hash);
-        }
+        bytes.extend(member.to_le_bytes());
+        bytes.extend(hash);
     }
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
     bytes
@@ -126,7 +119,7 @@ fn decode(bytes: &[u8]) -> Option<(KeyBytes, Confirmed)> {
     let (key, rows) = body.split_first_chunk()?;
     let rows = rows.chunks(size_of::<u64>() + HASH_BYTES).map(|row| {
         let (member, hash) = row.split_first_chunk()?;
-        Some((u64::from_le_bytes(*member), Some(hash.try_into().ok()?)))
+        Some((u64::from_le_bytes(*member), hash.try_into().ok()?))
     });
     Some((*key, rows.collect::<Option<_>>()?))
 }
@@ -140,7 +133,7 @@ mod tests {
             cluster_id: 1,
             from,
             to: 9,
-            protocol: None,
+            protocol: crate::version::ProtocolVersion::OWN,
             proof: proof.map(|byte| [byte; HASH_BYTES]),
         }
     }

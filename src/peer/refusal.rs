@@ -12,6 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 
 use crate::error::{Error, causes};
+use crate::version::ProtocolVersion;
 
 /// Metadata key of the response to a member that was removed from the cluster.
 const REMOVED: &str = "kvorum-removed";
@@ -96,10 +97,14 @@ pub(super) fn is_starting(status: &Status) -> bool {
 }
 
 /// The rejection of a member whose protocol version is lower than the version in use.
-pub(crate) fn too_old(member: u64) -> Status {
+pub(crate) fn too_old(member: u64, protocol: ProtocolVersion) -> Status {
+    let problem = if protocol < ProtocolVersion::OLDEST {
+        "cannot be in a cluster with this version: stop all members, and update them together"
+    } else {
+        "does not support features that this cluster uses: update it"
+    };
     Status::failed_precondition(format!(
-        "kvorum: member {member:x} runs an earlier kvorum, which does not support features that \
-         this cluster uses: update it"
+        "kvorum: member {member:x} runs an earlier kvorum, which {problem}"
     ))
 }
 

@@ -1,7 +1,6 @@
 //! A lease renewal that a follower forwards, with the time for which it has waited there.
 //!
-//! The leader can reuse an older confirmation for a renewal that was sent earlier. A member of an earlier version
-//! neither sends nor reads that time.
+//! The leader can reuse an older confirmation for a renewal that was sent earlier.
 
 use std::time::Duration;
 

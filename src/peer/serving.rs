@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::Peers;
 use super::refusal::{is_connection_refused, is_starting};
@@ -20,8 +19,6 @@ pub(crate) enum Ability {
     Told(CanServeResponse),
     /// Its port refuses connections, or it is still starting.
     NotRunning,
-    /// It does not know the question.
-    EarlierRelease,
     Silent,
 }
 
@@ -36,7 +33,6 @@ impl Peers {
             Ok(Err(status)) if is_connection_refused(&status) || is_starting(&status) => {
                 Ability::NotRunning
             }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Ability::EarlierRelease,
             Ok(Err(_)) | Err(_) => Ability::Silent,
         }
     }
@@ -44,10 +40,6 @@ impl Peers {
     /// Whether a call that needs full packets reaches a member. Has no timeout.
     pub(crate) async fn large_call_reaches(&self, member: u64) -> bool {
         let Some(mut client) = self.client(member) else { return false };
-        match client.can_serve(CanServeRequest { padding: Bytes::from_static(&PADDING) }).await {
-            Ok(_) => true,
-            // An earlier release does not read the request, so nothing more can be known.
-            Err(status) => status.code() == Code::Unimplemented,
-        }
+        client.can_serve(CanServeRequest { padding: Bytes::from_static(&PADDING) }).await.is_ok()
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A leader cannot tell a voter that is down from one that it does not reach. A follower can, if that voter asks it
 //! for a vote. So each heartbeat response has the number of such candidates in `reject_hint`, which raft does not use
-//! there. [`stall`](super::stall) needs it, because a leader should give way only to a quorum that exists.
+//! there. A field of its own would change the messages between the members of a cluster that is being upgraded.
+//! [`stall`](super::stall) needs it, because a leader should give way only to a quorum that exists.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +59,7 @@ impl Node {
         }
     }
 
-    /// The number of candidates that a follower hears. A member of an earlier version reports none.
+    /// The number of candidates that a follower hears.
     pub(super) fn candidates_heard_by(&self, id: u64) -> u64 {
         self.candidates.reported.get(&id).copied().unwrap_or(0)
     }

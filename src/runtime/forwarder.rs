@@ -10,11 +10,9 @@ use std::sync::Arc;
 use super::messages::Proposal;
 use super::proposer::Forwarder;
 use super::waiters::Waiters;
-use crate::error::Error;
 use crate::pb::kvorumpb;
 use crate::peer::Peers;
 use crate::raft::Refused;
-use crate::version::ProtocolVersion;
 
 /// See the module documentation.
 pub(crate) struct PeerForwarder {
@@ -35,9 +33,5 @@ impl Forwarder for PeerForwarder {
         if !self.peers.propose(leader, proposal) {
             self.waiters.refuse(sequence, Refused::NotLeader);
         }
-    }
-
-    fn check_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
-        self.peers.check_protocol(protocol)
     }
 }

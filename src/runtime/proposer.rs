@@ -42,17 +42,13 @@ use crate::pb::kvorumpb::{Command, CommandHeader, Identity, command::Request, me
 use crate::peer::Timeouts;
 use crate::raft::{Change, Progress, Refused, Role};
 use crate::snapshot::state_lock::StateLock;
-use crate::state::{Outcome, Response, protocol};
+use crate::state::{Outcome, Response};
 use crate::trace::Trace;
-use crate::version::ProtocolVersion;
 
 /// Base timeout of a request; two election timeouts are added to it. etcd's value.
 const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
 /// Backoff before a rejected proposal is retried. A leader change can end the backoff early.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
-/// How long a command waits for all members to support its protocol version. A member that has just started, or was
-/// just upgraded, connects within this time.
-const PROTOCOL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A health check does not wait for a write that has lasted this long.
 const LONG_WRITE: Duration = Duration::from_millis(10);
 /// A write that has lasted this long counts as stuck, and fails health checks.
@@ -65,14 +61,6 @@ pub(crate) trait Forwarder: Send + Sync {
     /// Sends a command to `leader`, to be appended in `term`. Does not wait. A refusal is reported
     /// to the [`Waiters`]; a command that may have been lost on the way is not.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal);
-
-    /// Checks that the other members support this protocol version.
-    ///
-    /// # Errors
-    /// [`Error::MemberTooOld`].
-    fn check_protocol(&self, _protocol: ProtocolVersion) -> Result<(), Error> {
-        Ok(())
-    }
 }
 
 /// Decides whether a membership change is safe now. It runs before each attempt, and the leader refuses an attempt if
@@ -178,11 +166,6 @@ impl Proposer {
         let deadline = Instant::now() + self.request_timeout();
         Error::check_runtime()?;
         let _slow = paused_clock::slow_down();
-        let protocol = protocol::required(&request);
-        // A newer kind of command is proposed only if all members can apply it.
-        if protocol > ProtocolVersion::FIRST {
-            self.wait_for_protocol(protocol).await?;
-        }
         let change = change_of(&request);
         // These are the encoded lengths of the client's identity in kvorum and in etcd, for the size check below.
         let identity_bytes = identity.as_ref().map_or((0, 0), identity_lens);
@@ -315,19 +298,6 @@ impl Proposer {
             Error::TimeoutLeaderFail
         } else {
             Error::Timeout
-        }
-    }
-
-    /// Waits until all members support this protocol version, for a limited time ([`PROTOCOL_TIMEOUT`]).
-    async fn wait_for_protocol(&self, protocol: ProtocolVersion) -> Result<(), Error> {
-        // `exchange` extends the timeout by as much as the election timeout exceeds its default.
-        let deadline = Instant::now() + self.timeouts().exchange(PROTOCOL_TIMEOUT);
-        loop {
-            let checked = self.forwarder.check_protocol(protocol);
-            if checked.is_ok() || Instant::now() >= deadline {
-                return checked;
-            }
-            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 

@@ -240,7 +240,8 @@ impl Receiver for PeerService {
 
     async fn pull_image(&self, call: &PeerCall, at_least: u64) -> Result<ImageChunks, Status> {
         let from = call.claims.from;
-        self.admit_to_data(call).await?;
+        // The proof is needed even without authentication: this member may have yet to receive the entry that enables it.
+        self.engine.peers().admit(call.claims, true).await?;
         self.engine.serializable_check().map_err(|error| Status::unavailable(error.to_string()))?;
         if !self.engine.member_records().iter().any(|member| member.id == from) {
             return Err(Status::failed_precondition(format!(
@@ -360,23 +361,6 @@ impl PeerService {
     /// proof, because its CA may also sign those of clients.
     fn needs_proof(&self, call: &PeerCall) -> bool {
         !call.is_reverse && self.may_restrict_clients()
-    }
-
-    /// Checks that the caller may read all data. Only a majority can tell that authentication is off: this
-    /// member may have yet to receive the entry that enables it.
-    async fn admit_to_data(&self, call: &PeerCall) -> Result<(), Status> {
-        if call.claims.proof.is_some() {
-            return self.engine.peers().admit(call.claims, true).await;
-        }
-        // Anybody can call in the name of a member that has no proof.
-        if self.is_up_to_date().await && !self.may_restrict_clients() {
-            return Ok(());
-        }
-        Err(Status::permission_denied(format!(
-            "access may be restricted, and member {:x} runs an earlier kvorum, which cannot prove \
-             who it is: update it",
-            call.claims.from
-        )))
     }
 
     /// Continues the trace of a command, if the sender sampled it and this member sends spans, too.

@@ -9,9 +9,6 @@
 //! The cluster version is at most that of the oldest member. The leader changes it when it knows the
 //! versions of all members. A downgrade lowers it by one minor version. An upgrade raises it
 //! directly to the version of the oldest member.
-//!
-//! Members of an earlier kvorum ignore all this. After their update they can differ from the others.
-//! [`missed_update`] detects that, and the leader proposes the newest versions again.
 
 use crate::error::Error;
 use crate::version::Minor;
@@ -23,22 +20,8 @@ pub(crate) struct VersionState {
     pub cluster: Minor,
     /// The target of the downgrade that is enabled.
     pub target: Option<Minor>,
-    /// The index of the entry that set both; 0 if none did.
-    pub set_at: u64,
     /// The index up to which the member has applied the log.
     pub applied: u64,
-}
-
-/// Returns the newest versions if a member has ignored the entry that set them. `members` are all members whose
-/// versions are known.
-pub(crate) fn missed_update(members: &[VersionState]) -> Option<VersionState> {
-    let newest = *members.iter().max_by_key(|member| member.set_at)?;
-    // A member that has not applied the entry yet only lags behind.
-    let has_missed = |member: &VersionState| {
-        member.applied >= newest.set_at
-            && (member.cluster, member.target) != (newest.cluster, newest.target)
-    };
-    members.iter().any(has_missed).then_some(newest)
 }
 
 /// Checks that a downgrade of a cluster from `cluster` to `target` can begin. `is_enabled` tells
@@ -135,31 +118,6 @@ mod tests {
                 next_cluster_version(version(cluster), target.map(version), &versions(members));
             assert_eq!(found, next.map(version), "{cluster} to {target:?} with {members:?}");
         }
-    }
-
-    #[test]
-    fn versions_are_repeated_if_a_member_missed_them() {
-        let member = |cluster, target: Option<&str>, set_at, applied| {
-            let target = target.map(version);
-            VersionState { cluster: version(cluster), target, set_at, applied }
-        };
-        let before = member("3.7", None, 3, 20);
-        let enabled = member("3.7", Some("3.6"), 10, 20);
-        assert_eq!(missed_update(&[]), None);
-        assert_eq!(missed_update(&[before, VersionState { applied: 9, ..before }]), None);
-        // The newest change counts, whoever asks.
-        assert_eq!(missed_update(&[enabled, before, enabled]), Some(enabled));
-        assert_eq!(missed_update(&[before, enabled]), Some(enabled));
-        let cancelled = member("3.6", None, 15, 20);
-        assert_eq!(missed_update(&[enabled, cancelled, before]), Some(cancelled));
-        // This member will still apply the change.
-        assert_eq!(missed_update(&[enabled, VersionState { applied: 9, ..before }]), None);
-        assert_eq!(
-            missed_update(&[enabled, VersionState { applied: 10, ..before }]),
-            Some(enabled)
-        );
-        // Equal versions need no repetition.
-        assert_eq!(missed_update(&[enabled, VersionState { set_at: 0, ..enabled }]), None);
     }
 
     #[test]

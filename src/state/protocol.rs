@@ -1,12 +1,12 @@
-//! The [`ProtocolVersion`] of each command, and a decoder that detects commands of a later version.
+//! A decoder that detects commands of a later version.
 //!
-//! A member that ignored a command or a field would diverge from the others. So a command is proposed only if all
-//! members support its protocol version ([`crate::peer::Peers::check_protocol`]), and a member stops at an entry
-//! that it does not fully understand. This lets a cluster upgrade one member at a time.
+//! A member that ignored a command or a field would diverge from the others. So a member stops at an entry that it
+//! does not fully understand, and members of a lower [`ProtocolVersion`](crate::version::ProtocolVersion) than the one
+//! in use are kept out.
 //!
-//! **A new command, field or meaning of a value** needs three changes: a new [`ProtocolVersion`], a case in
-//! [`required`], and a marker in the state by which [`StateMachine::protocol`](super::StateMachine::protocol) knows
-//! that the version is in use. This file does not compile until it names the command or field.
+//! **A new command, field or meaning of a value** needs a new protocol version, and a marker in the state by which
+//! [`StateMachine::protocol`](super::StateMachine::protocol) knows that the version is in use. It must not be proposed
+//! while a member may lack that version. This file does not compile until it names the command or field.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -19,29 +19,6 @@ use crate::pb::kvorumpb::auth_change::Change as AuthKind;
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::member_change::Change as MemberKind;
 use crate::pb::kvorumpb::*;
-use crate::version::ProtocolVersion;
-
-/// The protocol version that a member needs to apply a request.
-pub(crate) fn required(request: &Request) -> ProtocolVersion {
-    match request {
-        Request::Put(_)
-        | Request::DeleteRange(_)
-        | Request::Txn(_)
-        | Request::Compaction(_)
-        | Request::LeaseGrant(_)
-        | Request::LeaseRevoke(_)
-        | Request::Alarm(_)
-        | Request::LeaseCheckpoint(_)
-        | Request::LeaseExpire(_)
-        | Request::AutoCompact(_)
-        | Request::MemberPublish(_)
-        | Request::MemberChange(_)
-        | Request::LeaseRemainders(_) => ProtocolVersion::FIRST,
-        Request::Auth(_) | Request::ClusterVersionSet(_) | Request::DowngradeInfoSet(_) => {
-            ProtocolVersion::AUTH
-        }
-    }
-}
 
 /// Compiles only if it names all fields of the messages and all variants of the enums.
 macro_rules! assert_exhaustive {
@@ -51,9 +28,8 @@ macro_rules! assert_exhaustive {
     };
 }
 
-// All that a command can contain. Add a name here only together with a case in `required` for requests
-// that use it. `Command::identity` needs none: it has no effect until authentication is enabled. Neither does
-// `CommandHeader::gap`: only a member whose state has `ProtocolVersion::GAPS` in use proposes it.
+// All that a command can contain. Add a name here only together with a new protocol version. Only a member whose
+// state has `ProtocolVersion::GAPS` in use proposes `CommandHeader::gap`.
 assert_exhaustive! {
     Command { request header identity }
     CommandHeader { member boot sequence gap }
@@ -96,6 +72,10 @@ assert_exhaustive! {
     Permission { perm_type key range_end }
     AuthRoleRevokePermissionRequest { role key range_end }
     ;
+    Request (
+        Put DeleteRange Txn Compaction LeaseGrant LeaseRevoke Alarm LeaseCheckpoint LeaseExpire AutoCompact
+        MemberPublish MemberChange LeaseRemainders Auth ClusterVersionSet DowngradeInfoSet
+    )
     Operation (RequestRange RequestPut RequestDeleteRange RequestTxn)
     TargetUnion (Version CreateRevision ModRevision Value Lease)
     MemberKind (Add Remove Promote Update)

@@ -1,7 +1,6 @@
-//! Three members of an earlier release are upgraded one at a time, while clients write.
+//! Three members of the last release are upgraded one at a time, while clients with a login write.
 //!
-//! `KVORUM_UPGRADE_FROM` names the earlier program; `just upgrade` sets it for each release. If that
-//! release has authentication, it is enabled all the time.
+//! `KVORUM_UPGRADE_FROM` names the earlier program; `just upgrade` sets it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -16,7 +15,7 @@ use kvorum::pb::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::task::JoinSet;
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 use crate::common::cluster::{Ask as _, Cluster, get, put};
 use crate::common::server::{self, TestServer};
@@ -64,7 +63,7 @@ async fn enable_auth(member: &TestServer) -> Result<String, Status> {
     Ok(login(member, "root").await)
 }
 
-/// Checks that these members serve writes and leases, and with a token also changes of users and logins.
+/// Checks that these members serve writes and leases, changes of users and logins.
 async fn serve(cluster: &Cluster, running: &[usize], written: &Written, token: Option<&str>) {
     for &at in running {
         let before = written.lock()[at].len();
@@ -74,25 +73,20 @@ async fn serve(cluster: &Cluster, running: &[usize], written: &Written, token: O
         let mut renewed =
             cluster[at].leases().lease_keep_alive(renewal).await.unwrap().into_inner();
         assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 3600);
-        if token.is_some() {
-            let name = format!("user-{at}-{before}");
-            add_user(&cluster[at], token, &name).await.unwrap();
-            login(&cluster[at], &name).await;
-        }
+        let name = format!("user-{at}-{before}");
+        add_user(&cluster[at], token, &name).await.unwrap();
+        login(&cluster[at], &name).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the earlier releases: just upgrade"]
+#[ignore = "needs the last release: just upgrade"]
 async fn three_members_are_upgraded_under_load() {
     let earlier =
         PathBuf::from(std::env::var_os("KVORUM_UPGRADE_FROM").expect("run `just upgrade`"));
     let mut cluster = Cluster::of(&earlier, FLAGS).await;
     cluster[0].leases().lease_grant(LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
-    let token = match enable_auth(&cluster[0]).await {
-        Err(status) if status.code() == Code::Unimplemented => None,
-        token => Some(token.unwrap()),
-    };
+    let token = Some(enable_auth(&cluster[0]).await.unwrap());
     let (written, mut load) = (Written::default(), JoinSet::new());
     for at in 0..3 {
         let (mut kv, token) = (KvClient::new(cluster[at].channel()), token.clone());
@@ -113,30 +107,15 @@ async fn three_members_are_upgraded_under_load() {
         cluster[at].program = server::kvorum();
         cluster[at].serve();
         serve(&cluster, &[0, 1, 2], &written, token.as_deref()).await;
-        if token.is_none() && at < 2 {
-            let refused = add_user(&cluster[at], None, "early").await.unwrap_err();
-            assert!(refused.message().contains("runs an earlier kvorum"), "{refused}");
-        }
     }
     load.shutdown().await;
 
-    let had_auth = token.is_some();
-    let token = match token {
-        Some(token) => token,
-        None => enable_auth(&cluster[0]).await.unwrap(),
-    };
-    let token = Some(token.as_str());
-    // A member of the earlier release joins. It takes part only if it has authentication.
+    // A member of the earlier release joins.
+    let token = token.as_deref();
     let late = cluster.join("late");
     let add = MemberAddRequest { peer_ur_ls: vec![cluster[late].peer_url()], is_learner: false };
     cluster[0].members().member_add(with(token, add)).await.unwrap();
     cluster[late].spawn();
-    if !had_auth {
-        cluster[late].wait_for_log("runs an earlier kvorum");
-        cluster[late].kill();
-        cluster[late].program = server::kvorum();
-        cluster[late].spawn();
-    }
     cluster[late].wait_until_healthy();
 
     // The members compare their states every second.

@@ -38,7 +38,7 @@ impl Survey {
                 Some(Ability::NotRunning) => {}
                 Some(Ability::Silent) => silent.push(*voter),
                 // Without a leader, a partition is likely. With one, all members may be slow or full alike.
-                Some(Ability::EarlierRelease) | None => {
+                None => {
                     if leader == 0 {
                         silent.push(*voter);
                     }
@@ -55,7 +55,7 @@ impl Survey {
 mod tests {
     use super::*;
     use crate::pb::kvorumpb::CanServeResponse;
-    use crate::peer::Ability::{EarlierRelease, NotRunning, Silent, Told};
+    use crate::peer::Ability::{NotRunning, Silent, Told};
 
     const ABLE: Ability =
         Told(CanServeResponse { has_working_leader: true, has_space: true, leader: 2 });
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn silent_voters_may_serve_if_they_can_have_a_leader() {
-        let cases: [(u64, &[Ability], bool); 16] = [
+        let cases: [(u64, &[Ability], bool); 14] = [
             (0, &[], false),
             (0, &[Silent], false),
             (2, &[Silent], true),
@@ -92,8 +92,6 @@ mod tests {
             (0, &[unable(3), Silent], true),
             (3, &[unable(0), Silent], true),
             (2, &[unable(2), Silent], false),
-            (0, &[EarlierRelease, Silent], true),
-            (2, &[EarlierRelease, EarlierRelease], false),
             (0, &[unable(0), unable(0), Silent, Silent], false),
             (0, &[unable(0), Silent, Silent, Silent], true),
         ];

@@ -1,4 +1,4 @@
-//! The file `member/directory-ids`. Earlier versions ignore it.
+//! The file `member/directory-ids`.
 //!
 //! ```text
 //! 8e9e05c52164694d=5c0f…,91bc3c398fb3c146=77a1…,      the IDs

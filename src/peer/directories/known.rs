@@ -234,19 +234,18 @@ impl KnownDirectories {
     pub(crate) fn connect(
         &mut self,
         peer: u64,
-        theirs: Option<&DirectoryIds>,
+        theirs: &DirectoryIds,
         members: &[MemberRecord],
         has_promised: bool,
     ) -> Result<Stored, Refused> {
         let own = self.own;
         let ids = &self.stored.ids;
-        let own_id_conflicts = theirs.is_some_and(|theirs| ids.conflicts(theirs).contains(&own));
+        let own_id_conflicts = ids.conflicts(theirs).contains(&own);
         // The peer knows that this member has run before. This directory is unused, so the earlier one is lost.
         if self.is_unused() && (own_id_conflicts || self.has_published(members)) {
             return Err(Refused::Replaced(own));
         }
-        // An earlier kvorum sends no IDs. Merging the known IDs with themselves then adds nothing.
-        let mut new = self.receive(theirs.unwrap_or(ids))?;
+        let mut new = self.receive(theirs)?;
         // A peer that does not list this joining member may belong to an earlier cluster that still runs at the same
         // address. So undo the merge.
         if self.is_unused() && !contains_member(members, own) {
@@ -258,7 +257,7 @@ impl KnownDirectories {
         }
         // This directory has no ID if its file was lost, or if an earlier kvorum created the directory. Choose a new ID
         // only after all members have responded, because any of them may be the last that knows the old one.
-        if theirs.is_some() && new.ids.get(own).is_none() {
+        if new.ids.get(own).is_none() {
             self.responded.extend([own, peer]);
             if self.members.iter().chain(members).all(|member| self.responded.contains(&member.id))
             {

@@ -17,9 +17,8 @@
 //! that peer's first vote, and while its own checkpoint is damaged.
 //!
 //! A directory with data and without the file was written by an earlier version, or has lost only this file. It takes
-//! the ID that a peer knows for it, or a new one if no peer knows any. An earlier version sends no IDs and is never
-//! refused. Its member list does show which members have published URLs, and a member with an unused directory stops if
-//! it is among them.
+//! the ID that a peer knows for it, or a new one if no peer knows any. The member list also shows which members have
+//! published URLs, and a member with an unused directory stops if it is among them.
 
 mod file;
 mod ids;
@@ -79,7 +78,7 @@ impl From<Refused> for Status {
 }
 
 impl DirectoryIds {
-    /// The IDs in the metadata of a call or a response. An earlier kvorum sends none.
+    /// The IDs in the metadata of a call or a response.
     pub(crate) fn read(metadata: &MetadataMap) -> Option<DirectoryIds> {
         DirectoryIds::parse(metadata.get(KEY)?.to_str().ok()?)
     }
@@ -173,7 +172,7 @@ impl Directories {
     pub(super) async fn connect(
         &self,
         peer: u64,
-        theirs: Option<&DirectoryIds>,
+        theirs: &DirectoryIds,
         members: &[MemberRecord],
     ) -> Result<(), Refused> {
         let has_promised = self.has_promised().load(Ordering::SeqCst);

@@ -31,7 +31,7 @@ fn told(by: &Member) -> DirectoryIds {
 /// The steps of a link.
 async fn link(from: &Member, to: &Member) -> Result<(), Refused> {
     let members = [from.0, to.0].map(|id| MemberRecord { id, ..MemberRecord::default() });
-    from.1.connect(to.0, Some(&told(to)), &members).await?;
+    from.1.connect(to.0, &told(to), &members).await?;
     to.1.receive(&told(from)).await
 }
 
@@ -82,7 +82,6 @@ async fn a_member_that_has_lost_only_the_file_gets_its_id_back() {
         }
         fs::write(&path, damaged).unwrap();
         let member = open(&dir, 1, Age::Written, 11);
-        member.1.connect(2, None, &[]).await.unwrap();
         connect(&member, &peer).await.unwrap();
         assert_eq!(fs::read(&path).unwrap(), intact, "damage at {at}");
     }
@@ -106,19 +105,19 @@ async fn a_new_member_does_not_keep_the_id_in_a_leftover_file() {
 }
 
 #[tokio::test]
-async fn an_unused_directory_is_found_by_the_member_list_of_an_earlier_version() {
+async fn an_unused_directory_is_found_by_the_member_list_of_a_peer_without_ids() {
     let dir = TempDir::new().unwrap();
     // A heartbeat may reach its log before it stops.
     for age in [NEW, Age::Written] {
-        let refused = open(&dir, 1, age, 10).1.connect(2, None, &[published(1)]).await;
+        let refused = open(&dir, 1, age, 10).1.connect(2, &DirectoryIds::default(), &[published(1)]).await;
         assert!(matches!(refused, Err(Refused::Replaced(1))), "{age:?}");
     }
     let alone = open(&dir, 1, Age::Written, 10);
     alone.1.known().set_members(&[published(1)]);
-    alone.1.connect(2, None, &[published(1)]).await.unwrap();
+    alone.1.connect(2, &DirectoryIds::default(), &[published(1)]).await.unwrap();
 
     connect(&open(&dir, 1, NEW, 10), &new(2, 20)).await.unwrap();
-    open(&dir, 1, Age::Written, 10).1.connect(2, None, &[published(1)]).await.unwrap();
+    open(&dir, 1, Age::Written, 10).1.connect(2, &DirectoryIds::default(), &[published(1)]).await.unwrap();
 }
 
 #[tokio::test]

@@ -20,7 +20,7 @@
 //! progress and causes no bypass. Its heartbeats are then stuck too, and raft treats it as dead.
 //!
 //! Each message leaves the queue once, on one of the two streams. Raft accepts them in any order: the commit index in
-//! a heartbeat is at most what its receiver has acknowledged. An earlier kvorum accepts a bypass, but reports nothing.
+//! a heartbeat is at most what its receiver has acknowledged.
 //!
 //! There is no bypass to a peer that is only reached through the connection that it has opened itself.
 

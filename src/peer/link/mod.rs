@@ -48,7 +48,7 @@ use tonic::{Status, Streaming};
 
 use self::route::{Connection, Route};
 use super::directories::{DirectoryIds, Refused};
-use super::identity::{protocol_of, responder_of};
+use super::identity::responder_of;
 use super::queue::{Dropped, Queue};
 use super::reverse::Reverse;
 use super::{
@@ -66,8 +66,6 @@ use crate::version::ProtocolVersion;
 pub(super) struct Link {
     state: Arc<LinkState>,
     closing: watch::Sender<bool>,
-    /// Whether the peer has ever published its name.
-    pub(super) has_started: bool,
 }
 
 /// Data shared by a link and its task.
@@ -93,8 +91,6 @@ struct LinkStatus {
     reverse: Option<Reverse>,
     /// The published contact, and the sender whose drop tells its users that the link has left the connection.
     contact: Option<(Contact, watch::Sender<()>)>,
-    /// The last known protocol version of the peer.
-    protocol: Option<ProtocolVersion>,
     /// Whether the link was dropped. Its task must then not change the gauges, because a new link
     /// may use them.
     dropped: bool,
@@ -144,7 +140,7 @@ impl Link {
         state.route_calls_to_listed_url();
         let (closing, closed) = watch::channel(false);
         task::spawn(Arc::clone(&state).run(closed));
-        Link { state, closing, has_started: false }
+        Link { state, closing }
     }
 
     /// Queues a raft message. Returns `false` if its lane is full.
@@ -185,15 +181,6 @@ impl Link {
 
     pub(super) fn client(&self, on_behalf_of: Option<&Identity>) -> Option<Client> {
         Some(self.state.status.lock().calls.as_ref()?.client(on_behalf_of))
-    }
-
-    pub(super) fn protocol(&self) -> Option<ProtocolVersion> {
-        self.state.status.lock().protocol
-    }
-
-    /// Records the protocol version from an incoming call of the peer, unless a version is already known.
-    pub(super) fn note_protocol(&self, protocol: ProtocolVersion) {
-        self.state.status.lock().protocol.get_or_insert(protocol);
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
@@ -336,7 +323,7 @@ impl LinkState {
         Ok((connection, opened?))
     }
 
-    /// Exchanges directory IDs with the peer, records and checks its protocol version, and opens a stream of messages
+    /// Exchanges directory IDs with the peer, checks its protocol version, and opens a stream of messages
     /// to it. One timeout covers all steps.
     async fn open(&self, connection: &Connection) -> Result<MessageStream, LinkError> {
         let directories = &self.shared.directories;
@@ -345,20 +332,20 @@ impl LinkState {
             let (metadata, response, _) =
                 client.members(MembersRequest::default()).await?.into_parts();
             let cluster_id = response.cluster_id;
-            let protocol = protocol_of(&response);
+            let protocol = ProtocolVersion(response.level);
             let is_same_cluster = cluster_id == self.shared.identity.cluster_id;
             // A member of another cluster skips these checks. It rejects the stream below, and gives the reason.
             if is_same_cluster {
-                let theirs = DirectoryIds::read(&metadata);
-                let responder = responder_of(&response, self.id);
+                if protocol < ProtocolVersion::OLDEST {
+                    return Err(refusal::too_old(self.id, protocol).into());
+                }
+                let theirs = DirectoryIds::read(&metadata).unwrap_or_default();
+                let responder = responder_of(&response);
                 // This merges and stores the peer's directory IDs, and fails if they conflict with the known ones.
-                directories.connect(responder, theirs.as_ref(), &response.members).await?;
+                directories.connect(responder, &theirs, &response.members).await?;
                 // Another member at this address rejects the stream below, and gives the reason.
-                if responder == self.id {
-                    self.status.lock().protocol = Some(protocol);
-                    if protocol < *self.shared.protocol.borrow() {
-                        return Err(refusal::too_old(self.id).into());
-                    }
+                if responder == self.id && protocol < *self.shared.protocol.borrow() {
+                    return Err(refusal::too_old(self.id, protocol).into());
                 }
             }
             // The metadata of the stream lacks the ID of an unused directory, but the peer must learn that ID before
@@ -457,7 +444,7 @@ impl LinkState {
                 }
                 Ok(()) = cluster_protocol.changed() => {
                     if opened.protocol < *cluster_protocol.borrow() {
-                        return Err(refusal::too_old(self.id).into());
+                        return Err(refusal::too_old(self.id, opened.protocol).into());
                     }
                 }
                 _ = probes.tick() => {

@@ -37,7 +37,7 @@ pub(crate) fn extension(election_timeout: Duration, policies: &Policies) -> Dura
 /// time since the renewal arrived, or less.
 pub(super) fn is_confirmed_in(term: u64, waited: Duration, proposer: &Proposer) -> bool {
     let published = &proposer.published;
-    // A successor of an older version extends leases only by its election timeout, which is usually the same as here.
+    // A successor extends leases by at least its election timeout, which is usually the same as here.
     let age_max = (proposer.election_timeout / 2).min(CONFIRMATION_AGE_MAX + waited);
     #[cfg(test)]
     let age_max = match super::PLANTED.get() {

@@ -60,7 +60,6 @@ impl Calls<'_> {
     ) -> Result<Answer, Status> {
         let mut peer = self.client(url)?;
         let response = self.within(ACCEPT_TIMEOUT, peer.members(request)).await?;
-        // An earlier version tells no directories.
         let directories = DirectoryIds::read(response.metadata()).unwrap_or_default();
         Ok(Answer { url: url.to_owned(), cluster: response.into_inner(), directories })
     }

@@ -17,7 +17,7 @@
 //!
 //! A member that has lost its directory, and whose flags name only itself, creates a *second cluster* at its old
 //! address. Its earlier peers tell it so, and it stops. It keeps running if it was restored or forced, has connected
-//! to a member of its own, or has another `--initial-cluster-token`, or if its peers have an earlier version.
+//! to a member of its own, or has another `--initial-cluster-token`.
 //!
 //! A member refuses a peer with an empty directory only if it knows the ID of that peer's earlier directory. It does
 //! not know the ID if it has been down since before the peer first voted or acknowledged data.

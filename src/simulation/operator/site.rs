@@ -338,7 +338,7 @@ impl Site {
             let theirs = self.run(to).known.advertised_ids();
             let responder = self.run(to).id;
             let run = self.run(host);
-            match run.known.connect(responder, Some(&theirs), &answer.members, run.has_promised) {
+            match run.known.connect(responder, &theirs, &answer.members, run.has_promised) {
                 Ok(stored) => self.hosts[host].store(stored),
                 Err(Refused::Replaced(_)) => return self.stop(host),
                 // This advice is for the side that the operator gives up.

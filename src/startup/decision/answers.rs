@@ -1,7 +1,7 @@
 //! The responses of the other nodes to the `Members` RPC, and how each one is attributed to a node.
 //!
 //! In Kubernetes a pod can get the former address of another pod, while DNS still has the stale record. So a response
-//! identifies its sender. The called URL is used only for an earlier kvorum, which does not, and for `--join`.
+//! identifies its sender. The called URL is used only for `--join`, which names no node.
 
 use super::inputs::Node;
 use super::outcome::Objection;
@@ -65,12 +65,7 @@ impl Answer {
 
     /// The ID of the member that responded, if it is known.
     pub(super) fn member_id(&self) -> Option<u64> {
-        if let Some(responder) = &self.cluster.responder {
-            return Some(responder.member_id);
-        }
-        let at_url =
-            self.cluster.members.iter().find(|member| member.peer_urls.contains(&self.url));
-        at_url.map(|member| member.id)
+        Some(self.cluster.responder.as_ref()?.member_id)
     }
 
     /// Identifies the snapshot with which the node begins, if that is known.

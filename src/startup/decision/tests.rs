@@ -83,10 +83,6 @@ fn of_other_cluster(answer: Answer) -> Answer {
     with(answer, |cluster| cluster.cluster_id = 8)
 }
 
-fn of_earlier_version(answer: Answer) -> Answer {
-    with(answer, |cluster| cluster.responder = None)
-}
-
 fn published(answer: Answer) -> Answer {
     with(answer, |cluster| cluster.members[0].client_urls = vec!["http://a:2379".to_owned()])
 }
@@ -195,7 +191,7 @@ fn with_auto_no_member_is_created_from_another_snapshot_than_the_others() {
             [from(5, empty(2)), from(6, empty(3))],
             waits_for(3, Objection::OtherSnapshot),
         ),
-        ("one does not say", [from(5, empty(2)), of_earlier_version(empty(3))], Create),
+        ("one does not say", [from(5, empty(2)), empty(3)], Create),
         ("the others began with the same", [from(5, late(2)), late(3)], Create),
         ("the others began with another", [from(6, late(2)), late(3)], joins(&[2, 3], 7)),
     ] {
@@ -216,7 +212,6 @@ fn an_answer_counts_only_for_the_node_that_gave_it() {
         ("two have swapped", vec![at(2, empty(3)), at(3, empty(2))], Create),
         ("a member has moved", vec![at(2, member(3, &THREE, KNOWN))], joins(&[2], 7)),
         ("only the name differs", vec![empty(2), renamed], Create),
-        ("an earlier version", vec![empty(2), of_earlier_version(empty(3))], Create),
     ] {
         let decision = decided(&flags(Mode::Auto, &THREE), &Directory::Empty, answers);
         assert_eq!(decision, expected, "{case}");

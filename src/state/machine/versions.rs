@@ -1,7 +1,6 @@
 //! The cluster version and the downgrade in the state machine.
 //!
-//! Members of an earlier kvorum may have ignored the commands that set them. So the rolling hash does not
-//! cover them, and members can differ until the leader proposes them again ([`super::super::downgrade`]).
+//! The rolling hash does not cover them, because stored hashes and those of other members lack them.
 
 use super::StateMachine;
 use crate::pb::kvorumpb::VersionsSet;
@@ -38,14 +37,9 @@ impl StateMachine {
     /// The protocol version in use, which a member must support to apply the log.
     pub fn protocol(&self) -> ProtocolVersion {
         if self.restored_revision > 0 || !self.store.gaps().all().is_empty() {
-            return ProtocolVersion::GAPS;
-        }
-        // The existence of users does not imply `AUTH`: a member with protocol version `FIRST` keeps the users that
-        // it imports from etcd. So the engine sets the versions before the first change of users, as a marker.
-        if self.versions.set_at > 0 || self.auth.is_enabled() {
-            ProtocolVersion::AUTH
+            ProtocolVersion::GAPS
         } else {
-            ProtocolVersion::FIRST
+            ProtocolVersion::OLDEST
         }
     }
 

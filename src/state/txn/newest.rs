@@ -1,7 +1,7 @@
 //! Makes a range with a negative revision read the newest keys, also in a transaction.
 //!
-//! etcd documents this for every range, but fails such a transaction with "compacted". Members of earlier versions
-//! apply it in that way too, so the request is changed before it is proposed.
+//! etcd documents this for every range, but fails such a transaction with "compacted". Entries in existing logs
+//! must still be applied in that way, so the request is changed before it is proposed.
 
 use crate::pb::etcdserverpb::TxnRequest;
 use crate::pb::etcdserverpb::request_op::Request;

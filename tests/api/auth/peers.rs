@@ -48,9 +48,7 @@ enum Who {
     NoProof,
     /// Names a running member, with a proof of another key.
     WrongProof,
-    /// A member of a kvorum without authentication.
-    TooOld,
-    /// A member of a kvorum with authentication and without proofs.
+    /// Names a member that runs a build without proofs.
     Earlier,
     /// A member.
     Member,
@@ -69,7 +67,6 @@ const CALLERS: &[Who] = &[
     Down,
     NoProof,
     WrongProof,
-    TooOld,
     Earlier,
     For(""),
     For("plain"),
@@ -81,16 +78,15 @@ type Case = (&'static str, Vec<u8>, fn(Who) -> bool);
 
 fn cases() -> Vec<Case> {
     let anyone = |_| true;
-    let members = |who| matches!(who, Earlier | Member | For(_));
-    let proved = |who| matches!(who, Member | For(_));
-    let users = |who| matches!(who, Earlier | Member | For("plain" | "root"));
-    let root = |who| matches!(who, Earlier | Member | For("root"));
+    let members = |who| matches!(who, Member | For(_));
+    let users = |who| matches!(who, Member | For("plain" | "root"));
+    let root = |who| matches!(who, Member | For("root"));
     let time_to_live = |keys| LeaseTimeToLiveRequest { id: LEASE, keys }.encode_to_vec();
     vec![
         ("Messages", RaftMessages { probe: 1, ..Default::default() }.encode_to_vec(), members),
-        ("Reverse", Vec::new(), proved),
+        ("Reverse", Vec::new(), members),
         ("Snapshot", Vec::new(), members),
-        ("PullImage", Vec::new(), proved),
+        ("PullImage", Vec::new(), members),
         ("LeaseKeepAlive", LeaseKeepAliveRequest { id: LEASE }.encode_to_vec(), root),
         ("LeaseTimeToLive", time_to_live(false), users),
         ("LeaseTimeToLive", time_to_live(true), root),
@@ -109,7 +105,7 @@ fn cases() -> Vec<Case> {
 /// Whether a call was refused because of its caller. Other errors are about the request.
 fn is_refusal(status: &Status) -> bool {
     assert!(![Code::Unimplemented, Code::Unavailable].contains(&status.code()), "{status}");
-    let texts = ["who calls whom", "permanently removed", "earlier kvorum", "user name is empty"];
+    let texts = ["who calls whom", "permanently removed", "user name is empty"];
     status.code() == Code::PermissionDenied
         || texts.iter().any(|text| status.message().contains(text))
 }
@@ -140,7 +136,7 @@ struct Rig {
     voter: Voter,
     root: Caller,
     secret: Secret,
-    /// Those of [`Member`], [`Earlier`], [`TooOld`], [`Down`] and [`Removed`].
+    /// Those of [`Member`], [`Earlier`], [`Down`] and [`Removed`].
     others: Vec<StandIn>,
 }
 
@@ -148,14 +144,13 @@ impl Rig {
     async fn start(is_encrypted: bool) -> Rig {
         let voter = Voter::start(is_encrypted).await;
         let mut others = Vec::new();
-        for _ in 0..5 {
+        for _ in 0..4 {
             others.push(voter.add().await);
         }
-        voter.anyone.done("Cluster/MemberRemove", MemberRemoveRequest { id: others[4].id }).await;
+        voter.anyone.done("Cluster/MemberRemove", MemberRemoveRequest { id: others[3].id }).await;
         let (root, secret) = (enable_auth(&voter.anyone).await, Secret::random());
         others[0].serve(confirming_router(secret.clone())).await;
-        others[1].serve_earlier(true).await;
-        others[2].serve_earlier(false).await;
+        others[1].serve_earlier().await;
         Rig { voter, root, secret, others }
     }
 
@@ -166,9 +161,8 @@ impl Rig {
             Itself => voter.named(voter.id, message),
             Unknown => voter.named(1, message),
             Earlier => voter.named(self.others[1].id, message),
-            TooOld => voter.named(self.others[2].id, message),
-            Down => voter.named(self.others[3].id, message),
-            Removed => voter.named(self.others[4].id, message),
+            Down => voter.named(self.others[2].id, message),
+            Removed => voter.named(self.others[3].id, message),
             NoProof => voter.named(member, message),
             WrongProof => proved(voter, member, &Secret::random(), None, message),
             Member => proved(voter, member, &self.secret, None, message),
@@ -238,15 +232,6 @@ async fn the_peer_port_allows_each_caller_what_the_table_says() {
         let has_it = |log: String| messages(log.rsplit_once('\n').unwrap().0).iter().any(is_it);
         until(text, || async { has_it(rig.voter.cluster[0].log()).then_some(()) }).await;
     }
-
-    // After its update, nobody can call in the name of a member without a proof.
-    let (secret, id) = (Secret::random(), rig.others[1].id);
-    rig.others[1].serve(confirming_router(secret.clone())).await;
-    let mut peer = PeerClient::new(rig.voter.peer_port());
-    peer.hash_kv(proved(&rig.voter, id, &secret, None, HashKvRequest::default())).await.unwrap();
-    assert!(is_refusal(
-        &peer.hash_kv(rig.request(Earlier, HashKvRequest::default())).await.unwrap_err()
-    ));
 
     assert!(!rig.voter.cluster[0].log().contains(WARNING));
     rig.voter.cluster[0].restart();

@@ -1,4 +1,4 @@
-//! A member with other members that the test plays: of this kvorum, and of earlier ones.
+//! A member with other members that the test plays.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use axum::routing::post;
 use kvorum::pb::etcdserverpb::{MemberAddRequest, MemberAddResponse};
 use kvorum::pb::kvorumpb::{MembersRequest, MembersResponse};
 use kvorum::transport::listener::{self, Listener, ServeOptions, SocketOptions};
+use kvorum::version::ProtocolVersion;
 use tokio::task::JoinHandle;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Response, Status};
@@ -61,7 +62,7 @@ impl Voter {
         endpoint.connect_lazy()
     }
 
-    /// A request of the member `from`, as an earlier kvorum sends it.
+    /// A request of the member `from`, without a proof.
     pub(crate) fn named<T>(&self, from: u64, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let ids =
@@ -69,6 +70,7 @@ impl Voter {
         for (key, id) in ids {
             request.metadata_mut().insert(key, id.into());
         }
+        request.metadata_mut().insert("kvorum-level", ProtocolVersion::OWN.0.into());
         request
     }
 }
@@ -99,9 +101,9 @@ impl StandIn {
         self.task = Some(listener::serve(listener, router, options, never));
     }
 
-    /// Answers as a kvorum without proofs. Only one that has authentication reports a version.
-    pub(crate) async fn serve_earlier(&mut self, has_auth: bool) -> Arc<Calls> {
-        let server_version = if has_auth { "3.7.5" } else { "" }.to_owned();
+    /// Answers as a build from before the first release, which names no protocol version.
+    pub(crate) async fn serve_earlier(&mut self) -> Arc<Calls> {
+        let server_version = "3.7.5".to_owned();
         let cluster_id = self.cluster_id;
         let answer = MembersResponse { cluster_id, server_version, ..Default::default() };
         let members = tower::service_fn(move |_: Request<MembersRequest>| {
