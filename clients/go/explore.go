@@ -90,7 +90,7 @@ func explore(t *testing.T, name string, settings ExploreOptions) {
 		return strings.HasPrefix(word, "-test.") && strings.Contains(word, "=") && !strings.HasPrefix(word, "-test.short")
 	})
 	run := exec.Command(command.Binary(), slices.Concat(
-		[]string{"test-cluster", "explore", "--start=request", "--budget=" + budget.Round(time.Second).String()},
+		[]string{"explore", "--start=request", "--budget=" + budget.Round(time.Second).String()},
 		settings.flags(), option("--test-name", t.Name()), option("--schedule", settings.Schedule), settings.Flags,
 		[]string{"--", program}, own, []string{"-test.v", "-test.count=1", "-test.run=" + strings.Join(patterns, "/")},
 	)...)

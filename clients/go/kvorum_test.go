@@ -296,7 +296,7 @@ func TestAProgramAttachesToTheClusterOfRun(t *testing.T) {
 	}
 	fails(t, errorOf(kvorum.AttachCluster(kvorum.Options{})), "kvorum run")
 	t.Setenv(role, "attached")
-	run := exec.Command(must(kvorum.FindBinary()), "test-cluster", "run", "--members=1", "--tls", "--start=request",
+	run := exec.Command(must(kvorum.FindBinary()), "run", "--members=1", "--tls", "--start=request",
 		"--schedule=at 0s: heal", "--", os.Args[0], "-test.run="+t.Name())
 	if output, err := run.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)

@@ -71,7 +71,7 @@ const OUTPUT: (&[Flag], &str) = (&[WRITE_OUT], "");
 
 /// It has a table of its own, and gets its arguments unchanged.
 const ETCDCTL: &str = "etcdctl";
-/// It has a help text for each of its commands, which also work without this word.
+/// It also has the flags and help texts of `run`, `explore` and `failover`.
 const TEST_CLUSTER: &str = "test-cluster";
 /// It also has the commands of `kvorum`.
 const ETCDUTL: &str = "etcdutl";
@@ -323,6 +323,13 @@ pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> 
         arguments.first().and_then(|word| word.to_str()).is_some_and(test_cluster::is_command);
     let (path, rest) =
         if is_test { (TEST_CLUSTER.to_owned(), arguments.to_vec()) } else { split(arguments)? };
+    if path == TEST_CLUSTER
+        && !is_test
+        && let Some(word) = test_cluster::command_in(&rest)
+    {
+        let text = format!("`{word}` is a command of its own; write `kvorum {word}`");
+        return Some(Err(Failure::usage(text)));
+    }
     if path == ETCDCTL {
         return Some(etcdctl::answer(rest).map(|()| String::new()));
     }
@@ -438,17 +445,14 @@ fn contexts() -> Vec<Context> {
     let own = COMMANDS.iter().filter(|command| command.path != ETCDCTL);
     let own = own.map(|command| Context::new(command.path, (command.words)(), command.flags()));
     let of_etcdctl = etcdctl::contexts().into_iter().map(|context| context.below(ETCDCTL));
-    let of_tests = || {
-        test_cluster::commands()
-            .map(|(name, flags)| Context::new(name, Vec::new(), flags.into_iter()))
-    };
+    let of_tests = test_cluster::commands()
+        .map(|(name, flags)| Context::new(name, Vec::new(), flags.into_iter()));
     let first = Context::of_server(completion::next_words("", rows()));
     [first]
         .into_iter()
         .chain(completion::groups(rows(), &[]))
         .chain(own)
-        .chain(of_tests())
-        .chain(of_tests().map(|context| context.below(TEST_CLUSTER)))
+        .chain(of_tests)
         .chain(of_etcdctl)
         .collect()
 }
@@ -502,6 +506,7 @@ mod tests {
             ("test-cluster --members 0", "1 to 9 members, not 0", EXIT_USAGE),
             ("test-cluster members --output x.json", "remove one of them", EXIT_USAGE),
             ("test-cluster --program etcd members", "remove one of them", EXIT_USAGE),
+            ("test-cluster --members=1 run -- true", "write `kvorum run`", EXIT_USAGE),
             ("test-cluster nosuch", "quiet, members, leader", EXIT_ERROR),
             ("test-cluster membrs", "did you mean members?", EXIT_ERROR),
             ("test-cluster --log-level warm", "Did you mean this?\n\twarn", EXIT_USAGE),
@@ -572,7 +577,7 @@ mod tests {
                 "{name} is not listed"
             );
             let text = answer(&[name.into(), "--help".into()]).unwrap().unwrap();
-            assert_eq!(text, help_on(&[TEST_CLUSTER.into(), name.into()]).unwrap());
+            assert_eq!(text, help_on(&[name.into()]).unwrap());
             assert!(
                 text.starts_with(&format!("Example:\n  kvorum {name} "))
                     && text.lines().count() <= 42,

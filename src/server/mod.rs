@@ -99,9 +99,6 @@ pub use crate::auth::tokens::TokenOptionError;
 pub use crate::runtime::fatal::Fatal;
 #[doc(inline)]
 pub use crate::tls::TlsError;
-/// Older names of these modules, which programs may use.
-#[doc(hidden)]
-pub use {discovery::peers as discover, repair as heal};
 
 /// The workers for the traffic between members, in a program that embeds the server.
 const PEER_WORKERS_MAX: usize = 2;

@@ -201,7 +201,7 @@ def test_a_program_attaches_to_the_cluster_of_run() -> None:
     program = (
         "import kvorum; c = kvorum.attach_cluster(); c.put('a', 'b'); c.start(); assert c.get('a') == 'b'"
     )
-    run = ["test-cluster", "run", "--members=1", "--tls", "--start=request", "--schedule=at 0s: heal", "--"]
+    run = ["run", "--members=1", "--tls", "--start=request", "--schedule=at 0s: heal", "--"]
     subprocess.run(
         [kvorum.find_binary(), *run, sys.executable, "-c", program], check=True, timeout=PATIENCE_SECS
     )

@@ -61,7 +61,7 @@ impl Summary {
     }
 
     fn scenario_json(&self, outcome: &Outcome) -> Value {
-        let kind = outcome.verdict.cause().map(|cause| cause.kind().name_in_failover());
+        let kind = outcome.verdict.cause().map(|cause| cause.kind().name());
         let mut all = Map::new();
         all.insert("name".into(), outcome.scenario.name.into());
         all.insert("verdict".into(), outcome.verdict.word().1.into());
@@ -70,7 +70,7 @@ impl Summary {
         all.insert("failed_requests".into(), outcome.failed_requests.into());
         all.insert("output".into(), outcome.output.clone().into());
         for (label, text) in self.parts(outcome) {
-            // The hint was released under another name.
+            // The JSON of `run` has this name for a hint too.
             let name = if label == Label::Hint { "fix" } else { label.word() };
             all.insert(name.into(), text.into());
         }

@@ -102,7 +102,7 @@ impl Outcome {
     pub(super) fn progress(&self) -> Line {
         self.title(match &self.verdict {
             ScenarioVerdict::Passed(pass) => format!(", recovered after {}", seconds(pass.time)),
-            ScenarioVerdict::Failed(cause) => format!(" ({})", cause.kind().name_in_failover()),
+            ScenarioVerdict::Failed(cause) => format!(" ({})", cause.kind().name()),
             ScenarioVerdict::Untested(reason) => format!(": {reason}"),
             ScenarioVerdict::Unproved(_)
             | ScenarioVerdict::NeedsProbe(_)

@@ -1,4 +1,4 @@
-//! The kinds of bugs that `run`, `failover` and `explore` report, with their released names.
+//! The kinds of bugs that `run`, `failover` and `explore` report, with their names.
 
 use crate::testing::model::Symptom;
 
@@ -81,7 +81,7 @@ impl Kind {
         )
     }
 
-    /// Its name in the reports of `run` and `explore`.
+    /// Its name in reports.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Kind::WatchOnLostMember => "watch-on-lost-member",
@@ -109,15 +109,6 @@ impl Kind {
             Kind::Check => "failed-check",
             Kind::LateFailure => "late-failure",
             Kind::OtherData => "other-data",
-        }
-    }
-
-    /// Its name in the reports of `failover`, which has released other names for two kinds.
-    pub(crate) const fn name_in_failover(self) -> &'static str {
-        match self {
-            Kind::WatchEnded => "watch-not-resumed",
-            Kind::KeyMissing => "lease-not-replaced",
-            other => other.name(),
         }
     }
 }

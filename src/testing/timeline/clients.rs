@@ -95,9 +95,6 @@ pub struct Span {
     pub(crate) unreachable: Vec<Duration>,
 }
 
-/// Another name of [`Finding`].
-pub type Hint = Finding;
-
 /// All clients.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Clients {

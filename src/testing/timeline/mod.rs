@@ -134,9 +134,6 @@ impl ActionRecord {
     }
 }
 
-/// Another name of [`RunVerdict`].
-pub type Verdict = RunVerdict;
-
 /// Requests of one kind to all members.
 #[derive(Debug, Clone)]
 struct RequestKind {

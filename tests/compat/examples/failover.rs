@@ -30,7 +30,7 @@ fn check(service: &[&str], fix: &str) {
     let failover = |flags: &[&str], arguments: &[&str]| {
         let mut command = Command::new(common::server::kvorum());
         command
-            .args(["test-cluster", "failover", "--probe=./probe.sh", "--parallel=3"])
+            .args(["failover", "--probe=./probe.sh", "--parallel=3"])
             .args(flags);
         command.arg("--").args(service).args(arguments);
         command.env("KVORUM", common::server::kvorum()).current_dir(EXAMPLES).output().unwrap()

@@ -61,7 +61,7 @@ fn script(script: &str) -> String {
 #[test]
 fn explore_refuses_a_control_plane() {
     let output = script(
-        r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" test-cluster explore -- sh test.sh"#,
+        r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" explore -- sh test.sh"#,
     );
     assert!(
         output.contains("use `kvorum failover`") && output.contains("exit code 125"),
@@ -74,7 +74,7 @@ fn the_mix_spares_the_start_of_each_control_plane_and_goes_on_after_one_has_fail
     // `--timeout` is long because, on a busy machine, the last plane can start in the calm of a minute that follows the
     // first round of faults.
     let output = script(
-        r#""$KVORUM" test-cluster run --members=1 --faults=lose-response --seed=0 --timeout=10m -- sh -c '
+        r#""$KVORUM" run --members=1 --faults=lose-response --seed=0 --timeout=10m -- sh -c '
             plane() { "$KVORUM" kubernetes -- sh -c "while kvorum etcdctl put a b; do sleep 0.2; done"; }
             plane && ! TEST_ASSET_KUBE_APISERVER=/bin/false "$KVORUM" kubernetes -- true && plane'"#,
     );
@@ -85,7 +85,7 @@ fn the_mix_spares_the_start_of_each_control_plane_and_goes_on_after_one_has_fail
 #[ignore = "takes long: just test-long"]
 fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
     let output = script(
-        r#"TMPDIR=$PWD "$KVORUM" test-cluster failover --faults=start,kill-m1 --supervised \
+        r#"TMPDIR=$PWD "$KVORUM" failover --faults=start,kill-m1 --supervised \
             --probe='echo "$KUBECONFIG" >>seen; [ -e started ] && { [ -e exited ] || ! kvorum test-cluster members | grep -q down; }' \
             -- "$KVORUM" kubernetes --webhook=shop/hooks -- sh -c '[ -e exited ] && exec sleep 600; touch started
                 until kvorum test-cluster members | grep -q down; do sleep 0.1; done; touch exited' &&
@@ -101,7 +101,7 @@ fn a_probe_reaches_only_the_control_plane_and_only_the_command_is_restarted() {
 #[test]
 fn the_api_server_gets_its_proxy_below_a_long_directory() {
     let output = script(
-        r#""$KVORUM" test-cluster run --schedule='at 0s: compact' -- sh -c '
+        r#""$KVORUM" run --schedule='at 0s: compact' -- sh -c '
             KVORUM_TEST_DIRECTORY=$PWD/$(printf %0100d 0) "$KVORUM" kubernetes -- sh -c "$0"' '
             grep -o "/[^\"]*/egress" "$(sed -n s/--egress-selector-config-file=//p flags)" >socket
             [ -S "$(cat socket)" ] && echo "it listens" >>result'
@@ -137,7 +137,7 @@ fn a_command_on_a_terminal_can_use_it_and_leaves_no_child() {
 fn faults_wait_until_envtest_has_installed_its_crds() {
     // The installation counts as complete after a pause of three seconds, which a busy machine can cause too.
     let output = script(
-        r#""$KVORUM" test-cluster run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '
+        r#""$KVORUM" run --schedule='at 0s: fail-request too-many-requests --prefix /registry/ --count 100' -- sh -c '
             ETCD_TEST_MEMBERS=3 "$KVORUM" --listen-client-urls=http://127.0.0.1:0 --listen-urls-file=urls.json --exit-with-parent &
             until [ -e urls.json ] || ! kill -0 $!; do sleep 0.05; done
             now_ms() { date +%s%3N; }; previous=$(now_ms)
@@ -205,7 +205,7 @@ fn kubernetes_says_what_is_missing() {
 
 fn assert_operator_is_not_judged(flags: &str, command: &str, reason: &str) {
     let output = script(&format!(
-        r#""$KVORUM" test-cluster failover {flags} -- "$KVORUM" kubernetes -- {command}"#
+        r#""$KVORUM" failover {flags} -- "$KVORUM" kubernetes -- {command}"#
     ));
     assert!(output.contains(reason) && output.contains("exit code 125"), "{output}");
 }
@@ -233,7 +233,7 @@ fn each_end_of_a_cluster_warns_of_a_fault_that_has_affected_nothing() {
             act lose-response --prefix /registry/widgets/ && act delay-request 1ms --prefix /registry/shop.example/
             "$KVORUM" etcdctl put /registry/shop.example/widgets/default/lamp on' >test.sh
         "$KVORUM" kubernetes -- sh test.sh
-        "$KVORUM" test-cluster run --schedule='at 0s: advance-revision' -- "$KVORUM" kubernetes -- sh test.sh
+        "$KVORUM" run --schedule='at 0s: advance-revision' -- "$KVORUM" kubernetes -- sh test.sh
         for flag in --listen-control-url=http://127.0.0.1:0 --test-members=1; do
             rm -f urls.json
             "$KVORUM" $flag --listen-client-urls=http://127.0.0.1:0 --listen-peer-urls=http://127.0.0.1:0 \
@@ -268,7 +268,7 @@ fn cut_off_operator(on_loss: &str, on_takeover: &str) -> String {
             until [ -e lost ]; do sleep 0.1; done
             {on_takeover}
             while :; do renew; sleep 0.5; done' >operator.sh
-        "$KVORUM" test-cluster failover --clients=a,b --faults=instance --invariant='cd "$KVORUM_TEST_DIRECTORY"
+        "$KVORUM" failover --clients=a,b --faults=instance --invariant='cd "$KVORUM_TEST_DIRECTORY"
             set -- *.leader; [ $# -le 1 ] && {{ [ ! -e lost ] || [ "$KUBECONFIG" = "$(cat b.config)" ]; }}' \
             -- "$KVORUM" kubernetes -- sh operator.sh"#
     ))

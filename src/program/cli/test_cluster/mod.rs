@@ -60,7 +60,7 @@ pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
     }
 }
 
-/// Whether this word of `kvorum test-cluster` is a command that tests a program.
+/// Whether this word is a command that tests a program.
 pub(crate) fn is_command(word: &str) -> bool {
     COMMANDS.iter().any(|(name, ..)| *name == word)
 }
@@ -70,13 +70,21 @@ pub(crate) fn test_commands() -> impl Iterator<Item = (&'static str, &'static st
     COMMANDS.into_iter().map(|(name, _, text)| (name, text))
 }
 
+/// The first argument that is neither a flag nor its value.
+fn first_word(arguments: &[OsString]) -> Option<&OsString> {
+    arguments.get(flags_len(arguments, &|| FLAGS.iter().flat_map(|(flags, _)| *flags)))
+}
+
+/// The command that tests a program, if these arguments name one.
+pub(crate) fn command_in(arguments: &[OsString]) -> Option<&'static str> {
+    let word = first_word(arguments)?;
+    COMMANDS.into_iter().map(|(name, ..)| name).find(|name| word.eq_ignore_ascii_case(name))
+}
+
 /// The words that name the command with these arguments, and its help text.
 pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
-    let word = arguments.get(flags_len(arguments, &|| FLAGS.iter().flat_map(|(flags, _)| *flags)));
-    match COMMANDS
-        .into_iter()
-        .find(|(name, ..)| word.is_some_and(|word| word.eq_ignore_ascii_case(name)))
-    {
+    let word = first_word(arguments);
+    match COMMANDS.into_iter().find(|(name, ..)| Some(*name) == command_in(arguments)) {
         Some((name, mode, _)) => (name.to_owned(), help::of(mode)),
         None if words()
             .iter()
@@ -92,10 +100,8 @@ pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
 pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
-    let commands = COMMANDS.map(|(name, _, text)| (name, text));
     request::QUESTIONS
         .into_iter()
-        .chain(commands)
         .chain([(ACTIONS, "lists the actions")])
         .chain(actions)
         .collect()
