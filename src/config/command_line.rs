@@ -1,4 +1,5 @@
-//! Splits a command line into flags, with the syntax of Go's `flag` package, and applies them.
+//! Splits a command line into flags, with the syntax of Go's `flag` package, and applies them. No library has that
+//! syntax, or Go's numbers and durations.
 //!
 //! The syntax is `--flag=v`, `--flag v`, `-flag v`, and `--flag` alone for a boolean. Text copied
 //! from a web page or a word processor is accepted if that is safe: white space around an argument

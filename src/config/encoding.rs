@@ -1,35 +1,17 @@
 //! Decodes the bytes of a configuration file, in the encoding that an editor has used.
 //!
-//! Supports UTF-8 and UTF-16, with or without a byte-order mark. Without one, a zero byte next to
-//! the first character means UTF-16, because that character is ASCII in every YAML file. Other
-//! encodings cannot be detected and are refused.
+//! As in etcd, a file is UTF-8 unless it begins with the byte-order mark of UTF-16.
 
-/// Returns the text. The error has the reason and, if known, the line.
+/// Returns the text. The error has the line and the reason.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [first, 0, ..] if *first > 0 => utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second > 0 => utf16(bytes, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => utf8(rest),
-        _ => utf8(bytes),
-    }
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = bytes.iter().take(error.valid_up_to());
-        let line = 1 + before.filter(|byte| **byte == b'\n').count();
-        format!("line {line}: the file is neither UTF-8 nor UTF-16")
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("the file starts as UTF-16 but is not valid UTF-16".to_owned()),
+    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without a byte-order mark is often valid UTF-8, with a zero beside each character.
+    match text.split_once(|char| char == '\0' || is_invalid && char == char::REPLACEMENT_CHARACTER) {
+        None => Ok(text.into_owned()),
+        Some((before, _)) => {
+            let line = 1 + before.matches('\n').count();
+            Err(format!("line {line}: the file is neither UTF-8 nor UTF-16 with a byte-order mark"))
+        }
     }
 }
 
@@ -48,17 +30,16 @@ mod tests {
             ["\u{feff}", text].concat().into_bytes(),
             utf16(u16::to_le_bytes, "\u{feff}"),
             utf16(u16::to_be_bytes, "\u{feff}"),
-            utf16(u16::to_le_bytes, ""),
-            utf16(u16::to_be_bytes, ""),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:x?}");
         }
         assert_eq!(decode(b"").as_deref(), Ok(""));
         assert_eq!(
             decode(b"name: n1\n# f\xfcr\n").unwrap_err(),
-            "line 2: the file is neither UTF-8 nor UTF-16"
+            "line 2: the file is neither UTF-8 nor UTF-16 with a byte-order mark"
         );
-        assert!(decode(b"\xff\xfen\0a").unwrap_err().contains("is not valid UTF-16"));
+        assert!(decode(&utf16(u16::to_le_bytes, "")).unwrap_err().starts_with("line 1: "));
+        assert!(decode(b"\xff\xfen\0a").is_err(), "half a unit");
         assert!(decode(b"\xff\xfe\x00\xd8n\0").is_err(), "half a character");
     }
 }

@@ -1,5 +1,7 @@
 //! The text of `--help`, generated from the table of flags.
 
+use textwrap::{Options, WordSplitter};
+
 use super::flag::{self, Config, Flag};
 use super::value::Kind;
 
@@ -48,18 +50,14 @@ const COLUMNS: usize = 80;
 /// Breaks a text into lines that fit a terminal. The first one follows `first`, and the others are indented.
 #[doc(hidden)]
 pub fn wrapped(first: &str, indent: usize, text: &str) -> String {
-    let (mut lines, mut line, mut is_empty) = (String::new(), first.to_owned(), true);
-    for word in text.split_whitespace() {
-        if !is_empty && line.chars().count() + 1 + word.chars().count() > COLUMNS {
-            lines.push_str(&format!("{line}\n"));
-            line = " ".repeat(indent);
-        } else if !is_empty {
-            line.push(' ');
-        }
-        line.push_str(word);
-        is_empty = false;
-    }
-    format!("{lines}{}\n", line.trim_end())
+    let indent = " ".repeat(indent);
+    let options = Options::new(COLUMNS)
+        .initial_indent(first)
+        .subsequent_indent(&indent)
+        .word_splitter(WordSplitter::NoHyphenation)
+        .break_words(false);
+    let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    format!("{}\n", textwrap::fill(&words, options).trim_end())
 }
 
 /// Returns the flags by group, each on its own line with its default.

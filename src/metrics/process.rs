@@ -1,7 +1,8 @@
 //! Metrics of this process from the operating system: `process_*` and `os_fd_*`.
 //!
 //! They are read from `/proc` at each scrape. If a value cannot be read, or the system has no
-//! `/proc`, the metric is omitted, because a zero would be wrong.
+//! `/proc`, the metric is omitted, because a zero would be wrong. Each program that embeds the server would
+//! have to compile a library for `/proc`, which is why there is none.
 
 use std::fmt::Write as _;
 use std::fs;

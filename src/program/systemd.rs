@@ -1,4 +1,5 @@
-//! Tells systemd that the server is ready, for units with `Type=notify`.
+//! Tells systemd that the server is ready, for units with `Type=notify`. The crate sd-notify lacks abstract
+//! sockets, which etcd supports.
 
 use std::ffi::OsStr;
 use std::io;

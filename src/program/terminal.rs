@@ -8,6 +8,8 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvorum::testing::text::{Layout, Line, Tone};
+use textwrap::core::{Word, display_width};
+use textwrap::wrap_algorithms::wrap_first_fit;
 
 /// The width of a terminal that does not tell its own.
 const COLUMNS: usize = 80;
@@ -134,21 +136,17 @@ fn wrapped(margin: &str, text: &str, columns: usize, quote: char, end: &str) -> 
         is_escaped = !is_quoted && char == '\\';
         char == ' ' && !is_quoted
     };
-    let (indent, length) =
-        (margin.chars().count(), |text: &str| without_escapes(text).chars().count());
-    if indent + length(text) <= columns {
+    let indent = display_width(margin);
+    if indent + display_width(text) <= columns {
         return format!("{margin}{text}");
     }
-    let (mut lines, mut width) = (margin.to_owned(), indent);
-    for word in text.split_inclusive(is_between) {
-        if width > indent && width + length(word.trim_end()) + end.len() > columns {
-            lines = format!("{}{end}\n{:indent$}", lines.trim_end(), "");
-            width = indent;
-        }
-        lines.push_str(word);
-        width += length(word);
-    }
-    lines
+    let words: Vec<Word<'_>> = text.split_inclusive(is_between).map(Word::from).collect();
+    let room = columns.saturating_sub(indent + end.len());
+    let joined = |line: &[Word<'_>]| {
+        String::from_iter(line.iter().flat_map(|word| [word.word, word.whitespace])).trim_end().to_owned()
+    };
+    let lines: Vec<String> = wrap_first_fit(&words, &[room as f64]).into_iter().map(joined).collect();
+    format!("{margin}{}", lines.join(&format!("{end}\n{:indent$}", "")))
 }
 
 #[cfg(test)]
@@ -172,6 +170,7 @@ mod tests {
     fn lines_continue_behind_their_margin() {
         for (margin, layout, text, lines) in [
             ("", Layout::Prose, "one two three four five six", "one two three four\nfive six"),
+            ("", Layout::Prose, "東京一 東京二 東京三 東京四", "東京一 東京二 東京三\n東京四"),
             ("  result:  ", Layout::Prose, "one two three", "  result:  one two\n           three"),
             ("", Layout::Prose, "then run `kvorum a b c` again", "then run\n`kvorum a b c` again"),
             (

@@ -1,5 +1,6 @@
 //! Random numbers from a seed (SplitMix64). A seed gives the same sequence on every machine, so a
-//! schedule of faults or a failed test can be repeated. The numbers are not fit for secrets.
+//! schedule of faults or a failed test can be repeated. The numbers are not fit for secrets. A library could change
+//! the sequence, and with it the meaning of each recorded seed.
 //!
 //! `damage` and `seeds` are for the fuzz tests. `tests/fuzz` includes these files too.
 

@@ -27,8 +27,8 @@ pub(super) struct Block {
 
 /// Reads all blocks. The error says what is wrong.
 pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
-    let text = text(file);
-    let mut rest = text.as_str();
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
+    let mut rest = &*text;
     let mut blocks = Vec::new();
     while let Some((before, block)) = rest.split_once(BEGIN) {
         let indentation = unescape(before.rsplit(['\n', '\r']).next().unwrap_or_default());
@@ -54,19 +54,6 @@ pub(super) fn blocks(file: &[u8]) -> Result<Vec<Block>, String> {
         blocks.push(Block { label: label.to_owned(), der, is_encrypted, is_indented });
     }
     Ok(blocks)
-}
-
-/// The text of the file. A byte-order mark before a block does no harm.
-fn text(file: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], read: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().map(|pair| read(*pair)).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match file {
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        text => String::from_utf8_lossy(text).into_owned(),
-    }
 }
 
 /// Converts line breaks that are written as text.

@@ -31,6 +31,8 @@ use super::x509::{Algorithm, Certificate, Curve, Hash, Invalid, LEAF, PublicKey,
 
 /// Limit for RSA keys in a handshake, as in Go: larger ones would take too much time.
 const MAX_RSA_BITS: u64 = 8192;
+/// A handshake is signed with PSS, which `aws-lc-rs` does not verify for shorter keys.
+const MIN_RSA_BITS: u64 = 2048;
 
 /// Which certificates are accepted.
 #[derive(Debug, Default)]
@@ -147,7 +149,7 @@ impl Trust {
         };
         let refuse = |text: String| Err(Invalid::Refused(text));
         for certificate in certificates {
-            if matches!(certificate.key(), PublicKey::Rsa(key) if key.bits() > MAX_RSA_BITS) {
+            if matches!(certificate.key(), PublicKey::Rsa(bits, _) if *bits > MAX_RSA_BITS) {
                 return refuse(format!("an RSA key has more than {MAX_RSA_BITS} bits"));
             }
         }
@@ -159,6 +161,11 @@ impl Trust {
         self.roots.verify(leaf, intermediates, usage, now)?;
         if matches!(leaf.key(), PublicKey::Other) {
             return refuse("the type of its key is not supported".to_owned());
+        }
+        if matches!(leaf.key(), PublicKey::Rsa(bits, _) if *bits < MIN_RSA_BITS) {
+            return refuse(format!(
+                "its RSA key has fewer than {MIN_RSA_BITS} bits: issue a certificate with a longer key"
+            ));
         }
         if !self.allowed.admits(leaf) {
             return refuse(

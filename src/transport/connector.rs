@@ -184,14 +184,11 @@ pub fn get<'a>(
     path: &'a str,
 ) -> BoxFuture<'a, io::Result<(u16, Bytes)>> {
     Box::pin(async move {
-        let send = async |request: http::request::Builder| {
-            let request = request.body(axum::body::Body::empty()).map_err(io::Error::other)?;
-            send_http1(url, Dial::default(), tls.clone(), request).await
-        };
-        let mut response = send(http::Request::get(path)).await?;
-        // `--host-whitelist` protects against browsers, and often has only this name.
+        let request = http::Request::get(path).body(axum::body::Body::empty());
+        let request = request.map_err(io::Error::other)?;
+        let response = send_http1(url, Dial::default(), tls, request).await?;
         if response.status() == http::StatusCode::MISDIRECTED_REQUEST {
-            response = send(http::Request::get(path).header(http::header::HOST, LOCALHOST)).await?;
+            return Err(io::Error::other("the server's --host-whitelist lacks this host"));
         }
         let status = response.status().as_u16();
         let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX).await;

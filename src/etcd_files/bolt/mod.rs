@@ -1,4 +1,5 @@
-//! bbolt's file format, which etcd's database and snapshot files use.
+//! bbolt's file format, which etcd's database and snapshot files use. The crate bbolt-rs cannot read files without a
+//! synced free list, which etcd writes.
 //!
 //! A file is a B+tree of pages. Pages refer to each other by number:
 //!

@@ -7,47 +7,37 @@ const IN_USE: &str = "a slot that is referred to has a watcher";
 
 /// Values by slot. Slots of removed values are reused.
 #[derive(Debug)]
-pub(super) struct Slab<T> {
-    slots: Vec<Option<T>>,
-    free: Vec<Slot>,
-}
+pub(super) struct Slab<T>(slab::Slab<T>);
 
 impl<T> Slab<T> {
     pub(super) fn new() -> Self {
-        Slab { slots: Vec::new(), free: Vec::new() }
+        Slab(slab::Slab::new())
     }
 
     /// The slots of the values that fit.
     pub(super) fn slots_of(&self, fits: impl Fn(&T) -> bool) -> Vec<Slot> {
-        let slots = self.slots.iter().enumerate();
-        slots.filter(|(_, value)| value.as_ref().is_some_and(&fits)).map(|(slot, _)| slot).collect()
+        self.0.iter().filter(|(_, value)| fits(value)).map(|(slot, _)| slot).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.slots.len() - self.free.len()
+        self.0.len()
     }
 
     #[track_caller]
     pub(super) fn get(&self, slot: Slot) -> &T {
-        self.slots.get(slot).and_then(Option::as_ref).must(IN_USE)
+        self.0.get(slot).must(IN_USE)
     }
 
     #[track_caller]
     pub(super) fn get_mut(&mut self, slot: Slot) -> &mut T {
-        self.slots.get_mut(slot).and_then(Option::as_mut).must(IN_USE)
+        self.0.get_mut(slot).must(IN_USE)
     }
 
     pub(super) fn insert(&mut self, value: T) -> Slot {
-        if let Some(slot) = self.free.pop() {
-            *self.slots.get_mut(slot).must("a free slot exists") = Some(value);
-            return slot;
-        }
-        self.slots.push(Some(value));
-        self.slots.len() - 1
+        self.0.insert(value)
     }
 
     pub(super) fn remove(&mut self, slot: Slot) -> T {
-        self.free.push(slot);
-        self.slots.get_mut(slot).and_then(Option::take).must(IN_USE)
+        self.0.try_remove(slot).must(IN_USE)
     }
 }

@@ -5,14 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use hickory_resolver::proto::rr::Name;
+use resolv_conf::{Config, ScopedIp};
 
 const PORT: u16 = 53;
 /// Further name servers are ignored.
 const SERVERS_MAX: usize = 3;
 /// Limits of the options, as in glibc.
-const NDOTS_MAX: u16 = 15;
-const TIMEOUT_SECS_MAX: u16 = 30;
-const ATTEMPTS_MAX: u16 = 5;
+const NDOTS_MAX: u32 = 15;
+const TIMEOUT_SECS_MAX: u32 = 30;
+const ATTEMPTS_MAX: u32 = 5;
 
 /// The name servers and how to ask them.
 #[derive(Debug)]
@@ -21,11 +22,11 @@ pub(super) struct Conf {
     pub(super) servers: Vec<SocketAddr>,
     search: Vec<String>,
     /// A name with fewer dots is tried with the search domains first.
-    ndots: u16,
+    ndots: u32,
     /// Time limit for the answer of one server.
     pub(super) timeout: Duration,
     /// How often each server is asked. At least 1.
-    pub(super) attempts: u16,
+    pub(super) attempts: u32,
     /// Whether any server may be the first one.
     pub(super) rotates: bool,
     pub(super) is_tcp_only: bool,
@@ -36,53 +37,28 @@ impl Conf {
     /// Without name servers in `text`, this machine is asked. Without search domains, the domain of
     /// `host_name` is searched.
     pub(super) fn parse(text: &str, host_name: &str) -> Conf {
-        let mut conf = Conf {
-            servers: Vec::new(),
-            search: Vec::new(),
-            ndots: 1,
-            timeout: Duration::from_secs(5),
-            attempts: 2,
-            rotates: false,
-            is_tcp_only: false,
+        // Each error is about something that was skipped.
+        let (file, _) = Config::parse_with_errors(text.trim_start_matches('\u{feff}').as_bytes());
+        // An address with a scope would need the index of its interface.
+        let usable = file.nameservers.iter().filter(|ip| !matches!(ip, ScopedIp::V6(_, Some(_))));
+        let mut addresses: Vec<IpAddr> = usable.map(IpAddr::from).take(SERVERS_MAX).collect();
+        if addresses.is_empty() {
+            addresses = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+        }
+        let domains = file.get_last_search_or_domain().filter(|domain| *domain != ".");
+        let mut search: Vec<String> = domains.cloned().collect();
+        if search.is_empty() {
+            search.extend(host_name.split_once('.').map(|(_, domain)| domain.to_owned()));
+        }
+        Conf {
+            servers: addresses.into_iter().map(|address| SocketAddr::new(address, PORT)).collect(),
+            search,
+            ndots: file.ndots.min(NDOTS_MAX),
+            timeout: Duration::from_secs(file.timeout.clamp(1, TIMEOUT_SECS_MAX).into()),
+            attempts: file.attempts.clamp(1, ATTEMPTS_MAX),
+            rotates: file.rotate,
+            is_tcp_only: file.use_vc,
             has_windows_line_ends: text.contains('\r'),
-        };
-        for line in text.trim_start_matches('\u{feff}').lines() {
-            match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-                ["nameserver", address, ..] => {
-                    let address = address.parse().map(|address| SocketAddr::new(address, PORT));
-                    conf.servers.extend(address);
-                }
-                ["domain", domain, ..] => conf.search = vec![(*domain).to_owned()],
-                ["search", domains @ ..] => {
-                    let domains = domains.iter().filter(|domain| **domain != ".");
-                    conf.search = domains.map(|domain| (*domain).to_owned()).collect();
-                }
-                ["options", options @ ..] => options.iter().for_each(|option| conf.set(option)),
-                _ => {}
-            }
-        }
-        conf.servers.truncate(SERVERS_MAX);
-        if conf.servers.is_empty() {
-            let here = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
-            conf.servers = here.map(|address| SocketAddr::new(address, PORT)).to_vec();
-        }
-        if conf.search.is_empty() {
-            conf.search.extend(host_name.split_once('.').map(|(_, domain)| domain.to_owned()));
-        }
-        conf
-    }
-
-    fn set(&mut self, option: &str) {
-        let (name, value) = option.split_once(':').unwrap_or((option, ""));
-        match (name, value.parse::<u16>()) {
-            ("ndots", Ok(ndots)) => self.ndots = ndots.min(NDOTS_MAX),
-            ("timeout", Ok(secs)) => {
-                self.timeout = Duration::from_secs(secs.clamp(1, TIMEOUT_SECS_MAX).into());
-            }
-            ("attempts", Ok(attempts)) => self.attempts = attempts.clamp(1, ATTEMPTS_MAX),
-            ("rotate", _) => self.rotates = true,
-            ("use-vc" | "usevc" | "tcp", _) => self.is_tcp_only = true,
-            _ => {}
         }
     }
 
@@ -92,7 +68,7 @@ impl Conf {
         if !name.ends_with('.') {
             names.extend(self.search.iter().map(|domain| format!("{name}.{domain}")));
         }
-        let is_first = name.matches('.').count() >= self.ndots.into() || name == "localhost";
+        let is_first = name.matches('.').count() >= self.ndots as usize || name == "localhost";
         names.insert(if is_first { 0 } else { names.len() }, name.to_owned());
         let full = |name: &String| Name::from_ascii(format!("{}.", name.trim_end_matches('.')));
         names.iter().filter_map(|name| full(name).ok()).collect()

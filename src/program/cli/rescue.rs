@@ -4,7 +4,8 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kvorum::startup::rescue::{self, Missing, Rescued, TemporaryDirectory};
+use kvorum::startup::rescue::{self, Missing, Rescued};
+use tempfile::TempDir;
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, string};
@@ -53,7 +54,7 @@ fn list(missing: &[Missing]) -> String {
 pub(super) struct Source {
     /// The argument, or a temporary snapshot of the data directory that it names.
     pub(super) file: PathBuf,
-    _directory: Option<TemporaryDirectory>,
+    _directory: Option<TempDir>,
 }
 
 impl Source {
@@ -68,7 +69,7 @@ impl Source {
                 _directory: None,
             });
         };
-        let directory = TemporaryDirectory::new().map_err(Failure::new)?;
+        let directory = rescue::temporary_directory().map_err(Failure::new)?;
         let file = directory.path().join("snapshot.db");
         let missing = rescue::rescue(path, None, &file).map_err(Failure::new)?.missing;
         let data_dir = member_dir.parent().unwrap_or(&member_dir).display();

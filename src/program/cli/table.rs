@@ -1,28 +1,21 @@
 //! Tables with borders, and sizes for people, as etcd's tools print them.
 
+use comfy_table::{Cell, CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle};
+
+const BORDERS: TableStyle = TableStyle::new()
+    .top_border(LineStyle::new('┌', '─', '┬', '┐'))
+    .header_lines(ContentLineStyle::new('│', '│', '│'))
+    .header_separator(LineStyle::new('├', '─', '┼', '┤'))
+    .content_lines(ContentLineStyle::new('│', '│', '│'))
+    .bottom_border(LineStyle::new('└', '─', '┴', '┘'));
+
 /// Draws a table. Titles are centred, and values are at the right.
 pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
-    let width_of = |text: &str| text.chars().count();
-    let widths: Vec<usize> = titles
-        .iter()
-        .enumerate()
-        .map(|(at, title)| {
-            let values = rows.iter().filter_map(|row| row.get(at)).map(|value| width_of(value));
-            values.max().unwrap_or(0).max(width_of(title))
-        })
-        .collect();
-    let rule = |left: &str, between: &str, right: &str| {
-        let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
-        format!("{left}{}{right}\n", lines.join(between))
-    };
-    let line = |cells: Vec<String>| format!("│ {} │\n", cells.join(" │ "));
-    let titles = titles.iter().zip(&widths).map(|(title, width)| format!("{title:^width$}"));
-    let mut text = rule("┌", "┬", "┐") + &line(titles.collect()) + &rule("├", "┼", "┤");
-    for row in rows {
-        let values = row.iter().zip(&widths).map(|(value, width)| format!("{value:>width$}"));
-        text.push_str(&line(values.collect()));
-    }
-    text + &rule("└", "┴", "┘")
+    let titles = titles.iter().map(|title| Cell::new(title).set_alignment(CellAlignment::Center));
+    let mut table = Table::new();
+    table.load_style(BORDERS).set_header(titles).add_rows(rows);
+    table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    format!("{table}\n")
 }
 
 /// Formats bytes in powers of 1000, with one decimal below 10, like etcd.
@@ -47,6 +40,20 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        let rows = [["1", "東京一"], ["22", "b"]].map(|row| row.map(str::to_owned).to_vec());
+        let expected = [
+            "┌────┬────────┐",
+            "│ ID │  NAME  │",
+            "├────┼────────┤",
+            "│  1 │ 東京一 │",
+            "│ 22 │      b │",
+            "└────┴────────┘\n",
+        ];
+        assert_eq!(table(&["ID", "NAME"], &rows), expected.join("\n"));
+    }
 
     #[test]
     fn sizes_are_rounded_as_etcd_rounds_them() {

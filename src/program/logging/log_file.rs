@@ -1,4 +1,5 @@
-//! Decides when an output continues in a new log file.
+//! Decides when an output continues in a new log file. This is no job for a library, because scripts depend on etcd's file
+//! names.
 //!
 //! Log files are rotated in two ways:
 //!

@@ -16,28 +16,8 @@ use super::LeaseClock;
 use super::revocations::Revocations;
 use crate::lease::Expiry;
 use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
-use crate::pb::kvorumpb::{Command, LeaseExpire, LeaseRemainders, command::Request};
+use crate::pb::kvorumpb::{Command, command::Request};
 use crate::raft::Refused;
-
-/// The fields of a [`Command`] that concern leases. Decoding skips the others, so it copies no key or value.
-#[derive(prost::Message)]
-struct LeaseCommand {
-    #[prost(oneof = "LeaseRequest", tags = "8, 9, 20, 24")]
-    request: Option<LeaseRequest>,
-}
-
-/// The tags are those of [`Request`].
-#[derive(prost::Oneof)]
-enum LeaseRequest {
-    #[prost(message, tag = "8")]
-    Grant(LeaseGrantRequest),
-    #[prost(message, tag = "9")]
-    Revoke(LeaseRevokeRequest),
-    #[prost(message, tag = "20")]
-    Expire(LeaseExpire),
-    #[prost(message, tag = "24")]
-    Remainders(LeaseRemainders),
-}
 
 impl LeaseClock {
     /// Appends an encoded command in `term` by calling `append`, which returns the index of the entry. The raft thread
@@ -51,12 +31,14 @@ impl LeaseClock {
         command: Bytes,
         append: impl FnOnce(Bytes) -> Result<u64, Refused>,
     ) -> Result<(), Refused> {
-        let Ok(LeaseCommand { request: Some(request) }) = LeaseCommand::decode(&*command) else {
+        // The decoded command shares its keys and values with the encoded one.
+        let Ok(Command { request: Some(request), header, identity }) = Command::decode(command.clone()) else {
             return append(command).map(drop);
         };
-        let mut revocations = self.unapplied_revocations(term);
+        let with_request = |request| Bytes::from(Command { request: Some(request), header, identity }.encode_to_vec());
         match request {
-            LeaseRequest::Grant(LeaseGrantRequest { id, .. }) => {
+            Request::LeaseGrant(LeaseGrantRequest { id, .. }) => {
+                let mut revocations = self.unapplied_revocations(term);
                 // Otherwise a stream of failing revocations and grants could keep an expired lease alive, because it
                 // would always appear to be replaced.
                 if revocations.last(id).is_some() && self.is_due(term, id) {
@@ -65,29 +47,32 @@ impl LeaseClock {
                 append(command)?;
                 revocations.note_grant(id);
             }
-            LeaseRequest::Revoke(LeaseRevokeRequest { id }) => {
+            Request::LeaseRevoke(LeaseRevokeRequest { id }) => {
+                let mut revocations = self.unapplied_revocations(term);
                 revocations.note_revocation(id, append(command)?);
             }
-            LeaseRequest::Expire(mut expire) if expire.term == term => {
+            Request::LeaseExpire(mut expire) if expire.term == term => {
+                let mut revocations = self.unapplied_revocations(term);
                 self.retain_valid(term, &mut expire.ids, |expiry, id| {
                     !revocations.is_replaced(*id) && expiry.is_due(*id, self.now())
                 });
                 let ids = expire.ids.clone();
-                let index = append(with_request(command, Request::LeaseExpire(expire)))?;
+                let index = append(with_request(Request::LeaseExpire(expire)))?;
                 for id in ids {
                     revocations.note_revocation(id, index);
                 }
             }
-            LeaseRequest::Remainders(mut remainders) if remainders.term == term => {
+            Request::LeaseRemainders(mut remainders) if remainders.term == term => {
+                let revocations = self.unapplied_revocations(term);
                 self.retain_valid(term, &mut remainders.checkpoints, |expiry, checkpoint| {
                     let id = checkpoint.id;
                     !revocations.is_replaced(id)
                         && expiry.allows_checkpoint(id, checkpoint.remaining_ttl, self.now())
                 });
-                append(with_request(command, Request::LeaseRemainders(remainders)))?;
+                append(with_request(Request::LeaseRemainders(remainders)))?;
             }
-            // The state machine ignores the decisions of another term.
-            LeaseRequest::Expire(_) | LeaseRequest::Remainders(_) => {
+            // These include the decisions of another term, which the state machine ignores.
+            _ => {
                 append(command)?;
             }
         }
@@ -118,14 +103,5 @@ impl LeaseClock {
             Some(deadlines) => decisions.retain(|decision| is_valid(&deadlines.expiry, decision)),
             None => decisions.clear(),
         }
-    }
-}
-
-/// Replaces the request of an encoded command.
-fn with_request(command: Bytes, request: Request) -> Bytes {
-    match Command::decode(&*command) {
-        Ok(decoded) => Command { request: Some(request), ..decoded }.encode_to_vec().into(),
-        // Only a faulty peer can send such a command, and no member can apply it.
-        Err(_) => command,
     }
 }

@@ -44,8 +44,11 @@
 // forbids unsafe code, and the watchers are only reached through the hub's lock.
 
 mod early_progress;
+mod feed;
 mod permissions;
 mod quick;
+mod state;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -63,7 +66,14 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::Stream;
 
 use self::early_progress::EarlyProgress;
+pub(crate) use self::feed::Feed;
+use self::feed::FeedMessage;
 pub(crate) use self::permissions::Check;
+pub(crate) use self::state::WatchStats;
+use self::state::{HubState, Limits};
+use self::stream::{Control, HubEnd, StreamOutbox};
+pub(crate) use self::stream::{HeaderSource, HubHandle};
+pub use self::stream::{Requests, Responses, StreamEnded, WatchStream};
 use self::permissions::Permissions;
 use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
@@ -95,24 +105,6 @@ pub(crate) const TURN_STREAMS: usize = 256;
 /// Maximum requests of one stream that the hub handles in one turn.
 pub(crate) const TURN_REQUESTS: usize = 64;
 
-/// Maximum queued requests per stream.
-pub(crate) const STREAM_REQUESTS: usize = 16;
-
-/// Maximum queued responses per stream. When it is reached, the stream's watchers fall behind.
-pub(crate) const STREAM_RESPONSES: usize = 4096;
-
-/// Maximum bytes of queued responses per stream. When it is reached, the stream's watchers fall
-/// behind. The last response may exceed it.
-pub(crate) const STREAM_BYTES: usize = 2 << 20;
-
-/// A remote client's queue also counts as full when responses for this many batches of writes were queued since its
-/// last read. Queueing more for a stalled client would only cost memory and time. etcd queues 128 responses. One batch
-/// can have more revisions than that, and no client can read between them.
-pub(crate) const UNREAD_BATCHES: usize = 128;
-
-/// Approximate size of a queued response in addition to its events, in bytes.
-const RESPONSE_OVERHEAD_BYTES: usize = 256;
-
 /// A response is split when it exceeds the largest request by more than this, in bytes, if the
 /// client allows that; as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
@@ -122,10 +114,6 @@ const ASSUMED_MEMORY_BYTES: u64 = 8 << 30;
 
 /// Minimum interval of periodic progress notifications; as in etcd.
 pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Creates the response header for a revision, with the cluster, member and term. Called once per
-/// response, so it must be fast and must not block.
-pub(crate) type HeaderSource = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
 
 /// Settings of the hub.
 #[derive(Debug, Clone)]
@@ -139,408 +127,6 @@ pub(crate) struct WatchConfig {
     pub max_request_bytes: usize,
     /// Seed for the variation of the intervals.
     pub seed: u64,
-}
-
-/// Counts for metrics. The gauges are updated after every turn of the hub.
-#[derive(Debug, Default)]
-pub(crate) struct WatchStats {
-    /// Current number of watchers.
-    pub watchers: AtomicUsize,
-    /// Current number of open streams.
-    pub streams: AtomicUsize,
-    /// Current number of watchers that are behind and have to read the history.
-    pub slow_watchers: AtomicUsize,
-    /// Current number of events queued for the streams' readers.
-    pub pending_events: AtomicUsize,
-    /// Total events sent; an event counts once per watcher that received it.
-    pub events_total: AtomicU64,
-    /// Total feed messages dropped because the feed queue was full.
-    pub feed_dropped_total: AtomicU64,
-}
-
-/// The changes that led from revision `previous` to `revision`, sent by the apply thread to the hub.
-struct FeedMessage {
-    previous: i64,
-    revision: i64,
-    changes: Arc<[Change]>,
-}
-
-/// Limits for the responses queued per stream.
-#[derive(Debug, Clone, Copy)]
-struct Limits {
-    responses: usize,
-    bytes: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Limits { responses: STREAM_RESPONSES, bytes: STREAM_BYTES }
-    }
-}
-
-/// Data shared by the hub, its handles and its streams.
-#[derive(Debug, Default)]
-struct HubState {
-    limits: Limits,
-    /// Wakes the hub when it has work.
-    wake: Notify,
-    closed: AtomicBool,
-    /// The latest published revision, even if its feed message was dropped.
-    latest: AtomicI64,
-    /// Whether the hub has a stream. Otherwise the feed only sets `latest`.
-    has_streams: AtomicBool,
-    /// See [`permissions`].
-    needs_recheck: AtomicBool,
-    /// The hub, once its task runs. The reference is weak, because the end of that task must end the streams.
-    hub: OnceLock<Weak<Mutex<dyn QuickDelivery>>>,
-    next_stream: AtomicU64,
-    stats: WatchStats,
-}
-
-impl HubState {
-    fn close(&self) {
-        self.closed.store(true, Ordering::SeqCst);
-        self.wake.notify_one();
-    }
-}
-
-/// The apply thread's handle to the hub. Dropping it closes the hub.
-#[derive(Debug)]
-pub(crate) struct Feed {
-    queue: mpsc::Sender<FeedMessage>,
-    shared: Arc<HubState>,
-}
-
-impl Feed {
-    /// Publishes `changes`, which led from revision `previous` to `revision`.
-    ///
-    /// The store that the hub's [`History`] reads must already show `revision`. To publish that the
-    /// whole store was replaced, pass the new revision twice and no changes: the hub then reads the
-    /// missed events from the history.
-    ///
-    /// Never blocks and never fails. If the queue is full the message is dropped, and the hub reads
-    /// the changes from the history.
-    pub(crate) fn publish(&self, previous: i64, revision: i64, changes: Arc<[Change]>) {
-        // Without streams, only the revision is recorded, and the hub is not woken.
-        if !self.shared.has_streams.load(Ordering::SeqCst) {
-            // This side sets `latest` and then reads `has_streams`. The hub sets `has_streams` and then reads
-            // `latest`. So if a stream opens meanwhile, at least one of them sees the other's change.
-            self.shared.latest.fetch_max(revision, Ordering::SeqCst);
-            if !self.shared.has_streams.load(Ordering::SeqCst) {
-                return;
-            }
-        }
-        let message = FeedMessage { previous, revision, changes };
-        let delivery = self.deliver_if_quick(&message);
-        if delivery == Delivery::Declined && self.queue.try_send(message).is_err() {
-            self.shared.stats.feed_dropped_total.fetch_add(1, Ordering::Relaxed);
-        }
-        // Set after queueing the message: otherwise the hub would see a gap, and read the history.
-        self.shared.latest.fetch_max(revision, Ordering::SeqCst);
-        if delivery != Delivery::Complete {
-            self.shared.wake.notify_one();
-        }
-    }
-
-    fn deliver_if_quick(&self, message: &FeedMessage) -> Delivery {
-        let Some(hub) = self.shared.hub.get().and_then(Weak::upgrade) else {
-            return Delivery::Declined;
-        };
-        // The hub holds its lock during each turn.
-        let Some(mut hub) = hub.try_lock() else { return Delivery::Declined };
-        hub.deliver_if_quick(message)
-    }
-}
-
-impl Drop for Feed {
-    fn drop(&mut self) {
-        self.shared.close();
-    }
-}
-
-/// Opens streams on the hub, and closes it. Clones refer to the same hub.
-#[derive(Debug, Clone)]
-pub(crate) struct HubHandle {
-    control: mpsc::UnboundedSender<Control>,
-    shared: Arc<HubState>,
-}
-
-impl HubHandle {
-    /// Opens a stream without watchers. On a closed hub, the stream has already ended. Without a
-    /// `check`, every watch is allowed.
-    pub(crate) fn open_stream(&self, check: Option<Box<dyn Check>>) -> WatchStream {
-        let (stream, hub_end) = self.new_stream(check);
-        // Fails when the hub has ended. Then the stream finds its channels closed.
-        let _ = self.control.send(Control::Open(hub_end));
-        self.shared.wake.notify_one();
-        stream
-    }
-
-    /// Whether the hub's task no longer exists.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.control.is_closed()
-    }
-
-    /// Creates the client's end and the hub's end of a stream.
-    fn new_stream(&self, check: Option<Box<dyn Check>>) -> (WatchStream, HubEnd) {
-        let gate = Arc::new(Gate {
-            stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
-            responses: AtomicUsize::new(0),
-            bytes: AtomicUsize::new(0),
-            published: AtomicI64::new(0),
-            unread: AtomicUsize::new(0),
-            unread_max: AtomicUsize::new(usize::MAX),
-            blocked: AtomicBool::new(false),
-            attention: AtomicBool::new(false),
-            needs_new_login: AtomicBool::new(false),
-            control: self.control.clone(),
-            shared: Arc::clone(&self.shared),
-        });
-        let (request_sender, requests) = mpsc::channel(STREAM_REQUESTS);
-        // Unbounded, because the gate limits it.
-        let (responses, response_receiver) = mpsc::unbounded_channel();
-        let stream = WatchStream {
-            requests: Requests { queue: request_sender, gate: Arc::clone(&gate) },
-            responses: Responses { queue: response_receiver, gate: Arc::clone(&gate) },
-        };
-        (stream, HubEnd { gate, requests, responses, check })
-    }
-
-    /// Stops the hub and ends all streams. Queued responses can still be read.
-    pub(crate) fn close(&self) {
-        self.shared.close();
-    }
-
-    /// The hub's counts.
-    pub(crate) fn stats(&self) -> &WatchStats {
-        &self.shared.stats
-    }
-}
-
-/// The watches of one client stream.
-#[derive(Debug)]
-pub struct WatchStream {
-    /// Sends the client's requests. If it is dropped before `responses`, the watches continue.
-    pub requests: Requests,
-    /// Receives the responses. Dropping it ends the stream.
-    pub responses: Responses,
-}
-
-/// Sends a stream's requests to the hub.
-#[derive(Debug, Clone)]
-pub struct Requests {
-    queue: mpsc::Sender<WatchRequest>,
-    gate: Arc<Gate>,
-}
-
-/// The stream has ended: the hub was closed, or the responses were dropped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the watch stream has ended")]
-pub struct StreamEnded;
-
-impl Requests {
-    /// Sends a request. Waits while the queue is full because the client does not read its
-    /// responses.
-    ///
-    /// Cancel-safe: if the future is dropped, the request was not sent.
-    pub async fn send(&self, request: WatchRequest) -> Result<(), StreamEnded> {
-        self.queue.send(request).await.map_err(|_| StreamEnded)?;
-        self.gate.notify_hub();
-        Ok(())
-    }
-}
-
-/// The responses of a stream, each with its header complete.
-#[derive(Debug)]
-pub struct Responses {
-    queue: mpsc::UnboundedReceiver<Queued>,
-    gate: Arc<Gate>,
-}
-
-impl Responses {
-    /// Enables the limit [`UNREAD_BATCHES`], for a remote client, whose connection has buffers of its own.
-    pub(crate) fn set_remote(&self) {
-        self.gate.unread_max.store(UNREAD_BATCHES, Ordering::SeqCst);
-    }
-
-    /// The next response; `None` when the hub was closed. Cancel-safe.
-    pub async fn recv(&mut self) -> Option<WatchResponse> {
-        std::future::poll_fn(|context| self.poll_recv(context)).await
-    }
-
-    /// The next response, if one is queued.
-    pub fn try_recv(&mut self) -> Option<WatchResponse> {
-        self.queue.try_recv().ok().map(|queued| self.gate.on_dequeued(queued))
-    }
-
-    /// Polls for the next response.
-    pub fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchResponse>> {
-        let queued = std::task::ready!(self.queue.poll_recv(context));
-        Poll::Ready(queued.map(|queued| self.gate.on_dequeued(queued)))
-    }
-}
-
-impl Stream for Responses {
-    type Item = WatchResponse;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_recv(context)
-    }
-}
-
-impl Drop for Responses {
-    fn drop(&mut self) {
-        self.queue.close();
-        // Drain the queue, so that its events are subtracted from `pending_events`.
-        while self.try_recv().is_some() {}
-        let _ = self.gate.control.send(Control::Close(self.gate.stream));
-        self.gate.shared.wake.notify_one();
-    }
-}
-
-/// A response queued for the reader.
-#[derive(Debug)]
-struct Queued {
-    response: WatchResponse,
-    /// The approximate size of the response.
-    bytes: usize,
-}
-
-/// Flow control for one stream: counts the queued responses, and wakes the hub when there is space again.
-#[derive(Debug)]
-struct Gate {
-    stream: StreamId,
-    responses: AtomicUsize,
-    bytes: AtomicUsize,
-    /// The latest published revision when the last response was queued. It changes once for each batch of writes.
-    published: AtomicI64,
-    /// The batches for which responses were queued since the reader last took a response.
-    unread: AtomicUsize,
-    unread_max: AtomicUsize,
-    /// The hub found the queue full and waits for space.
-    blocked: AtomicBool,
-    /// The hub was notified about the stream, but has not handled it yet.
-    attention: AtomicBool,
-    /// See [`permissions`].
-    needs_new_login: AtomicBool,
-    control: mpsc::UnboundedSender<Control>,
-    shared: Arc<HubState>,
-}
-
-impl Gate {
-    /// Whether the queue is below `1 / divisor` of its count and size limits, and fewer than `unread_max` batches
-    /// were queued since the reader last took a response.
-    fn is_below(&self, divisor: usize) -> bool {
-        let Limits { responses, bytes } = self.shared.limits;
-        self.responses.load(Ordering::SeqCst) < responses.div_ceil(divisor)
-            && self.bytes.load(Ordering::SeqCst) < bytes.div_ceil(divisor)
-            && self.unread.load(Ordering::SeqCst) < self.unread_max.load(Ordering::SeqCst)
-    }
-
-    /// Whether enough space is free to make a turn of the hub worthwhile.
-    fn is_half_empty(&self) -> bool {
-        self.is_below(2)
-    }
-
-    /// Tells the hub to handle the stream: its requests, and its free queue space.
-    fn notify_hub(&self) {
-        // `attention` stays set until the hub serves the stream, so at most one such message is queued.
-        if !self.attention.swap(true, Ordering::SeqCst) {
-            let _ = self.control.send(Control::Serve(self.stream));
-            self.shared.wake.notify_one();
-        }
-    }
-
-    /// Updates the counts after the reader took a response, and returns that response. Wakes the hub if it waits for
-    /// space and the queue is now half empty.
-    fn on_dequeued(&self, queued: Queued) -> WatchResponse {
-        let events = queued.response.events.len();
-        self.shared.stats.pending_events.fetch_sub(events, Ordering::Relaxed);
-        self.responses.fetch_sub(1, Ordering::SeqCst);
-        self.bytes.fetch_sub(queued.bytes, Ordering::SeqCst);
-        self.unread.store(0, Ordering::SeqCst);
-        // The hub sets `blocked` and then reads the counts. This side updates the counts and then
-        // reads `blocked`. So at least one of them sees the other's change.
-        if self.blocked.load(Ordering::SeqCst)
-            && self.is_half_empty()
-            && self.blocked.swap(false, Ordering::SeqCst)
-        {
-            self.notify_hub();
-        }
-        queued.response
-    }
-}
-
-/// The hub's sender for a stream's responses.
-#[derive(Clone)]
-struct StreamOutbox {
-    queue: mpsc::UnboundedSender<Queued>,
-    gate: Arc<Gate>,
-    header: HeaderSource,
-    /// `None` if every watch is allowed.
-    permissions: Option<Arc<Permissions>>,
-}
-
-impl Outbox for StreamOutbox {
-    /// Whether the queue is below its limits. After `false`, the reader wakes the hub when the queue is half empty.
-    fn has_room(&self) -> bool {
-        if self.gate.shared.needs_recheck.load(Ordering::SeqCst) {
-            return false;
-        }
-        if self.gate.is_below(1) {
-            return true;
-        }
-        // Request a wake-up, then check again: the reader may have drained the queue before the flag was set.
-        self.gate.blocked.store(true, Ordering::SeqCst);
-        self.gate.is_half_empty()
-    }
-
-    /// Queues a response, and counts it against the stream's limits without enforcing them. The caller sets only the
-    /// revision in the header, and this function adds the cluster, member and term.
-    fn push(&self, mut response: WatchResponse) {
-        if let Some(permissions) = &self.permissions {
-            permissions.note(&mut response);
-        }
-        let revision = response.header.map_or(0, |header| header.revision);
-        response.header = Some((self.header)(revision));
-        let events = response.events.len();
-        let event_bytes: usize = response.events.iter().map(|event| event.len()).sum();
-        let bytes = RESPONSE_OVERHEAD_BYTES + event_bytes;
-        let gate = &self.gate;
-        gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
-        gate.responses.fetch_add(1, Ordering::SeqCst);
-        gate.bytes.fetch_add(bytes, Ordering::SeqCst);
-        // `unread` is incremented before the send, so that the read of this response resets it.
-        let published = gate.shared.latest.load(Ordering::Relaxed);
-        if gate.published.load(Ordering::Relaxed) != published
-            || gate.unread.load(Ordering::SeqCst) == 0
-        {
-            gate.published.store(published, Ordering::Relaxed);
-            gate.unread.fetch_add(1, Ordering::SeqCst);
-        }
-        if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
-            // The reader is gone, so the counts are undone. The message that closes the stream is on its way to the
-            // hub.
-            gate.on_dequeued(unsent.0);
-        }
-    }
-}
-
-/// The hub's side of a new stream.
-struct HubEnd {
-    gate: Arc<Gate>,
-    requests: mpsc::Receiver<WatchRequest>,
-    responses: mpsc::UnboundedSender<Queued>,
-    check: Option<Box<dyn Check>>,
-}
-
-/// Messages from the streams to the hub. A stream has at most one message of each kind in the
-/// queue, so the number of streams limits the queue.
-enum Control {
-    Open(HubEnd),
-    /// The stream has new requests, or its response queue has space again.
-    Serve(StreamId),
-    Close(StreamId),
 }
 
 /// The hub's data for one stream.

@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::missing::Missing;
 use super::replay::Candidate;
-use super::{RescueError, TemporaryDirectory};
+use super::{RescueError, temporary_directory};
 use crate::mvcc::{Restore, Revision};
 use crate::os::files;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
@@ -48,7 +48,7 @@ impl Checkpoint {
         let mut found = Vec::new();
         for dir in dirs {
             // If sled is needed to read the files, it opens a temporary copy, so that the original stays unchanged.
-            let tables = Tables::read(&dir, TemporaryDirectory::new()?.path())?;
+            let tables = Tables::read(&dir, temporary_directory()?.path())?;
             found.push(Checkpoint { dir, tables });
         }
         // `last_revision` reads all versions, which is not needed if there is no choice.

@@ -22,7 +22,10 @@ mod write;
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
 
 use bytes::Bytes;
 use rustix::fs::{FlockOperation, flock};
@@ -196,33 +199,12 @@ fn best_candidate(
     Ok(candidates.into_iter().rev().max_by_key(rank))
 }
 
-/// A directory for temporary files that only its owner can read. Dropping it removes it.
-#[derive(Debug)]
-pub struct TemporaryDirectory(PathBuf);
-
-impl TemporaryDirectory {
-    /// Creates a directory in `TMPDIR`.
-    ///
-    /// # Errors
-    /// [`RescueError::Io`].
-    pub fn new() -> Result<TemporaryDirectory, RescueError> {
-        let parent = std::env::temp_dir();
-        let create = || {
-            let path = parent.join(format!("kvorum-rescue-{:016x}", getrandom::u64()?));
-            files::create_directory(&path).map(|()| TemporaryDirectory(path))
-        };
-        create().map_err(failed("create a directory in TMPDIR,", &parent))
-    }
-
-    /// The path of the directory.
-    pub fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TemporaryDirectory {
-    fn drop(&mut self) {
-        // The operating system removes what is left in its directory for temporary files.
-        let _ = fs::remove_dir_all(&self.0);
-    }
+/// Creates a directory in `TMPDIR` that only its owner can read.
+///
+/// # Errors
+/// [`RescueError::Io`].
+pub fn temporary_directory() -> Result<TempDir, RescueError> {
+    let private = fs::Permissions::from_mode(0o700);
+    let created = tempfile::Builder::new().prefix("kvorum-rescue-").permissions(private).tempdir();
+    created.map_err(failed("create a directory in TMPDIR,", &std::env::temp_dir()))
 }

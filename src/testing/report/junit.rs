@@ -1,4 +1,5 @@
-//! Writes the test cases of a document as JUnit XML, which most CI systems show.
+//! Writes the test cases of a document as JUnit XML, which most CI systems show. The crate quick-junit would need as
+//! many lines, and lets invalid characters into the XML.
 
 use super::document::{Document, Status, TestCase};
 use super::markup::escaped;

@@ -155,6 +155,8 @@ impl Certificate {
             Err("it may not sign certificates")
         } else if self.algorithm == super::Algorithm::Insecure {
             Err("SHA-1 and MD5 signatures are insecure")
+        } else if parent.key.has_unsupported_size(self.algorithm) {
+            Err("its RSA key needs 2048 to 8192 bits for this kind of signature")
         } else if !parent.key.verifies(self.algorithm, &self.signed, &self.signature) {
             Err("its key did not make the signature")
         } else {

@@ -7,8 +7,8 @@
 //! The library that rustls uses by default refuses certificates of X.509 version 1, which the usual
 //! `openssl x509 -req` creates, and ignores the dates of a CA.
 //!
-//! Unlike Go, this module refuses keys on the curve P-224, and dates with another time zone than UTC, which RFC 5280
-//! forbids. If a CA has name constraints, it also refuses e-mail addresses with a quoted part, and chains that need
+//! Unlike Go, this module refuses the signatures that `aws-lc-rs` lacks, and dates with another time zone than UTC,
+//! which RFC 5280 forbids. If a CA has name constraints, it also refuses e-mail addresses with a quoted part, and chains that need
 //! more than 250,000 comparisons of names.
 
 mod chain;
@@ -19,7 +19,6 @@ mod fields;
 mod hash;
 mod names;
 mod policies;
-mod rsa;
 mod signature;
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,14 @@
 //! Public keys and the signatures that they verify, with the algorithms and sizes that Go accepts.
 //!
-//! Not supported: the curve P-224, which `aws-lc-rs` lacks.
+//! `aws-lc-rs` lacks the curve P-224, and RSA keys above 8192 bits. Below 2048 bits, it lacks PSS and SHA-384.
 
 use aws_lc_rs::signature::{self as algorithms, UnparsedPublicKey, VerificationAlgorithm};
+use x509_parser::num_bigint::BigUint;
 
 use super::der::{
     BIT_STRING, Der, INTEGER, OBJECT_IDENTIFIER, SEQUENCE, constructed, number, octets, unsigned,
 };
 use super::hash::Hash;
-use super::rsa::{self, RsaKey};
 
 /// How a message is signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,8 @@ pub(in crate::tls) enum Curve {
 /// A public key.
 #[derive(Debug, Clone)]
 pub(in crate::tls) enum PublicKey {
-    Rsa(RsaKey),
+    /// The length of the modulus in bits, and the DER structure with both numbers.
+    Rsa(u64, Vec<u8>),
     /// The curve and the uncompressed point.
     Ecdsa(Curve, Vec<u8>),
     Ed25519(Vec<u8>),
@@ -124,7 +125,8 @@ impl PublicKey {
             let mut fields = Der(data).enter(SEQUENCE)?;
             let modulus = unsigned(fields.expect(INTEGER)?)?;
             let exponent = unsigned(fields.expect(INTEGER)?)?;
-            return Some(PublicKey::Rsa(RsaKey::new(data, modulus, exponent)?));
+            let is_valid = bits(modulus) > 0 && (1..64).contains(&bits(exponent));
+            return is_valid.then(|| PublicKey::Rsa(bits(modulus), data.to_owned()));
         }
         if oid == EC_KEY {
             let curve = match parameters.oid()? {
@@ -149,6 +151,12 @@ impl PublicKey {
         Some(PublicKey::Other)
     }
 
+    /// Whether it is an RSA key whose size `aws-lc-rs` does not support with this algorithm.
+    pub(super) fn has_unsupported_size(&self, algorithm: Algorithm) -> bool {
+        let is_rsa = matches!(algorithm, Algorithm::RsaPkcs1(_) | Algorithm::RsaPss(_));
+        matches!(self, PublicKey::Rsa(bits, _) if is_rsa && rsa(*bits, algorithm).is_none())
+    }
+
     /// Whether the owner of the key signed the message.
     pub(in crate::tls) fn verifies(
         &self,
@@ -160,11 +168,8 @@ impl PublicKey {
             UnparsedPublicKey::new(algorithm, key).verify(message, signature).is_ok()
         };
         match (self, algorithm) {
-            (PublicKey::Rsa(key), Algorithm::RsaPkcs1(hash)) => {
-                rsa::verifies(key, rsa::Padding::Pkcs1, hash, message, signature)
-            }
-            (PublicKey::Rsa(key), Algorithm::RsaPss(hash)) => {
-                rsa::verifies(key, rsa::Padding::Pss, hash, message, signature)
+            (PublicKey::Rsa(bits, key), _) => {
+                rsa(*bits, algorithm).is_some_and(|algorithm| check(algorithm, key))
             }
             (PublicKey::Ecdsa(curve, point), Algorithm::Ecdsa(hash)) => {
                 check(ecdsa(*curve, hash), point)
@@ -173,6 +178,26 @@ impl PublicKey {
             _ => false,
         }
     }
+}
+
+fn bits(number: &[u8]) -> u64 {
+    BigUint::from_bytes_be(number).bits()
+}
+
+fn rsa(bits: u64, algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+    Some(match (bits, algorithm) {
+        (1024..=8192, Algorithm::RsaPkcs1(Hash::Sha256)) => {
+            &algorithms::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY
+        }
+        (1024..=8192, Algorithm::RsaPkcs1(Hash::Sha512)) => {
+            &algorithms::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY
+        }
+        (2048..=8192, Algorithm::RsaPkcs1(Hash::Sha384)) => &algorithms::RSA_PKCS1_2048_8192_SHA384,
+        (2048..=8192, Algorithm::RsaPss(Hash::Sha256)) => &algorithms::RSA_PSS_2048_8192_SHA256,
+        (2048..=8192, Algorithm::RsaPss(Hash::Sha384)) => &algorithms::RSA_PSS_2048_8192_SHA384,
+        (2048..=8192, Algorithm::RsaPss(Hash::Sha512)) => &algorithms::RSA_PSS_2048_8192_SHA512,
+        _ => return None,
+    })
 }
 
 fn ecdsa(curve: Curve, hash: Hash) -> &'static dyn VerificationAlgorithm {

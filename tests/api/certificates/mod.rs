@@ -18,10 +18,15 @@ use crate::common::wait::until_blocking;
 use pki::{Content, PLAIN, Pki};
 
 /// Certificates that only one of the servers accepts, and why.
-const DIFFERENCES: &[(&str, &str)] = &[(
-    "p224",
-    "the library lacks this curve; TLS 1.3 does not have it, and etcd refuses it there",
-)];
+const DIFFERENCES: &[(&str, &str)] = &[
+    ("p224", "the library lacks this curve; TLS 1.3 does not have it, and etcd refuses it there"),
+    ("rsa1024", SHORT_KEY),
+    ("rsa1025", SHORT_KEY),
+    ("rsa2047", SHORT_KEY),
+    ("of-rsa1024-sha384", SHORT_KEY),
+    ("of-rsa1024-pss", SHORT_KEY),
+];
+const SHORT_KEY: &str = "the library verifies neither PSS nor SHA-384 with fewer than 2048 bits";
 
 /// Alerts that clients receive, so that people learn why they are refused.
 const ALERTS: &[(&str, &str)] = &[
@@ -33,6 +38,8 @@ const ALERTS: &[(&str, &str)] = &[
     ("for-servers", "bad certificate"),
     ("unknown-critical", "bad certificate"),
     ("named-wrong", "bad certificate"),
+    ("rsa1024", "bad certificate"),
+    ("rsa2047", "bad certificate"),
 ];
 
 /// Files with which only one of the servers starts, and why.

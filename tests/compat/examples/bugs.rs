@@ -107,7 +107,7 @@ fn run(
 ) -> (Option<i32>, String) {
     let mut command = Command::new("timeout");
     command.args(["--kill-after=10s", "5m"]).arg(common::server::kvorum());
-    command.args(["test-cluster", word]).args(flags).arg("--").args(program).args(arguments);
+    command.arg(word).args(flags).arg("--").args(program).args(arguments);
     let output = command.output().unwrap();
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&printed).into_owned())

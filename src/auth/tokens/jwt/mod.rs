@@ -1,7 +1,7 @@
 //! JSON Web Tokens (RFC 7519) with etcd's claims: `username`, `revision` and `exp`. kvorum adds `password_id`.
 //!
-//! No maintained library has all of etcd's methods. Tokens are judged as by etcd's library,
-//! golang-jwt: `exp` and `nbf` may be missing, and `iat` is ignored. The token must name the method of
+//! The crate jsonwebtoken lacks ES512, and the keys of `openssl ecparam -genkey`. Tokens are judged as by etcd's
+//! library, golang-jwt: `exp` and `nbf` may be missing, and `iat` is ignored. The token must name the method of
 //! `sign-method`: it cannot select another one.
 
 mod key;

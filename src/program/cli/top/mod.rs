@@ -2,6 +2,7 @@
 //!
 //! kvorum measures that itself, for root. Otherwise [`scan`] finds what etcd's API allows.
 
+mod raw;
 mod report;
 mod scan;
 
@@ -17,14 +18,14 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::kvorumpb::{UsageRequest, UsageResponse};
 use kvorum::usage::{INTERVAL_MAX, ROWS_MAX};
-use rustix::termios::{LocalModes, tcgetpgrp, tcgetwinsize};
+use rustix::termios::{tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
 
+use self::raw::Raw;
 use self::report::{Report, Seen};
 use super::Failure;
 use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, string, switch, uint};
 use super::client::Client;
-use super::password::Raw;
 use crate::program::signals::{INTERRUPT, Signals};
 use crate::program::stdout;
 
@@ -112,7 +113,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
 fn end_at_q() -> Option<Raw> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let mut signals = runtime.block_on(async { Signals::listen() }).ok()?;
-    let raw = Raw::begin(LocalModes::empty()).ok()?;
+    let raw = Raw::begin().ok()?;
     let restore = raw.clone();
     std::thread::spawn(move || {
         let is_q = |key: io::Result<u8>| key.ok().is_none_or(|key| key.eq_ignore_ascii_case(&b'q'));

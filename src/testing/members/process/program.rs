@@ -19,17 +19,13 @@ pub(super) struct Program {
 impl Program {
     /// Finds a program by its path, or by its name in `PATH`. The error says what to change.
     pub(super) async fn find(program: &Path) -> Result<Program, String> {
-        let path = if program.components().count() == 1 && !program.is_absolute() {
-            let directories = std::env::var_os("PATH").unwrap_or_default();
-            let paths =
-                std::env::split_paths(&directories).map(|directory| directory.join(program));
-            let found = paths.into_iter().find(|path| is_executable(path));
-            found.ok_or("there is no such program in PATH; give its path, such as ./etcd")?
-        } else if is_executable(program) {
-            program.to_owned()
-        } else {
-            return Err("this is not an executable file; check the path".to_owned());
-        };
+        let path = which::which(program).map_err(|_| {
+            if program.file_name() == Some(program.as_os_str()) {
+                "there is no such program in PATH; give its path, such as ./etcd"
+            } else {
+                "this is not an executable file; check the path"
+            }
+        })?;
         let path = std::path::absolute(path).map_err(|error| error.to_string())?;
         let version = version(&path).await.map_err(|error| format!("it does not run: {error}"))?;
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned());
@@ -45,11 +41,6 @@ impl Program {
     pub(super) fn title(&self) -> &str {
         &self.title
     }
-}
-
-fn is_executable(path: &Path) -> bool {
-    std::fs::metadata(path)
-        .is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
 /// What the program answers to `--version`; nothing if that takes too long.
