@@ -36,7 +36,7 @@ lint-operator:
 features:
     cargo check --package kvorum-bench --example kvorum-bench --no-default-features
     cargo clippy --package kvorum --lib --no-default-features -- -D warnings
-    for feature in discovery distributed-tracing gateway tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
+    for feature in discovery distributed-tracing gateway testing tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
 # Compile the program for Apple silicon, without linking it. Needs micromamba.
 check-macos:

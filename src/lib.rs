@@ -97,6 +97,7 @@
 //! | `gateway` | The JSON gateway, `/v3/…`. |
 //! | `discovery` | Members that find each other in DNS (`discovery_srv`). |
 //! | `distributed-tracing` | Spans for an OpenTelemetry collector (`enable_distributed_tracing`). |
+//! | `testing` | The modules [`testing`] and [`saved_state`]: clusters with faults, for your tests. |
 //! | `program` | The program `kvorum`. The library does not use it. |
 //!
 //! gRPC, `/health`, `/metrics` and clusters are always included. [`Server::start`] refuses settings that
@@ -132,6 +133,15 @@
 //! repository describes how a write and a read pass through them.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "program"),
+    allow(
+        dead_code,
+        unreachable_pub,
+        unused_imports,
+        reason = "only the program and the test tools use some items"
+    )
+)]
 
 #[cfg(not(unix))]
 compile_error!(
@@ -150,67 +160,45 @@ pub mod engine;
 pub mod error;
 #[warn(missing_debug_implementations)]
 pub mod pb;
+#[cfg(feature = "testing")]
 #[warn(missing_debug_implementations)]
 pub mod saved_state;
 #[warn(missing_debug_implementations)]
 pub mod server;
+#[cfg(feature = "testing")]
 #[warn(missing_debug_implementations)]
 pub mod testing;
 #[warn(missing_debug_implementations)]
 pub mod version;
 
-mod advice;
-mod faults;
+#[cfg(feature = "program")]
+#[doc(hidden)]
+pub mod internal;
+
+mod api;
+mod auth;
+mod etcd_files;
 mod invariant;
 mod lease;
+mod log;
+mod metrics;
+mod mvcc;
+mod os;
+mod peer;
+mod raft;
+mod random;
 mod runtime;
 #[cfg(test)]
 mod simulation;
-mod trace;
-
-// Public only for this repository's binary, tests and tools, which use single modules. Programs
-// must not use them: they may change in any release.
-#[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod auth;
-#[doc(hidden)]
-pub mod backoff;
-#[doc(hidden)]
-pub mod etcd_files;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
-pub mod metrics;
-#[doc(hidden)]
-pub mod mvcc;
-#[doc(hidden)]
-pub mod os;
-#[doc(hidden)]
-pub mod peer;
-#[doc(hidden)]
-pub mod raft;
-#[doc(hidden)]
-pub mod random;
-#[doc(hidden)]
-pub mod shell;
-#[doc(hidden)]
-pub mod snapshot;
-#[doc(hidden)]
-pub mod startup;
-#[doc(hidden)]
-pub mod state;
-#[doc(hidden)]
-pub mod storage;
+mod snapshot;
+mod startup;
+mod state;
+mod storage;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
-#[doc(hidden)]
-pub mod tls;
-#[doc(hidden)]
-pub mod transport;
-#[doc(hidden)]
-pub mod usage;
-#[doc(hidden)]
-pub mod values;
+mod tls;
+mod trace;
+mod transport;
+mod values;
 
 /// The type of keys and values, from the crate `bytes`.
 #[doc(no_inline)]

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kvorum::config::{Config, Outcome};
+use kvorum::internal::config::flags_help;
 use kvorum::server::OpenSockets;
 use kvorum::{Fatal, Server, StartError, config};
 use tracing::{error, info, warn};
@@ -44,7 +45,7 @@ fn main() -> ExitCode {
     }
     match config::parse(arguments.clone(), std::env::vars_os()) {
         // The library does not know the commands.
-        Outcome::Print(text) if text.ends_with(&config::flags_help()) => {
+        Outcome::Print(text) if text.ends_with(&flags_help()) => {
             return stdout::print(Ok(commands::overview()));
         }
         Outcome::Print(text) => return stdout::print(Ok(text)),

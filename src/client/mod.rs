@@ -102,14 +102,11 @@ mod kv;
 mod late_put;
 mod lease;
 mod queue;
-#[doc(hidden)]
-pub mod remote;
-#[doc(hidden)]
-pub mod servers;
+pub(crate) mod remote;
+pub(crate) mod servers;
 mod session;
 mod shared_view;
-#[doc(hidden)]
-pub mod snapshot_file;
+pub(crate) mod snapshot_file;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -142,9 +139,9 @@ pub use self::shared_view::SharedView;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
 pub use self::view::View;
 pub use self::watch::{Changes, Event, Watch, Watcher};
-use crate::advice::ONLY_IN_PROCESS;
 use crate::engine::{Engine, Snapshot};
 use crate::error::Error;
+use crate::error::advice::ONLY_IN_PROCESS;
 use crate::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
     ResponseHeader, TxnRequest,

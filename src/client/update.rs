@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::Client;
 use super::data::Data;
 use super::txn::Compare;
-use crate::backoff::Backoff;
 use crate::error::Error;
+use crate::os::backoff::Backoff;
 use crate::pb::mvccpb::KeyValue;
 
 /// An update fails after this many conflicts.

@@ -6,7 +6,8 @@
 pub fn decode(bytes: &[u8]) -> Result<String, String> {
     let (text, _, is_invalid) = encoding_rs::UTF_8.decode(bytes);
     // UTF-16 without a byte-order mark is often valid UTF-8, with a zero beside each character.
-    match text.split_once(|char| char == '\0' || is_invalid && char == char::REPLACEMENT_CHARACTER) {
+    match text.split_once(|char| char == '\0' || is_invalid && char == char::REPLACEMENT_CHARACTER)
+    {
         None => Ok(text.into_owned()),
         Some((before, _)) => {
             let line = 1 + before.matches('\n').count();

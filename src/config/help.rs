@@ -6,7 +6,6 @@ use super::flag::{self, Config, Flag};
 use super::value::Kind;
 
 /// A flag, as shell completion needs it.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct FlagHelp {
     pub name: &'static str,
@@ -16,7 +15,6 @@ pub struct FlagHelp {
 }
 
 /// The values that shell completion offers for a flag.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub enum Values {
     None,
@@ -26,7 +24,6 @@ pub enum Values {
 }
 
 /// Returns all flags, in the order of the help text.
-#[doc(hidden)]
 pub fn flags() -> impl Iterator<Item = FlagHelp> {
     flag::all().map(|flag| {
         let help = flag.help.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ");
@@ -48,7 +45,6 @@ pub(super) const USAGE: &str =
 const COLUMNS: usize = 80;
 
 /// Breaks a text into lines that fit a terminal. The first one follows `first`, and the others are indented.
-#[doc(hidden)]
 pub fn wrapped(first: &str, indent: usize, text: &str) -> String {
     let indent = " ".repeat(indent);
     let options = Options::new(COLUMNS)
@@ -61,7 +57,6 @@ pub fn wrapped(first: &str, indent: usize, text: &str) -> String {
 }
 
 /// Returns the flags by group, each on its own line with its default.
-#[doc(hidden)]
 pub fn flags_help() -> String {
     let mut defaults = Config::default();
     let indented = |text: &str| wrapped("    ", 4, text);

@@ -25,27 +25,27 @@
 
 mod arguments;
 mod builder;
-mod closest;
+pub(crate) mod closest;
 mod command_line;
 mod default_host;
 mod deprecated;
 mod derived;
-mod duration;
+pub(crate) mod duration;
 mod effective;
-mod encoding;
+pub(crate) mod encoding;
 mod environment;
 mod features;
 mod file;
 mod flag;
 mod go_number;
-mod help;
+pub(crate) mod help;
 mod known;
 mod log_rotation;
 mod parse;
 mod presets;
 mod report;
 mod scalar;
-mod secrets;
+pub(crate) mod secrets;
 mod tidy;
 mod tls;
 mod unused;
@@ -53,33 +53,25 @@ mod url;
 mod validate;
 mod value;
 mod yaml;
-mod yaml_search;
+pub(crate) mod yaml_search;
 
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use closest::closest;
-#[doc(hidden)]
-pub use duration::parse as parse_duration;
+pub(crate) use closest::closest;
+pub(crate) use duration::parse as parse_duration;
 pub use effective::AutoCompaction;
-#[doc(hidden)]
-pub use encoding::decode as decode_text;
+pub(crate) use encoding::decode as decode_text;
 pub use features::{FeatureGates, Gate, Stage};
 pub(crate) use flag::DEFAULT_NAME;
 pub use flag::{Config, SAME_ORIGIN};
 pub use go_number::parse_int;
-#[doc(hidden)]
-pub use help::{FlagHelp, Values, flags, flags_help, wrapped};
 pub use log_rotation::LogRotation;
 pub use parse::{Outcome, parse};
 pub use report::{ConfigErrors, Notice, Origin, Problem, Warnings};
-#[doc(hidden)]
-pub use secrets::without_users;
+pub(crate) use secrets::without_users;
 pub use tls::CipherSuite;
 pub use url::{Address, InvalidUrl, Scheme, Url};
 pub use value::{
     AutoCompactionMode, ClusterState, LogFormat, LogLevel, LogOutput, MetricsLevel, TlsVersion,
 };
-#[doc(hidden)]
-pub use yaml_search::find_scalar;

@@ -89,7 +89,7 @@ impl Engine {
         let Some(client) = &self.client else { return Ok(None) };
         // An absent engine is only a placeholder for a server in another process.
         if self.parts.is_absent.load(Ordering::Relaxed) {
-            return Err(Error::Unimplemented(crate::advice::ONLY_IN_PROCESS));
+            return Err(Error::Unimplemented(crate::error::advice::ONLY_IN_PROCESS));
         }
         let has_credentials = client.token.is_some() || client.common_name.is_some();
         if !has_credentials || !self.parts.shared.published.is_auth_enabled() {

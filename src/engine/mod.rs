@@ -35,6 +35,7 @@ mod maintenance;
 mod members;
 mod range_stream;
 mod snapshot;
+pub(crate) mod tally;
 mod usage;
 mod versions;
 

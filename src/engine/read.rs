@@ -83,7 +83,7 @@ impl Engine {
         let has_ended = self.parts.hub.has_ended();
         self.serializable_check()?;
         if has_ended && !*self.parts.stopping.borrow() {
-            return Err(Error::RuntimeEnded(crate::advice::LASTING_RUNTIME));
+            return Err(Error::RuntimeEnded(crate::error::advice::LASTING_RUNTIME));
         }
         Ok(())
     }

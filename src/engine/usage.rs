@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 
 use super::Engine;
 use super::read::KEYS_PER_STEP;
+use crate::engine::tally::{INTERVAL_MAX, NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
 use crate::error::Error;
 use crate::mvcc::KeyRange;
 use crate::os::task;
 use crate::pb::kvorumpb::{ClientUsage, KeysUsage, UsageRequest, UsageResponse};
 use crate::state::Access;
-use crate::usage::{INTERVAL_MAX, NAME_BYTES_MAX, ROWS_MAX, Tally, load_of, prefixes};
 
 /// Maximum number of concurrent measurements.
 const MEASUREMENTS_MAX: usize = 8;

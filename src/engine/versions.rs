@@ -31,9 +31,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{Identity, MembersRequest, MembersResponse, VersionsSet};
 use crate::peer::identity::responder_of;
 use crate::snapshot::outline::Outline;
-use crate::state::downgrade::{
-    VersionState, check, is_complete, next_cluster_version,
-};
+use crate::state::downgrade::{VersionState, check, is_complete, next_cluster_version};
 use crate::state::{Access, Response};
 use crate::version::{ETCD_VERSION, Minor, ProtocolVersion};
 
@@ -212,6 +210,10 @@ impl Engine {
         let call = client.members(MembersRequest::default());
         let response = timeout(self.request_timeout(), call).await.ok()?.ok()?.into_inner();
         // Another member may have the address of one that is down.
-        if responder_of(&response) == member { Minor::parse(&response.server_version) } else { None }
+        if responder_of(&response) == member {
+            Minor::parse(&response.server_version)
+        } else {
+            None
+        }
     }
 }

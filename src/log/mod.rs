@@ -122,7 +122,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::advice::{RESTORE, re_add};
+use crate::error::advice::{RESTORE, re_add};
 pub use disk::Log;
 #[cfg(test)]
 pub use faulty::{Fault, FaultyLog};

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Span, SyncStats};
-use crate::faults::Faults;
+use crate::os::faults::Faults;
 
 /// A log wrapper that injects the disk faults of a test cluster.
 pub struct LogWithFaults {

@@ -1,9 +1,11 @@
 //! What kvorum needs from the operating system: files, memory, clocks, names, tasks and the scheduler.
 
 pub mod atomic_file;
+pub mod backoff;
 pub(crate) mod boot_clock;
 pub(crate) mod disk_space;
 pub(crate) mod dns;
+pub(crate) mod faults;
 pub(crate) mod file_lock;
 pub(crate) mod files;
 pub mod input;
@@ -14,6 +16,7 @@ pub(crate) mod memory;
 pub(crate) mod paused_clock;
 pub(crate) mod runtime;
 pub mod same_user;
+pub mod shell;
 pub(crate) mod task;
 #[cfg(test)]
 pub(crate) mod test_log;

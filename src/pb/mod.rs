@@ -23,14 +23,12 @@ pub mod etcdserverpb {
 
     pub use super::txn::{TxnRequest, TxnResponse};
 }
-#[doc(hidden)]
 /// The raft log command and kvorum's own records.
-pub mod kvorumpb {
+pub(crate) mod kvorumpb {
     include!("kvorumpb.rs");
 }
-#[doc(hidden)]
 /// Leases, as stored in checkpoints and snapshot files.
-pub mod leasepb {
+pub(crate) mod leasepb {
     include!("leasepb.rs");
 }
 /// Keys and events.

@@ -197,10 +197,7 @@ mod tests {
             let request = caller.call(Request::new(())).unwrap();
             let CallerClaims { cluster_id, from, to, protocol, .. } =
                 CallerClaims::read(request.metadata()).unwrap();
-            assert_eq!(
-                (cluster_id, from, to, protocol),
-                (u64::MAX, 7, 8, ProtocolVersion::OWN)
-            );
+            assert_eq!((cluster_id, from, to, protocol), (u64::MAX, 7, 8, ProtocolVersion::OWN));
             assert_eq!(client(request.metadata()).unwrap(), sent);
         }
     }

@@ -19,7 +19,8 @@
 
 use std::ffi::OsString;
 
-use kvorum::config::{self, Outcome, closest};
+use kvorum::config::{self, Outcome};
+use kvorum::internal::config::{closest, flags_help};
 
 use super::cli::arguments::{self, Arguments, Flag, WRITE_OUT, did_you_mean, flags_len, variable};
 use super::cli::completion::{self, Context};
@@ -386,7 +387,7 @@ fn answer_group(group: &str, rest: &[OsString]) -> Result<String, Failure> {
 pub(crate) fn overview() -> String {
     format!(
         "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}",
-        config::flags_help(),
+        flags_help(),
         columns(rows())
     )
 }

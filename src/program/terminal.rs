@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use kvorum::testing::text::{Layout, Line, Tone};
+use kvorum::internal::text::{Layout, Line, Tone};
 use textwrap::core::{Word, display_width};
 use textwrap::wrap_algorithms::wrap_first_fit;
 
@@ -76,7 +76,7 @@ pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
 
 /// The words as a shell reads them.
 pub(crate) fn command_line(words: &[OsString]) -> String {
-    let word = |word: &OsString| kvorum::shell::word(&word.to_string_lossy());
+    let word = |word: &OsString| kvorum::internal::os::shell::word(&word.to_string_lossy());
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
@@ -143,9 +143,12 @@ fn wrapped(margin: &str, text: &str, columns: usize, quote: char, end: &str) -> 
     let words: Vec<Word<'_>> = text.split_inclusive(is_between).map(Word::from).collect();
     let room = columns.saturating_sub(indent + end.len());
     let joined = |line: &[Word<'_>]| {
-        String::from_iter(line.iter().flat_map(|word| [word.word, word.whitespace])).trim_end().to_owned()
+        String::from_iter(line.iter().flat_map(|word| [word.word, word.whitespace]))
+            .trim_end()
+            .to_owned()
     };
-    let lines: Vec<String> = wrap_first_fit(&words, &[room as f64]).into_iter().map(joined).collect();
+    let lines: Vec<String> =
+        wrap_first_fit(&words, &[room as f64]).into_iter().map(joined).collect();
     format!("{margin}{}", lines.join(&format!("{end}\n{:indent$}", "")))
 }
 

@@ -13,7 +13,7 @@ use raft::eraftpb::{self, ConfChangeV2, EntryType, MessageType};
 
 use super::LogCache;
 use super::change::is_single;
-use crate::advice::re_add;
+use crate::error::advice::re_add;
 use crate::invariant::Must as _;
 use crate::log::LogId;
 

@@ -58,7 +58,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{self, ConfChangeV2};
 use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 
-use crate::advice::re_add;
+use crate::error::advice::re_add;
 use crate::log::{Entry, HardState, LogId};
 use cache::OnDisk;
 pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};

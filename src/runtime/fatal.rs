@@ -10,8 +10,8 @@ use std::sync::{Arc, OnceLock};
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-use crate::advice::JOIN_AGAIN;
 use crate::error::Error;
+use crate::error::advice::JOIN_AGAIN;
 use crate::invariant::{self, Violation};
 
 /// Why the member cannot continue. The text names what failed and where.

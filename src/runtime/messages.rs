@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 
 use super::resident::Moved;
 use crate::error::Error;
-use crate::faults::Gate;
 use crate::log::{Entry, HardState, LogId};
+use crate::os::faults::Gate;
 use crate::peer::Refusals;
 use crate::peer::snapshot::Arrived;
 use crate::raft::{Append, Change, Configuration, LogRead, Progress};

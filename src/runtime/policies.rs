@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::faults::Gate;
+use crate::os::faults::Gate;
 
 /// See the module documentation. Only `keep_leader` changes while the member runs.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::advice::{RESCUE, re_add};
+use crate::error::advice::{RESCUE, re_add};
 use crate::os::files;
 
 /// A reason to stop that later starts must know. Its text is the content of the file.

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use super::Server;
 use super::running::Running;
-use crate::faults::{Faults, Gate};
+use crate::os::faults::{Faults, Gate};
 use crate::runtime::fatal::FatalCell;
 use crate::runtime::mailbox::Mailbox;
 use crate::runtime::messages::RaftInput;

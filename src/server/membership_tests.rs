@@ -11,7 +11,7 @@ use super::corruption_tests::{configs, put, shut_down, start};
 use super::{Hooks, OpenSockets, Server, Start};
 use crate::config::{ClusterState, Config};
 use crate::error::Error;
-use crate::faults::Faults;
+use crate::os::faults::Faults;
 use crate::os::test_ports::free_port;
 use crate::pb::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest};
 use crate::state::reconfig::HEALTHY_AFTER;

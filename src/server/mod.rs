@@ -30,7 +30,7 @@ mod advertised;
 mod blocking;
 #[cfg(test)]
 mod corruption_tests;
-mod discovery;
+pub(crate) mod discovery;
 mod events;
 mod first_start;
 mod hooks;
@@ -42,15 +42,12 @@ mod member;
 #[cfg(test)]
 mod membership_tests;
 mod open_sockets;
-#[doc(hidden)]
-pub mod own_urls;
-#[doc(hidden)]
-pub mod peer_port;
+mod own_urls;
+pub(crate) mod peer_port;
 mod peer_service;
 #[cfg(test)]
 mod read_tests;
-#[doc(hidden)]
-pub mod repair;
+mod repair;
 mod routers;
 mod running;
 mod runtime_end;
@@ -70,8 +67,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 #[cfg(feature = "discovery")]
-#[doc(hidden)]
-pub use self::discovery::srv::client_urls;
+pub(crate) use self::discovery::srv::client_urls;
 pub(crate) use self::hooks::Hooks;
 use self::leave::Departure;
 use self::running::Running;
@@ -124,7 +120,7 @@ pub enum StartError {
     #[error(transparent)]
     Discover(#[from] NobodyAnswered),
     /// The checkpoint is damaged, and no peer sent a usable copy of its state.
-    #[error("{0}. {advice}", advice = crate::advice::RESCUE)]
+    #[error("{0}. {advice}", advice = crate::error::advice::RESCUE)]
     NotHealed(#[from] NotHealed),
     /// The snapshot directory cannot be used.
     #[error("cannot use the snapshot directory member/snap in --data-dir: {0}")]

@@ -9,9 +9,9 @@ use axum::response::IntoResponse as _;
 use http::StatusCode;
 use tokio::sync::watch;
 
-use crate::advice::LASTING_RUNTIME;
 use crate::api::status::status;
 use crate::error::Error;
+use crate::error::advice::LASTING_RUNTIME;
 use crate::transport::listener::{self, Listener, ServeOptions, Spare};
 
 /// Starts that thread if it is dropped before the server stops.

@@ -7,7 +7,7 @@ use super::force::ForceError;
 use super::import::ImportError;
 use super::join::JoinError;
 use super::stage::StageError;
-use crate::advice::{RESCUE, RESTORE, re_add};
+use crate::error::advice::{RESCUE, RESTORE, re_add};
 use crate::log::LogError;
 use crate::snapshot::records::RecoverError;
 use crate::storage::StorageError;
@@ -89,7 +89,7 @@ pub enum OpenError {
         "this member has lost its files, and has saved its data in {file}. Move that file out of the data \
          directory and keep it. If other members are intact, {again}. Otherwise restore the file \
          (`{restore}`, or with its new path)",
-        file = .0.display(), again = re_add(0), restore = crate::advice::restore_command(.0)
+        file = .0.display(), again = re_add(0), restore = crate::error::advice::restore_command(.0)
     )]
     Saved(PathBuf),
     /// Put files back.

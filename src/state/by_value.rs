@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::allowance::Allowance;
-use crate::advice::RESTORE;
 use crate::error::Error;
+use crate::error::advice::RESTORE;
 use crate::invariant::Must as _;
 use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, read_each};

@@ -53,14 +53,13 @@
 // From the top down: a module uses only those after it.
 pub mod explore;
 
-#[doc(hidden)]
-pub mod failover;
+pub(crate) mod failover;
 
 pub mod schedule;
 
 mod cluster;
 
-mod members;
+pub(crate) mod members;
 
 mod faults;
 
@@ -73,37 +72,24 @@ mod comparison;
 
 mod model;
 
-mod trace;
+pub(crate) mod trace;
 
 mod actions;
 
-mod error;
+pub(crate) mod error;
 mod state;
-#[doc(hidden)]
-pub mod text;
+pub(crate) mod text;
 mod wait;
 
 pub use self::actions::selector::Selector;
 pub use self::actions::{Action, InvalidAction, Target};
-#[doc(hidden)]
-pub use self::cluster::AppliedActions;
 pub use self::cluster::Cluster;
 pub use self::cluster::builder::{Builder, MEMBERS_MAX};
 pub use self::cluster::settings::Certificates;
 pub use self::cluster::status::MemberStatus;
 pub use self::error::Error;
-#[doc(hidden)]
-pub use self::error::GIVE_ENDPOINTS;
 pub use self::explore::{Exploration, Explorer};
-#[doc(hidden)]
-pub use self::members::directory::Directory;
 pub use self::schedule::Schedule;
 pub use self::schedule::run::{HeldRequests, Run};
 pub use self::state::State;
 pub use self::timeline::{READS, Timeline, WRITES};
-#[doc(hidden)]
-pub use self::trace::{
-    Exception, Raised,
-    download::{DOWNLOAD_WAIT_MAX, DownloadEvent},
-    journal::Journal,
-};

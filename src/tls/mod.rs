@@ -20,10 +20,8 @@
 //! Not supported: verifying clients with the system's trusted CAs (a CA file is required), and the CBC
 //! and RSA key exchange cipher suites that Go marks as insecure.
 
-#[doc(hidden)]
 pub mod authority;
 pub mod client;
-#[doc(hidden)]
 pub mod download;
 mod files;
 mod generated_key;

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::http2::windows::CONNECTION_WINDOW_BYTES;
 use super::listener;
-use crate::faults::{Gate, Gated};
+use crate::os::faults::{Gate, Gated};
 use crate::os::task;
 
 /// Buffer size of an in-process connection in each direction, in bytes.

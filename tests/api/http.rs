@@ -6,8 +6,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+use kvorum::internal::transport::connector;
 use kvorum::testing::Cluster;
-use kvorum::transport::connector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

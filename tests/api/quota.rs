@@ -254,7 +254,7 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
     let mut server = TestServer::start(&kvorum(), &[]);
     let mut clients = Clients::new(&server);
     let mut revision = 0;
-    let value = Bytes::from(kvorum::random::Rng::new(7).noise(256 << 10));
+    let value = Bytes::from(kvorum::internal::random::Rng::new(7).noise(256 << 10));
     for _ in 0..WRITTEN / value.len() {
         revision = clients.put("big", value.clone()).await.unwrap();
     }

@@ -70,7 +70,7 @@ async fn a_member_whose_snapshot_has_not_arrived_is_not_started_and_joins_again(
     for is_learner in [false, true] {
         let mut cluster = grown_to(1).await;
         for key in 0..3 {
-            let mut random = kvorum::random::Rng::new(key);
+            let mut random = kvorum::internal::random::Rng::new(key);
             let value: String = (0..50_000).map(|_| random.next().to_string()).collect();
             cluster[0].put(&key.to_string(), &value).await.unwrap();
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 
 use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::last_used;

@@ -8,17 +8,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kvorum::log::LogId;
+use kvorum::internal::kvorumpb::command::Request;
+use kvorum::internal::kvorumpb::peer_client::PeerClient;
+use kvorum::internal::kvorumpb::{Command, SnapshotChunk, SnapshotProgress};
+use kvorum::internal::log::LogId;
+use kvorum::internal::peer::snapshot::{
+    Arrived, Incoming, SendError, SnapshotLost, SnapshotSource, send,
+};
+use kvorum::internal::snapshot::pins::Pins;
+use kvorum::internal::snapshot::state_lock::StateLock;
+use kvorum::internal::snapshot::transfer::{Source, fill};
+use kvorum::internal::state::members::Members;
+use kvorum::internal::state::{Effects, StateMachine};
+use kvorum::internal::storage::SledStorage;
 use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest};
-use kvorum::pb::kvorumpb::peer_client::PeerClient;
-use kvorum::pb::kvorumpb::{Command, SnapshotChunk, SnapshotProgress, command::Request};
-use kvorum::peer::snapshot::{Arrived, Incoming, SendError, SnapshotLost, SnapshotSource, send};
-use kvorum::snapshot::pins::Pins;
-use kvorum::snapshot::state_lock::StateLock;
-use kvorum::snapshot::transfer::{Source, fill};
-use kvorum::state::members::Members;
-use kvorum::state::{Effects, StateMachine};
-use kvorum::storage::SledStorage;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};

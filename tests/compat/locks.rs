@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum::client::{Event, Guard, Session};
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 use parking_lot::Mutex;

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -19,7 +20,6 @@ use kvorum::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
     request_op::Request,
 };
-use kvorum::random::Rng;
 use serde_json::Value;
 use tonic::transport::Channel;
 

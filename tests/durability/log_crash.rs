@@ -10,8 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use kvorum::log::{Entry, HardState, Identity, Log, LogError, LogId, LogStore, Options, Recovered};
-use kvorum::random::Rng;
+use kvorum::internal::log::{
+    Entry, HardState, Identity, Log, LogError, LogId, LogStore, Options, Recovered,
+};
+use kvorum::internal::random::Rng;
 
 use crate::common::process::Process;
 

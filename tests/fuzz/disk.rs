@@ -7,14 +7,14 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kvorum::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore, Options};
-use kvorum::random::Rng;
-use kvorum::snapshot::{records, transfer};
-use kvorum::state::StateMachine;
-use kvorum::storage::received_snapshot::ReceivedSnapshots;
-use kvorum::storage::snapshot_stream::SnapshotWriter;
-use kvorum::storage::{Batch, Layout, MemoryStorage, SledStorage, Storage, Table};
-use kvorum::values::{Kv, read_all};
+use kvorum::internal::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore, Options};
+use kvorum::internal::random::Rng;
+use kvorum::internal::snapshot::{records, transfer};
+use kvorum::internal::state::StateMachine;
+use kvorum::internal::storage::received_snapshot::ReceivedSnapshots;
+use kvorum::internal::storage::snapshot_stream::SnapshotWriter;
+use kvorum::internal::storage::{Batch, Layout, MemoryStorage, SledStorage, Storage, Table};
+use kvorum::internal::values::{Kv, read_all};
 
 use super::{damage, run, sample, scratch};
 

@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use kvorum::etcd_files::bolt::format::fnv1a;
-use kvorum::etcd_files::bolt::write::{Plan, Writer};
-use kvorum::etcd_files::decode::{self, DecodeError};
-use kvorum::etcd_files::encode::Rest;
-use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
-use kvorum::random::Rng;
+use kvorum::internal::etcd_files::bolt::format::fnv1a;
+use kvorum::internal::etcd_files::bolt::write::{Plan, Writer};
+use kvorum::internal::etcd_files::decode::{self, DecodeError};
+use kvorum::internal::etcd_files::encode::Rest;
+use kvorum::internal::etcd_files::file::SnapshotFile;
+use kvorum::internal::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
+use kvorum::internal::random::Rng;
 use prost::Message as _;
 use prost::encoding::encode_varint;
 

@@ -4,8 +4,8 @@ use axum::Router;
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use kvorum::api::gateway;
-use kvorum::random::Rng;
+use kvorum::internal::api::gateway;
+use kvorum::internal::random::Rng;
 use tower::ServiceExt as _;
 
 use super::{damage, run};

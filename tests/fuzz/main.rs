@@ -41,7 +41,7 @@ mod seed_range;
 mod seeds;
 mod tokens;
 
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 
 use self::scratch::scratch;
 

@@ -9,20 +9,22 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kvorum::Error;
-use kvorum::api::http::Versions;
-use kvorum::log::LogId;
-use kvorum::metrics::Metrics;
+use kvorum::internal::api::http::Versions;
+use kvorum::internal::kvorumpb::snapshot_chunk::Part;
+use kvorum::internal::kvorumpb::*;
+use kvorum::internal::log::LogId;
+use kvorum::internal::metrics::Metrics;
+use kvorum::internal::peer::identity::{Identity, Secret};
+use kvorum::internal::peer::pull::ImageChunks;
+use kvorum::internal::peer::snapshot::{Arrived, Incoming};
+use kvorum::internal::peer::{
+    PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies,
+};
+use kvorum::internal::peer_port::peer_router;
+use kvorum::internal::state::Effects;
+use kvorum::internal::storage::Table;
+use kvorum::internal::storage::snapshot_stream::SnapshotWriter;
 use kvorum::pb::etcdserverpb::*;
-use kvorum::pb::kvorumpb::snapshot_chunk::Part;
-use kvorum::pb::kvorumpb::*;
-use kvorum::peer::identity::{Identity, Secret};
-use kvorum::peer::pull::ImageChunks;
-use kvorum::peer::snapshot::{Arrived, Incoming};
-use kvorum::peer::{PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies};
-use kvorum::server::peer_port::peer_router;
-use kvorum::state::Effects;
-use kvorum::storage::Table;
-use kvorum::storage::snapshot_stream::SnapshotWriter;
 use prost::Message;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
@@ -51,7 +53,7 @@ impl Receiver for Port {
         false
     }
 
-    fn keep_reverse(&self, _: &PeerCall, _: kvorum::peer::reverse::Reverse) {}
+    fn keep_reverse(&self, _: &PeerCall, _: kvorum::internal::peer::reverse::Reverse) {}
 
     fn secret(&self) -> Secret {
         Secret::random()

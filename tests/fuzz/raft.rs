@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum::log::{BOOTSTRAP, HardState, LogId};
-use kvorum::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
-use kvorum::random::Rng;
+use kvorum::internal::log::{BOOTSTRAP, HardState, LogId};
+use kvorum::internal::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
+use kvorum::internal::random::Rng;
 
 use super::{damage, run};
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use kvorum::auth::tokens::Tokens;
+use kvorum::internal::auth::tokens::Tokens;
 
 use super::{damage, run, scratch};
 

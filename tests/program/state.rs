@@ -9,6 +9,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kvorum::client::Event;
+use kvorum::internal::random::Rng;
+use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{
@@ -17,9 +19,7 @@ use kvorum::pb::etcdserverpb::{
     RangeResponse, TxnRequest, TxnResponse,
 };
 use kvorum::pb::mvccpb::KeyValue;
-use kvorum::random::Rng;
 use kvorum::saved_state::{SavedState, Selection, StateError, Store};
-use kvorum::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
 use prost::Message as _;

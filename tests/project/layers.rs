@@ -13,6 +13,7 @@ use crate::sources::{Source, library};
 const LEVELS: &[&[&str]] = &[
     &["main"],
     &["program"],
+    &["internal"],
     &["testing"],
     &["saved_state", "server", "simulation"],
     &["api", "client"],
@@ -23,9 +24,9 @@ const LEVELS: &[&[&str]] = &[
     &["peer", "raft", "state"],
     &["mvcc", "lease"],
     &["auth", "config", "metrics", "log", "storage", "tls"],
-    &["usage"],
-    &["advice", "error", "faults", "os", "pb", "random", "trace", "values", "version"],
-    &["backoff", "invariant", "shell"],
+    &["error", "pb", "random", "trace", "values", "version"],
+    &["os"],
+    &["invariant"],
 ];
 
 /// The modules of `testing`, from the top down.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 use kvorum_bench_cli::groups::Spec;
 use kvorum_bench_cli::options::Options;
 

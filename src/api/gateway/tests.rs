@@ -157,8 +157,7 @@ fn gateway() -> Router {
 }
 
 fn gateway_for(max_message_bytes: usize) -> Router {
-    let grpc = Fake::router()
-        .route("/etcdserverpb.Maintenance/Snapshot", post(snapshot));
+    let grpc = Fake::router().route("/etcdserverpb.Maintenance/Snapshot", post(snapshot));
     router(grpc, max_message_bytes).unwrap()
 }
 

@@ -16,7 +16,10 @@ use super::*;
 use crate::api::fake_service::{Reply, streaming, unary};
 use crate::os::task;
 use crate::os::test_log::TestLog;
-use crate::pb::etcdserverpb::{CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader, WatchRequest, WatchResponse};
+use crate::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, WatchRequest, WatchResponse,
+};
 use crate::transport::listener::Connection;
 
 const LIMIT: u32 = 1000;

@@ -36,8 +36,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::vote::{Vote, vote};
-use crate::advice::re_add;
 use crate::engine::Engine;
+use crate::error::advice::re_add;
 use crate::os::task;
 use crate::pb::etcdserverpb::AlarmType;
 use crate::pb::kvorumpb::RollingHashesRequest;

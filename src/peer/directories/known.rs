@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 use super::ids::DirectoryIds;
-use crate::advice::re_add;
+use crate::error::advice::re_add;
 use crate::pb::kvorumpb::MemberRecord;
 
 /// Above this number of IDs, a member evicts the IDs of removed members. All IDs must fit into one header.

@@ -109,7 +109,8 @@ async fn an_unused_directory_is_found_by_the_member_list_of_a_peer_without_ids()
     let dir = TempDir::new().unwrap();
     // A heartbeat may reach its log before it stops.
     for age in [NEW, Age::Written] {
-        let refused = open(&dir, 1, age, 10).1.connect(2, &DirectoryIds::default(), &[published(1)]).await;
+        let refused =
+            open(&dir, 1, age, 10).1.connect(2, &DirectoryIds::default(), &[published(1)]).await;
         assert!(matches!(refused, Err(Refused::Replaced(1))), "{age:?}");
     }
     let alone = open(&dir, 1, Age::Written, 10);
@@ -117,7 +118,11 @@ async fn an_unused_directory_is_found_by_the_member_list_of_a_peer_without_ids()
     alone.1.connect(2, &DirectoryIds::default(), &[published(1)]).await.unwrap();
 
     connect(&open(&dir, 1, NEW, 10), &new(2, 20)).await.unwrap();
-    open(&dir, 1, Age::Written, 10).1.connect(2, &DirectoryIds::default(), &[published(1)]).await.unwrap();
+    open(&dir, 1, Age::Written, 10)
+        .1
+        .connect(2, &DirectoryIds::default(), &[published(1)])
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use kvorum::config::{closest, parse_duration, parse_int, without_users};
+use kvorum::config::parse_int;
+use kvorum::internal::config::{closest, parse_duration, without_users};
 
 use super::Failure;
 

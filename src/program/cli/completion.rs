@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum::config::{FlagHelp, Values, flags};
+use kvorum::internal::config::{FlagHelp, Values, flags};
 
 use super::Failure;
 use super::arguments::{Flag, SHORT_NAMES};

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::client::remote::{Credentials, Link, Need, endpoint_url, has_tls};
-use kvorum::config::closest;
-use kvorum::tls::client::ClientTls;
-use kvorum::tls::{Side, TlsSettings};
-use kvorum::transport::connector::{CLIENT_PING_INTERVAL, Dial};
+use kvorum::internal::config::closest;
+use kvorum::internal::remote::{Credentials, Link, Need, endpoint_url, has_tls};
+use kvorum::internal::tls::client::ClientTls;
+use kvorum::internal::tls::{Side, TlsSettings};
+use kvorum::internal::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
 use super::arguments::{
     Arguments, Flag, WRITE_OUT, duration, items, list, string, switch, variable_of,

@@ -1,6 +1,6 @@
 //! The layout of help texts. They fit a terminal of 80 columns.
 
-use kvorum::config::wrapped;
+use kvorum::internal::config::wrapped;
 use kvorum::version::ETCD_VERSION;
 
 use super::arguments::Flag;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::RANGE;
+use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;

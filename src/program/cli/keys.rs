@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::client::remote::{Paging, RANGE};
-use kvorum::client::servers::{OnLeaderLoss, Subscription};
+use kvorum::internal::remote::{Paging, RANGE};
+use kvorum::internal::servers::{OnLeaderLoss, Subscription};
 use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::{Event, KeyValue};
 use prost::Message as _;

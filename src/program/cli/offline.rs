@@ -6,11 +6,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
-use kvorum::etcd_files::decode;
-use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::mvcc::Restore;
-use kvorum::startup::defragment::defragment;
-use kvorum::startup::rescue;
+use kvorum::internal::etcd_files::decode;
+use kvorum::internal::etcd_files::file::SnapshotFile;
+use kvorum::internal::mvcc::Restore;
+use kvorum::internal::startup::defragment::defragment;
+use kvorum::internal::startup::rescue;
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string};

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, IsTerminal as _};
 
-use kvorum::os::input;
+use kvorum::internal::os::input;
 
 use super::Failure;
 

@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use kvorum::config::Url;
-use kvorum::startup::join;
-use kvorum::startup::restore::{self, Restore, Restored};
+use kvorum::internal::startup::join;
+use kvorum::internal::startup::restore::{self, Restore, Restored};
 
 use super::Failure;
 use super::arguments::{Arguments, Flag, items, string, switch, uint};

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kvorum::Error;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::RANGE;
+use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,

@@ -4,9 +4,9 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kvorum::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
-use kvorum::etcd_files::status::{Status, status};
-use kvorum::startup::stage;
+use kvorum::internal::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
+use kvorum::internal::etcd_files::status::{Status, status};
+use kvorum::internal::startup::stage;
 
 use super::arguments::Arguments;
 use super::progress::Progress;

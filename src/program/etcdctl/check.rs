@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::RANGE;
+use kvorum::internal::random::Rng;
+use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse,
 };
-use kvorum::random::Rng;
 use tokio::time::{Instant, sleep_until};
 
 use super::lock::signals;

@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use kvorum::client::remote::{MEMBER_LIST, RANGE, STATUS};
+use kvorum::internal::remote::{MEMBER_LIST, RANGE, STATUS};
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
     MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::RANGE;
-use kvorum::os::input::{DATA_BYTES_MAX, read_all};
+use kvorum::internal::os::input::{DATA_BYTES_MAX, read_all};
+use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,

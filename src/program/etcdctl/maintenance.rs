@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kvorum::client::remote::STATUS;
+use kvorum::internal::remote::STATUS;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum::pb::etcdserverpb::{

@@ -1,7 +1,8 @@
 //! `member add`, `list`, `promote`, `remove` and `update`.
 
-use kvorum::client::remote::MEMBER_LIST;
-use kvorum::config::{Url, without_users};
+use kvorum::config::Url;
+use kvorum::internal::config::without_users;
+use kvorum::internal::remote::MEMBER_LIST;
 use kvorum::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,

@@ -39,7 +39,7 @@ mod words;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 
-use kvorum::config::wrapped;
+use kvorum::internal::config::wrapped;
 
 pub(crate) use self::lock::job;
 use self::output::{Output, Reply};

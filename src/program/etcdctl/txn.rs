@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kvorum::os::input::{DATA_BYTES_MAX, read_line};
+use kvorum::internal::os::input::{DATA_BYTES_MAX, read_line};
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::response_op::Response;

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
-use kvorum::config::decode_text;
-use kvorum::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum::internal::config::decode_text;
+use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
 
 use super::user_flags::values_of;
 

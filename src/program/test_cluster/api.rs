@@ -34,11 +34,10 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, ORIGIN};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
-use kvorum::config::{decode_text, parse_duration};
-use kvorum::testing::failover::InstanceExit;
-use kvorum::testing::{
-    Action, Cluster, DownloadEvent, Error, Exception, Journal, Raised, Schedule, Target,
-};
+use kvorum::internal::config::{decode_text, parse_duration};
+use kvorum::internal::failover::InstanceExit;
+use kvorum::internal::testing::{DownloadEvent, Exception, Journal, Raised};
+use kvorum::testing::{Action, Cluster, Error, Schedule, Target};
 use percent_encoding::{CONTROLS, percent_decode_str, utf8_percent_encode};
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::serve::Listener;
-use kvorum::os::same_user::{Ancestor, SameUser};
+use kvorum::internal::os::same_user::{Ancestor, SameUser};
 use tokio::net::{TcpListener, TcpStream};
 
 /// A listener on 127.0.0.1.

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
-use kvorum::testing::text::Line;
+use kvorum::internal::text::Line;
 use kvorum::testing::{Builder, Cluster, Schedule, Timeline};
 use serde_json::{Value, json};
 

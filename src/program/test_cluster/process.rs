@@ -9,8 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::testing::failover::Exit;
-use kvorum::testing::{Cluster, Journal};
+use kvorum::internal::failover::Exit;
+use kvorum::internal::testing::Journal;
+use kvorum::testing::Cluster;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::check::{Files, Loss};
-use crate::advice::re_add;
+use crate::error::advice::re_add;
 use crate::log::OpenSegment;
 use crate::runtime::shared::MemberHandles;
 use crate::snapshot::save::Save;
@@ -46,7 +46,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> St
              members are intact, {re_add}. Otherwise restore that file (`{1}`); of several \
              members' files, take the highest revision",
             path.display(),
-            crate::advice::restore_command(&path)
+            crate::error::advice::restore_command(&path)
         ),
         Err(error) => format!(
             "No snapshot file could be saved: {error}. Start the member again. If it is refused and \

@@ -32,10 +32,14 @@ impl LeaseClock {
         append: impl FnOnce(Bytes) -> Result<u64, Refused>,
     ) -> Result<(), Refused> {
         // The decoded command shares its keys and values with the encoded one.
-        let Ok(Command { request: Some(request), header, identity }) = Command::decode(command.clone()) else {
+        let Ok(Command { request: Some(request), header, identity }) =
+            Command::decode(command.clone())
+        else {
             return append(command).map(drop);
         };
-        let with_request = |request| Bytes::from(Command { request: Some(request), header, identity }.encode_to_vec());
+        let with_request = |request| {
+            Bytes::from(Command { request: Some(request), header, identity }.encode_to_vec())
+        };
         match request {
             Request::LeaseGrant(LeaseGrantRequest { id, .. }) => {
                 let mut revocations = self.unapplied_revocations(term);

@@ -69,13 +69,13 @@ use self::early_progress::EarlyProgress;
 pub(crate) use self::feed::Feed;
 use self::feed::FeedMessage;
 pub(crate) use self::permissions::Check;
+use self::permissions::Permissions;
+use self::quick::{Delivery, QuickDelivery};
 pub(crate) use self::state::WatchStats;
 use self::state::{HubState, Limits};
 use self::stream::{Control, HubEnd, StreamOutbox};
 pub(crate) use self::stream::{HeaderSource, HubHandle};
 pub use self::stream::{Requests, Responses, StreamEnded, WatchStream};
-use self::permissions::Permissions;
-use self::quick::{Delivery, QuickDelivery};
 use crate::mvcc::Change;
 use crate::mvcc::watch::{
     Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,

@@ -3,4 +3,4 @@
 pub mod peers;
 pub(super) mod registry;
 #[cfg(feature = "discovery")]
-pub(super) mod srv;
+pub(crate) mod srv;

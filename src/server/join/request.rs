@@ -100,7 +100,9 @@ impl From<Status> for Failure {
                 let error = format!("{error} (a join needs a majority of the members)");
                 return Failure::Temporary { error, advice: RESTORE_MAJORITY };
             }
-            _ if status.code() == Code::Unimplemented => "this is not the peer port of a kvorum".to_owned(),
+            _ if status.code() == Code::Unimplemented => {
+                "this is not the peer port of a kvorum".to_owned()
+            }
             _ => refusal::reason(&status),
         };
         Failure::Temporary { error, advice: CHECK_MEMBERS }

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::api::http::Starting;
 use crate::config::Config;
-use crate::faults::Gate;
+use crate::os::faults::Gate;
 use crate::os::task;
 use crate::server::sockets::{grpc_serve_options, serve_options};
 use crate::server::{events, runtime_end};

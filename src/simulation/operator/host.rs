@@ -36,7 +36,7 @@ pub(super) enum Defect {
 /// What the log of a member advises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Advice {
-    /// [`crate::advice::re_add`].
+    /// [`crate::error::advice::re_add`].
     Replace,
     /// Set `--initial-cluster` to the current members, and `--initial-cluster-state=existing`.
     CorrectFlags,

@@ -1,6 +1,6 @@
 //! The decisions, and their reasons with the texts for the log.
 
-use crate::advice::FORCE_WITH_AUTO;
+use crate::error::advice::FORCE_WITH_AUTO;
 use crate::pb::kvorumpb::MembersResponse;
 
 /// The result of [`decide`](super::decide).

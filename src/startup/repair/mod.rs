@@ -124,7 +124,7 @@ pub(crate) enum ReplaceError {
     #[error(
         "the peer's member list does not have this member, {0:x}: wait until the peer is up to \
          date. If this member was removed, check that the other members are healthy and have the data; \
-         then move its data aside and keep it. {again}", again = crate::advice::JOIN_AGAIN
+         then move its data aside and keep it. {again}", again = crate::error::advice::JOIN_AGAIN
     )]
     NotAMember(u64),
     /// The snapshot contradicts an entry that this member knows to be committed.

@@ -5,7 +5,7 @@ use std::mem::discriminant;
 
 use super::known::for_test;
 use super::outcome::{Exploration, Group, PlanVerdict, Report};
-use crate::shell::quoted;
+use crate::os::shell::quoted;
 use crate::testing::comparison::output::at_most;
 use crate::testing::report::document::{
     Block, Cell, Column, Document, Field, Row, Section, Status, Style, Table, TestCase,

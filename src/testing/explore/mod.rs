@@ -56,7 +56,7 @@ mod results;
 mod search;
 #[cfg(test)]
 mod tests;
-mod trial;
+pub(crate) mod trial;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -69,8 +69,7 @@ use futures_util::FutureExt as _;
 
 pub use self::outcome::{Exploration, Group, PlanVerdict as Verdict, Report};
 use self::plan::Plan;
-#[doc(hidden)]
-pub use self::trial::Test;
+use self::trial::Test;
 use crate::testing::cluster::Cluster;
 use crate::testing::cluster::builder::Builder;
 use crate::testing::comparison::fault;

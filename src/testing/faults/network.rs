@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
 use tokio::sync::{mpsc, watch};
 
-use crate::faults::Gate;
+use crate::os::faults::Gate;
 use crate::os::task;
 use crate::transport::connector::Wire;
 use crate::transport::listener::Io;
@@ -363,7 +363,7 @@ mod tests {
         drop(far);
         assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
         let (mut near, _far) = connection(&network, &gate).await;
-        gate.set(crate::faults::Passage::Closed);
+        gate.set(crate::os::faults::Passage::Closed);
         assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -22,7 +22,7 @@ use super::{Change, Common, Identity, Member, Simulated, View};
 use crate::client::Client;
 use crate::config::{ClusterState, Config, Url};
 use crate::engine::Engine;
-use crate::faults::{Disk, Faults, Gate, Passage};
+use crate::os::faults::{Disk, Faults, Gate, Passage};
 use crate::os::task;
 use crate::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,

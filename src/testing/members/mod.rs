@@ -3,7 +3,7 @@
 
 pub(super) mod admin;
 mod cleaner;
-pub(super) mod directory;
+pub(crate) mod directory;
 pub(super) mod in_process;
 pub(super) mod own_runtime;
 mod policies;

@@ -1,6 +1,6 @@
 //! The policies of a member in a test cluster. docs/test-cluster.md lists their effects under "etcd's errors".
 
-use crate::faults::Gate;
+use crate::os::faults::Gate;
 use crate::runtime::policies::{Policies, Switch};
 
 /// `gate` pauses the member. The cluster's observer sets `keep_leader` while the member runs.

@@ -27,7 +27,7 @@
 mod mix;
 mod parse;
 mod random;
-mod replay;
+pub(crate) mod replay;
 pub(super) mod run;
 #[cfg(test)]
 mod tests;
@@ -38,8 +38,6 @@ use std::time::Duration;
 
 pub use self::mix::Faults;
 pub(super) use self::mix::{select, words};
-#[doc(hidden)]
-pub use self::replay::RecordedStep;
 use self::random::{Fault, Random};
 use crate::config::{closest, parse_duration};
 use crate::random::Rng;

@@ -60,8 +60,7 @@ fn a_step_can_wait_for_a_request() {
     assert!(error("at put 1: fail-request leader-changed").contains("only to reads"));
     assert!(error("at the write soon: heal").contains("`soon` is no number"));
     assert!(
-        error("at read 1: heal; then every 1s for 1s: heal")
-            .contains("cannot follow a request")
+        error("at read 1: heal; then every 1s for 1s: heal").contains("cannot follow a request")
     );
 }
 
@@ -88,10 +87,7 @@ fn the_seed_decides_the_random_faults() {
     // All kinds of faults occur, and each one ends before the next begins.
     let events = of_seed(3);
     for (name, _) in FAULTS {
-        assert!(
-            events.iter().any(|event| event.action.to_string().starts_with(name)),
-            "{name}"
-        );
+        assert!(events.iter().any(|event| event.action.to_string().starts_with(name)), "{name}");
     }
     let mut broken = 0;
     for event in &events {
@@ -121,10 +117,7 @@ fn a_random_partition_leaves_a_majority() {
 #[test]
 fn an_error_names_the_line_and_what_is_possible() {
     for (text, parts) in [
-        (
-            "at 1s: heal\nevry 10s for 1m: heal",
-            vec!["line 2", "`evry", "did you mean `every`?"],
-        ),
+        ("at 1s: heal\nevry 10s for 1m: heal", vec!["line 2", "`evry", "did you mean `every`?"]),
         ("at 1s heal", vec!["line 1", "colon", "at 70s: heal"]),
         ("heal", vec!["colon"]),
         (": heal", vec!["the time is missing", "at 70s"]),
@@ -139,10 +132,7 @@ fn an_error_names_the_line_and_what_is_possible() {
         ("every 1ms for 1h: heal", vec!["more than 10000 actions"]),
         ("for 5s: isolate m1", vec!["every 10s for 1m", "after 5s heal"]),
         ("random: kill", vec!["random every 5s for 1m"]),
-        (
-            "random every 5s for 1m: explode",
-            vec!["no action \"explode\"", "one of: kill, stop"],
-        ),
+        ("random every 5s for 1m: explode", vec!["no action \"explode\"", "one of: kill, stop"]),
         ("random every 5s for 1m: kill, after 1s heal", vec!["ends by itself"]),
         ("seed x", vec!["seed 7"]),
         ("end soon", vec!["not a duration"]),

@@ -5,7 +5,10 @@ use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use super::series::{Request, Series, Span, attributed, in_both, spans_without_answer};
-use super::{ActionRecord, Fault, Leader, MAX_ENTRIES, MAX_REQUESTS, Member, MemberState, READS, RequestKind, Timeline, WRITES};
+use super::{
+    ActionRecord, Fault, Leader, MAX_ENTRIES, MAX_REQUESTS, Member, MemberState, READS,
+    RequestKind, Timeline, WRITES,
+};
 use crate::testing::actions::Action;
 use crate::testing::state::State;
 use crate::testing::trace::Lane;
@@ -47,7 +50,12 @@ impl Timeline {
     }
 
     /// Records that an action begins. Returns its index, for [`Timeline::record_effect`].
-    pub(super) fn record_action(&mut self, at: Duration, action: &Action, member: Option<String>) -> usize {
+    pub(super) fn record_action(
+        &mut self,
+        at: Duration,
+        action: &Action,
+        member: Option<String>,
+    ) -> usize {
         if self.actions.len() >= MAX_ENTRIES {
             return MAX_ENTRIES;
         }
@@ -67,7 +75,12 @@ impl Timeline {
     }
 
     /// Records that an action had its effect, or failed.
-    pub(super) fn record_effect(&mut self, action: usize, now: Duration, result: Result<(), String>) {
+    pub(super) fn record_effect(
+        &mut self,
+        action: usize,
+        now: Duration,
+        result: Result<(), String>,
+    ) {
         if let Some(action) = self.actions.get_mut(action) {
             action.took = now.saturating_sub(action.at);
             (action.error, action.has_ended) = (result.err(), true);

@@ -5,8 +5,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 fn act(timeline: &mut Timeline, at: u64, action: &str, member: Option<&str>) {
-    let index =
-        timeline.record_action(ms(at), &action.parse().unwrap(), member.map(str::to_owned));
+    let index = timeline.record_action(ms(at), &action.parse().unwrap(), member.map(str::to_owned));
     timeline.record_effect(index, ms(at + 1), Ok(()));
 }
 
@@ -180,8 +179,7 @@ fn an_outage_belongs_to_the_last_action_before_it() {
         timeline.record_request(WRITES, Some("m1"), ms(sent), ms(answered), Ok(()));
     }
     timeline.finish(ms(2000));
-    let actions =
-        timeline.outages(WRITES).iter().map(|outage| outage.action).collect::<Vec<_>>();
+    let actions = timeline.outages(WRITES).iter().map(|outage| outage.action).collect::<Vec<_>>();
     assert_eq!(actions, [None, Some(0), Some(1), Some(2)]);
 }
 

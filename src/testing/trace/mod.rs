@@ -10,9 +10,9 @@
 //! A [`Reader`] has no clock and no other input, so a saved trace gives it the same result as the run. Readers keep
 //! only what they need, so a run can have any length. Texts in events are for reports; no reader decides by them.
 
-pub(super) mod download;
+pub(crate) mod download;
 pub(super) mod file;
-pub(super) mod journal;
+pub(crate) mod journal;
 pub(super) mod seen;
 
 use std::sync::Arc;

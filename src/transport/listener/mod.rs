@@ -47,7 +47,7 @@ use tokio::time::timeout;
 
 use self::connection::ListenerState;
 use self::socket::Addresses;
-use crate::faults::{Gate, Gated};
+use crate::os::faults::{Gate, Gated};
 use crate::os::task;
 
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use kvorum::internal::kvorumpb::peer_client::PeerClient;
 use kvorum::pb::etcdserverpb::{AuthRoleAddRequest, HashKvRequest};
-use kvorum::pb::kvorumpb::peer_client::PeerClient;
 
 use crate::auth::rig::Caller;
 use crate::auth::stand_in::Voter;

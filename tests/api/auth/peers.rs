@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvorum::pb::etcdserverpb::*;
-use kvorum::pb::kvorumpb::peer_client::PeerClient;
-use kvorum::pb::kvorumpb::{
+use kvorum::internal::kvorumpb::peer_client::PeerClient;
+use kvorum::internal::kvorumpb::{
     Command, Identity, Proposal, PullImageRequest, RaftMessages, ReverseBytes, command,
 };
-use kvorum::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
-use kvorum::server::peer_port::confirming_router;
+use kvorum::internal::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
+use kvorum::internal::peer_port::confirming_router;
+use kvorum::pb::etcdserverpb::*;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

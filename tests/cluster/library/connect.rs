@@ -264,6 +264,6 @@ async fn each_request_names_the_host_and_port_of_its_endpoint() {
     }
 
     let (url, first) = recorder("127.0.0.1").await;
-    kvorum::transport::connector::get(&url, None, "/version").await.unwrap();
+    kvorum::internal::transport::connector::get(&url, None, "/version").await.unwrap();
     assert_eq!(format!("http://{}", first.get().unwrap()), url);
 }

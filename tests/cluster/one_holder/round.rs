@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvorum::Client;
 use kvorum::client::{Guard, Session, SortOrder, SortTarget};
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 use kvorum::testing::Cluster;
 use tokio::task::JoinHandle;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use kvorum::client::remote::{Credentials, Remote};
+use kvorum::internal::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;

@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 
 use crate::common::{accepted, judge, server};
 use lockstep::Pair;

@@ -29,9 +29,7 @@ fn the_node_service_needs_its_settings() {
 fn check(service: &[&str], fix: &str) {
     let failover = |flags: &[&str], arguments: &[&str]| {
         let mut command = Command::new(common::server::kvorum());
-        command
-            .args(["failover", "--probe=./probe.sh", "--parallel=3"])
-            .args(flags);
+        command.args(["failover", "--probe=./probe.sh", "--parallel=3"]).args(flags);
         command.arg("--").args(service).args(arguments);
         command.env("KVORUM", common::server::kvorum()).current_dir(EXAMPLES).output().unwrap()
     };

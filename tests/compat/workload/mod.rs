@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kvorum::Client;
-use kvorum::client::remote::{Credentials, Remote};
+use kvorum::internal::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb as pb;
 use tokio::task::block_in_place;
 use tokio::time::sleep;

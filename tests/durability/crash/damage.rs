@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Buf as _;
-use kvorum::log::{Identity, Log, LogError, Options, Recovered};
+use kvorum::internal::log::{Identity, Log, LogError, Options, Recovered};
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{LeaseGrantRequest, PutRequest};
-use kvorum::random::Rng;
-use kvorum::storage::Layout;
 use rustix::process::Signal;
 use tempfile::TempDir;
 

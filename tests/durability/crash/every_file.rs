@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt as _, stream};
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::{Layout, SledStorage};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest};
-use kvorum::random::Rng;
-use kvorum::storage::{Layout, SledStorage};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 

@@ -11,14 +11,14 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::{Batch, Layout, SledStorage, Storage as _, StorageError, Table};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
     StatusRequest,
 };
-use kvorum::random::Rng;
-use kvorum::storage::{Batch, Layout, SledStorage, Storage as _, StorageError, Table};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -22,7 +23,6 @@ use kvorum::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use kvorum::pb::mvccpb::{Event, KeyValue, event::EventType};
-use kvorum::random::Rng;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;

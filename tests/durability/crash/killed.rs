@@ -8,8 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::random::Rng;
-use kvorum::storage::Layout;
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Layout;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::common::wait::until;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use kvorum::storage::Layout;
+use kvorum::internal::storage::Layout;
 
 use crate::common::wait::until;
 
@@ -14,13 +14,13 @@ macro_rules! in_each_layout {
         mod $check {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn in_sled() {
-                super::$check(kvorum::storage::Layout::Sled).await;
+                super::$check(kvorum::internal::storage::Layout::Sled).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "takes long: just test-long"]
             async fn in_the_version_file() {
-                super::$check(kvorum::storage::Layout::File).await;
+                super::$check(kvorum::internal::storage::Layout::File).await;
             }
         }
     };
@@ -29,13 +29,13 @@ macro_rules! in_each_layout {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs root: just test-root"]
             async fn in_sled() {
-                super::$check(kvorum::storage::Layout::Sled).await;
+                super::$check(kvorum::internal::storage::Layout::Sled).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs root: just test-root"]
             async fn in_the_version_file() {
-                super::$check(kvorum::storage::Layout::File).await;
+                super::$check(kvorum::internal::storage::Layout::File).await;
             }
         }
     };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -16,7 +17,6 @@ use kvorum::pb::etcdserverpb::{
     TxnRequest, response_op::Response,
 };
 use kvorum::pb::mvccpb::KeyValue;
-use kvorum::random::Rng;
 use prost::Message as _;
 use tokio::task::{JoinError, JoinSet};
 use tonic::Status;

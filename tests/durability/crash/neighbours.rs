@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
+use kvorum::internal::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
 use kvorum::{Config, Server};
 use tokio::time::timeout;
 

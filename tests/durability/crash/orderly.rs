@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::PutRequest;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
-use kvorum::storage::Layout;
 
 use crate::common::server::{TestServer, kvorum};
 use crate::common::test_log::SHUTDOWN_TIMED_OUT;

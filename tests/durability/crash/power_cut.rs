@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::random::Rng;
-use kvorum::storage::Layout;
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Layout;
 use rustix::process::Signal;
 
 use crate::common::disk::Disk;

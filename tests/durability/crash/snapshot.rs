@@ -21,8 +21,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::etcd_files::marker::is_marker;
+use kvorum::internal::etcd_files::file::SnapshotFile;
+use kvorum::internal::etcd_files::marker::is_marker;
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -30,8 +32,6 @@ use kvorum::pb::etcdserverpb::{
     CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op::Request,
 };
-use kvorum::random::Rng;
-use kvorum::storage::Layout;
 use tonic::transport::Channel;
 
 use crate::common::cluster::LONG_TIMEOUTS;

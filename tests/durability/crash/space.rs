@@ -8,10 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, DefragmentRequest};
-use kvorum::storage::Layout;
 use tokio::task::JoinSet;
 
 use crate::common::server::{TestServer, kvorum};

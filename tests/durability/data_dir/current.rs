@@ -5,9 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::log::{Identity, Log, Options, Recovered};
-use kvorum::startup::recover::{self, Bootstrap, DataLocation};
-use kvorum::storage::{Batch, DiskGenerations, Generations as _, Table};
+use kvorum::internal::log::{Identity, Log, Options, Recovered};
+use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
+use kvorum::internal::storage::{Batch, DiskGenerations, Generations as _, Table};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 
@@ -141,7 +141,7 @@ async fn the_only_checkpoint_is_named_again() {
             if let Some(records) = records {
                 let (mut generations, _) =
                     DiskGenerations::open(&member.data_dir().join("member")).unwrap();
-                let mut next = generations.begin(kvorum::storage::Layout::Sled).unwrap();
+                let mut next = generations.begin(kvorum::internal::storage::Layout::Sled).unwrap();
                 let mut batch = Batch::new();
                 for number in 0..records {
                     batch.put(Table::Lease, vec![number; 16], vec![0; 100]);

@@ -9,7 +9,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::etcd_files::marker::is_marker;
+use kvorum::internal::etcd_files::marker::is_marker;
 use kvorum::{Config, Server, StartError};
 
 use crate::common::http;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use kvorum::internal::random::Rng;
+use kvorum::internal::startup::rescue::{Missing, rescue};
+use kvorum::internal::startup::restore::{Restore, restore};
 use kvorum::pb::etcdserverpb as pb;
-use kvorum::random::Rng;
-use kvorum::startup::rescue::{Missing, rescue};
-use kvorum::startup::restore::{Restore, restore};
 use kvorum::{Config, Error, Server};
 
 use crate::common::wait::until;

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum::startup::restore::{Restore, restore};
+use kvorum::internal::startup::restore::{Restore, restore};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 use tokio::task::JoinSet;

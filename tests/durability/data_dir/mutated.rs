@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
-use kvorum::random::Rng;
-use kvorum::storage::Layout;
 use kvorum::{Config, Server};
 use tempfile::TempDir;
 

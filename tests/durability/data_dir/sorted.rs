@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use kvorum::Server;
+use kvorum::internal::startup::rescue::{Missing, rescue};
 use kvorum::pb::etcdserverpb as pb;
-use kvorum::startup::rescue::{Missing, rescue};
 
 use crate::common::wait::until;
 use crate::data_dir::rig::{checkpoint, config_with_file, everything, hash, put};
@@ -53,7 +53,7 @@ async fn a_rewrite_sorts_old_versions_and_changes_no_result() {
         server.shutdown().await.unwrap();
         if !is_running {
             assert_eq!(changes_of_namespace(dir.path()), KEYS - 1);
-            kvorum::startup::defragment::defragment(dir.path()).unwrap();
+            kvorum::internal::startup::defragment::defragment(dir.path()).unwrap();
         }
         assert_eq!(changes_of_namespace(dir.path()), 5, "two namespaces in each of three runs");
         let server = Server::start(config_with_file(dir.path())).await.unwrap();

@@ -23,8 +23,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use kvorum::etcd_files::bolt::format::fnv1a;
-use kvorum::log::LogId;
+use kvorum::internal::etcd_files::bolt::format::fnv1a;
+use kvorum::internal::log::LogId;
+use kvorum::internal::random::Rng;
+use kvorum::internal::startup::claim::Claim;
+use kvorum::internal::startup::error::OpenError;
+use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
+use kvorum::internal::startup::restore::{Restore, RestoreError, restore};
+use kvorum::internal::startup::stage::StageError;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -35,12 +41,6 @@ use kvorum::pb::etcdserverpb::{
     RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use kvorum::pb::mvccpb::KeyValue;
-use kvorum::random::Rng;
-use kvorum::startup::claim::Claim;
-use kvorum::startup::error::OpenError;
-use kvorum::startup::recover::{self, Bootstrap, DataLocation};
-use kvorum::startup::restore::{Restore, RestoreError, restore};
-use kvorum::startup::stage::StageError;
 use prost::Message as _;
 use prost::bytes::Bytes;
 use tonic::transport::Channel;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 
-use kvorum::etcd_files::decode::{self, DecodeError};
-use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::mvcc::Revision;
-use kvorum::startup::rescue::{Missing, Rescued, rescue};
-use kvorum::storage::Table;
+use kvorum::internal::etcd_files::decode::{self, DecodeError};
+use kvorum::internal::etcd_files::file::SnapshotFile;
+use kvorum::internal::mvcc::Revision;
+use kvorum::internal::startup::rescue::{Missing, Rescued, rescue};
+use kvorum::internal::storage::Table;
 
 use super::*;
 

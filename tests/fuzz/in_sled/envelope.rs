@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _};
-use kvorum::random::Rng;
-use kvorum::storage::Table;
+use kvorum::internal::random::Rng;
+use kvorum::internal::storage::Table;
 use prost::Message;
 
 use crate::damage;

@@ -4,17 +4,19 @@
 use std::fs;
 use std::path::PathBuf;
 
-use kvorum::etcd_files::decode::{self, DecodeError};
-use kvorum::etcd_files::file::SnapshotFile;
-use kvorum::log::LogId;
+use kvorum::internal::etcd_files::decode::{self, DecodeError};
+use kvorum::internal::etcd_files::file::SnapshotFile;
+use kvorum::internal::kvorumpb::command::Request;
+use kvorum::internal::kvorumpb::{CheckpointHead, Command};
+use kvorum::internal::log::LogId;
+use kvorum::internal::snapshot::records::{self, RecoverError};
+use kvorum::internal::startup::defragment::defragment;
+use kvorum::internal::startup::rescue::{Missing, rescue};
+use kvorum::internal::state::{Effects, StateMachine};
+use kvorum::internal::storage::{
+    DiskGenerations, Generations as _, Layout, SledStorage, Storage as _,
+};
 use kvorum::pb::etcdserverpb::PutRequest;
-use kvorum::pb::kvorumpb::command::Request;
-use kvorum::pb::kvorumpb::{CheckpointHead, Command};
-use kvorum::snapshot::records::{self, RecoverError};
-use kvorum::startup::defragment::defragment;
-use kvorum::startup::rescue::{Missing, rescue};
-use kvorum::state::{Effects, StateMachine};
-use kvorum::storage::{DiskGenerations, Generations as _, Layout, SledStorage, Storage as _};
 use tempfile::TempDir;
 
 use crate::{sample, scratch};

@@ -21,9 +21,9 @@ mod segment;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use kvorum::random::Rng;
-use kvorum::snapshot::records;
-use kvorum::storage::{SledStorage, Table};
+use kvorum::internal::random::Rng;
+use kvorum::internal::snapshot::records;
+use kvorum::internal::storage::{SledStorage, Table};
 
 use self::envelope::{Envelope, Harm};
 use self::sample::{Replacement, Sample};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use kvorum::storage::Table;
+use kvorum::internal::storage::Table;
 
 use super::envelope::{self, Envelope};
 use super::member::{Fingerprint, Member};

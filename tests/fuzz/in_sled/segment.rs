@@ -3,7 +3,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 use flate2::Crc;
-use kvorum::random::Rng;
+use kvorum::internal::random::Rng;
 
 use crate::damage;
 

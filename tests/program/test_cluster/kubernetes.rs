@@ -60,9 +60,8 @@ fn script(script: &str) -> String {
 
 #[test]
 fn explore_refuses_a_control_plane() {
-    let output = script(
-        r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" explore -- sh test.sh"#,
-    );
+    let output =
+        script(r#"echo '"$KVORUM" kubernetes -- true' >test.sh; "$KVORUM" explore -- sh test.sh"#);
     assert!(
         output.contains("use `kvorum failover`") && output.contains("exit code 125"),
         "{output}"
@@ -204,9 +203,8 @@ fn kubernetes_says_what_is_missing() {
 }
 
 fn assert_operator_is_not_judged(flags: &str, command: &str, reason: &str) {
-    let output = script(&format!(
-        r#""$KVORUM" failover {flags} -- "$KVORUM" kubernetes -- {command}"#
-    ));
+    let output =
+        script(&format!(r#""$KVORUM" failover {flags} -- "$KVORUM" kubernetes -- {command}"#));
     assert!(output.contains(reason) && output.contains("exit code 125"), "{output}");
 }
 

@@ -255,8 +255,7 @@ fn signals_reach_the_command_and_nothing_is_left() {
     for signal in [Signal::TERM, Signal::KILL] {
         let directory = tempfile::tempdir().unwrap();
         let script = "trap 'exit 5' TERM; setsid sleep 600 & echo $! > new; mv new pid; wait";
-        let arguments =
-            strings(&["run", "--members=1", "--runs=9", "--", "sh", "-c", script]);
+        let arguments = strings(&["run", "--members=1", "--runs=9", "--", "sh", "-c", script]);
         let mut process = Process::start(&kvorum(), directory.path(), &arguments);
         let read =
             || std::fs::read_to_string(directory.path().join("pid")).ok()?.trim().parse().ok();

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::api::LOGIN_KEY;
-use kvorum::client::remote::{
+use kvorum::internal::api::LOGIN_KEY;
+use kvorum::internal::discovery::client_urls;
+use kvorum::internal::remote::{
     Call, Credentials, Endpoints, MEMBER_LIST, Need, RANGE, STATUS, Unusable, error_in,
 };
-use kvorum::client::servers::{self, Servers, WatchEnd};
+use kvorum::internal::servers::{self, Servers, WatchEnd};
+use kvorum::internal::transport::connector;
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
-use kvorum::server::client_urls;
-use kvorum::transport::connector;
 use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum::Error;
-use kvorum::client::remote::{Credentials, SNAPSHOT};
-use kvorum::client::snapshot_file::Part;
+use kvorum::internal::remote::{Credentials, SNAPSHOT};
+use kvorum::internal::snapshot_file::Part;
 use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotRequest, SnapshotResponse};
 use tonic::Streaming;
 
@@ -112,7 +112,7 @@ async fn begin(client: &Client) -> Result<Streaming<SnapshotResponse>, Failure> 
 
 #[cfg(test)]
 mod tests {
-    use kvorum::transport::connector::Dial;
+    use kvorum::internal::transport::connector::Dial;
 
     use super::super::connection::Settings;
     use super::*;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::config::wrapped;
-use kvorum::testing::failover::Scenario;
+use kvorum::internal::config::wrapped;
+use kvorum::internal::failover::Scenario;
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Explorer, Selector};
 

@@ -8,8 +8,9 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::config::{Config, LogLevel, decode_text, parse_duration};
-use kvorum::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum::config::{Config, LogLevel};
+use kvorum::internal::config::{decode_text, parse_duration};
+use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
 
 use kvorum::testing::{Action, Builder, Error, MEMBERS_MAX, Schedule, Selector};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -100,11 +101,7 @@ pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
 pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
-    request::QUESTIONS
-        .into_iter()
-        .chain([(ACTIONS, "lists the actions")])
-        .chain(actions)
-        .collect()
+    request::QUESTIONS.into_iter().chain([(ACTIONS, "lists the actions")]).chain(actions).collect()
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum::testing::failover::{Failover, Scenario, Summary};
+use kvorum::internal::failover::{Failover, Scenario, Summary};
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
 

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
-use kvorum::client::remote::{MEMBER_LIST, STATUS};
+use kvorum::internal::kvorumpb::{UsageRequest, UsageResponse};
+use kvorum::internal::remote::{MEMBER_LIST, STATUS};
+use kvorum::internal::tally::{INTERVAL_MAX, ROWS_MAX};
 use kvorum::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
-use kvorum::pb::kvorumpb::{UsageRequest, UsageResponse};
-use kvorum::usage::{INTERVAL_MAX, ROWS_MAX};
 use rustix::termios::{tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kvorum::internal::kvorumpb::{KeyUsage, KeysUsage, UsageResponse};
 use kvorum::pb::etcdserverpb::{Member, StatusResponse};
-use kvorum::pb::kvorumpb::{KeyUsage, KeysUsage, UsageResponse};
 use serde_json::{Map, Value, json};
 
 use crate::program::cli::table::human_bytes;
@@ -101,7 +101,9 @@ impl Report {
                 usage.clients.iter().map(move |client| (client, member, usage))
             })
             .collect();
-        clients.sort_by_key(|(client, ..)| std::cmp::Reverse(kvorum::usage::load_of(client)));
+        clients.sort_by_key(|(client, ..)| {
+            std::cmp::Reverse(kvorum::internal::tally::load_of(client))
+        });
         let rows = clients.into_iter().take(self.limit).map(|(client, member, usage)| {
             let rate = |count| rate(count, Duration::from_millis(usage.interval_ms));
             vec![

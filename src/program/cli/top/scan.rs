@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::client::remote::RANGE;
+use kvorum::internal::kvorumpb::{KeyUsage, KeysUsage};
+use kvorum::internal::remote::RANGE;
+use kvorum::internal::tally::Tally;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
-use kvorum::pb::kvorumpb::{KeyUsage, KeysUsage};
-use kvorum::usage::Tally;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::client::remote::{RANGE, RETRY_BACKOFF, error_of};
 use kvorum::client::{Guard, Session, prefix_range};
+use kvorum::internal::remote::{RANGE, RETRY_BACKOFF, error_of};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use prost::Message as _;

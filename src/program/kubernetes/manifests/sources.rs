@@ -8,8 +8,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kvorum::config::{decode_text, find_scalar};
-use kvorum::os::input::{DATA_BYTES_MAX, read_file};
+use kvorum::internal::config::{decode_text, find_scalar};
+use kvorum::internal::os::input::{DATA_BYTES_MAX, read_file};
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 const CHART: &str = "Chart.yaml";

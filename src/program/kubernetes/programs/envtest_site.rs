@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use kvorum::config::find_scalar;
+use kvorum::internal::config::find_scalar;
 use sha2::Sha512;
 
 use super::download;

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::testing::{Cluster, DOWNLOAD_WAIT_MAX, Error};
+use kvorum::internal::testing::DOWNLOAD_WAIT_MAX;
+use kvorum::testing::{Cluster, Error};
 use rustix::process::test_kill_process;
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use kvorum::testing::explore::Test;
+use kvorum::internal::testing::Test;
 use kvorum::testing::{Cluster, Error, Exploration, Explorer};
 use tokio::time::timeout;
 

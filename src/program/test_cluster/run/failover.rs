@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum::testing::failover::{self, Exit, Failover, InstanceExit, Summary};
+use kvorum::internal::failover::{self, Exit, Failover, InstanceExit, Summary};
 use kvorum::testing::{Cluster, Error};
 use rustix::process::Signal;
 use tokio::sync::watch;

@@ -23,8 +23,9 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvorum::testing::schedule::{Faults, RecordedStep};
-use kvorum::testing::text::{Layout, Line, Tone};
+use kvorum::internal::testing::RecordedStep;
+use kvorum::internal::text::{Layout, Line, Tone};
+use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Error, Schedule, Timeline};
 use rustix::process::Signal;
 use tokio::sync::watch;

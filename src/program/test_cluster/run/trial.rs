@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kvorum::testing::{Cluster, GIVE_ENDPOINTS, Timeline};
+use kvorum::internal::testing::GIVE_ENDPOINTS;
+use kvorum::testing::{Cluster, Timeline};
 use rustix::process::Signal;
 
 use super::super::report::check_limit;

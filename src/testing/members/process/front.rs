@@ -28,7 +28,7 @@ use tower::ServiceExt as _;
 
 use crate::api::http::{AccessControl, guarded};
 use crate::config::{Config, Url};
-use crate::faults::Gate;
+use crate::os::faults::Gate;
 use crate::server::client_tls_settings;
 use crate::testing::faults::layer::{Layer, failure};
 use crate::tls::client::ClientTls;

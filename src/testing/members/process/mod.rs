@@ -47,7 +47,7 @@ use super::{Change, Common, Identity, Member, Simulated, View, state_error};
 use crate::client::Client;
 use crate::client::remote::error_of;
 use crate::config::{Config, LogLevel, Url};
-use crate::faults::{Gate, Passage};
+use crate::os::faults::{Gate, Passage};
 use crate::os::task;
 use crate::pb::etcdserverpb::{
     MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,

@@ -15,11 +15,11 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthUserGetRequest,
     AuthenticateRequest, AuthenticateResponse, WatchRequest, watch_request::RequestUnion,
 };
-use kvorum::random::Rng;
 use prost::Message as _;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! A start finds what a killed process has left in the page cache, and must sync it before it relies on it.
 //! Each kill here comes between a change and its sync.
 
-use kvorum::storage::Layout;
+use kvorum::internal::storage::Layout;
 
 use super::commands::Snapshot;
 use super::journal::Kind;

@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use kvorum::storage::Layout;
 
 use super::journal::Kind;
 use super::rig::{Rig, TRUNCATES};

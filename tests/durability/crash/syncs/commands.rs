@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
-use kvorum::storage::Layout;
 use prost::encoding::{bytes, message, uint64};
 
 use super::journal::Kind;

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
-use kvorum::storage::Layout;
 
 use super::formats::SEGMENT;
 use super::journal::{Kind, matches};

@@ -8,7 +8,7 @@ pub(crate) const RESTORE: &str = "restore a snapshot (`kvorum snapshot restore b
 
 /// The command that restores this snapshot file, for a shell.
 pub(crate) fn restore_command(file: &Path) -> String {
-    let word = crate::shell::word(&file.to_string_lossy());
+    let word = crate::os::shell::word(&file.to_string_lossy());
     format!("kvorum snapshot restore {word} --data-dir restored.etcd")
 }
 

@@ -1,7 +1,7 @@
 //! Faults that a test causes in one member: a pause, an end without a shutdown, a slow or failing
 //! disk.
 //!
-//! [`testing`](crate::testing) starts members with these handles. Other members have none, so faults
+//! A test cluster starts members with these handles. Other members have none, so faults
 //! cost them nothing.
 
 use std::io;

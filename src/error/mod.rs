@@ -3,6 +3,8 @@
 //! etcd's clients match on the error texts, so each text is exactly etcd's. `api/status.rs` maps
 //! each error to its gRPC code.
 
+pub(crate) mod advice;
+
 /// The causes of an error. The last one is the origin.
 pub(crate) fn causes(
     error: &dyn std::error::Error,

@@ -1,4 +1,5 @@
-//! Quoting for commands that a user can paste into a POSIX shell.
+//! Quoting for commands that a user can paste into a POSIX shell. The crate shlex would also quote each word with
+//! `=` or a comma, and so most flags.
 
 /// The text as one word, in quotes only if it needs them.
 pub fn word(text: &str) -> String {
