@@ -2,8 +2,6 @@
 //!
 //! Other programs must not use it, because it changes in any release.
 
-#![expect(missing_docs, reason = "each module has the name of the one that documents its items")]
-
 pub mod api {
     pub use crate::api::{LOGIN_KEY, gateway, http};
 }

@@ -50,7 +50,7 @@ const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 pub const LOGIN_KEY: &str = "kvorum-login-bin";
 
 /// Size limit of a client's message in bytes.
-pub fn max_message_bytes(limits: &Limits) -> usize {
+pub(crate) fn max_message_bytes(limits: &Limits) -> usize {
     limits.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES)
 }
 
@@ -59,7 +59,7 @@ pub fn max_message_bytes(limits: &Limits) -> usize {
 ///
 /// Serve them over HTTP/2 only. They answer requests as long as the engine runs. Streams end when the
 /// engine stops or their connection closes.
-pub fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
+pub(crate) fn grpc_routes(engine: Engine, metrics: Arc<Metrics>) -> listener::Routes {
     let limits = engine.limits();
     let settings = Settings {
         max_message_bytes: u32::try_from(max_message_bytes(limits)).unwrap_or(u32::MAX),

@@ -8,18 +8,24 @@ use super::value::Kind;
 /// A flag, as shell completion needs it.
 #[derive(Debug, Clone)]
 pub struct FlagHelp {
+    /// Without dashes.
     pub name: &'static str,
     /// The first sentence of its help text.
     pub help: String,
+    /// What may follow it.
     pub values: Values,
 }
 
 /// The values that shell completion offers for a flag.
 #[derive(Debug, Clone)]
 pub enum Values {
+    /// The flag is a boolean.
     None,
+    /// One of these.
     Words(Vec<&'static str>),
+    /// The name of a file.
     Path,
+    /// Any text, so the shell offers none.
     Any,
 }
 

@@ -32,6 +32,7 @@ const BY_WRITES_THEN_VERSIONS: Rank =
 const PREFIX_RANKS: [Rank; 4] = [BY_KEYS, BY_BYTES, BY_VERSIONS, BY_WRITES];
 
 /// See the module documentation.
+#[derive(Debug)]
 pub struct Tally {
     total: KeyUsage,
     /// The prefixes of the last key, the longest last. Each lacks the sums of the longer ones.
@@ -42,6 +43,7 @@ pub struct Tally {
 }
 
 /// The `limit` rows of the highest rank. Of equal ones, the first are kept.
+#[derive(Debug)]
 struct Best {
     rank: Rank,
     limit: usize,

@@ -112,7 +112,7 @@ pub(crate) mod meta {
 }
 
 /// The value of each row in the bucket `members_removed`.
-pub const REMOVED: &str = "removed";
+pub(crate) const REMOVED: &str = "removed";
 /// The length of the SHA-256 after the database, in bytes.
 pub const TRAILER_BYTES: usize = HASH_BYTES;
 

@@ -13,7 +13,7 @@ use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Recovere
 
 /// When to fail. The calls of each kind are counted separately, from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The nth sync that has something to write fails. The first `kept` of its records still reach
     /// the disk; `usize::MAX` for all.
     Sync {
@@ -36,7 +36,7 @@ pub enum Fault {
 
 /// A log with one planned failure. After it, every call fails.
 #[derive(Debug)]
-pub struct FaultyLog<L> {
+pub(crate) struct FaultyLog<L> {
     inner: L,
     bounds: Bounds,
     fault: Option<Fault>,
@@ -51,7 +51,7 @@ pub struct FaultyLog<L> {
 impl<L: LogStore> FaultyLog<L> {
     /// Wraps `inner`, which was just opened with `recovered`. The log behaves like `inner` until
     /// the `fault`, or always if it is `None`.
-    pub fn new(inner: L, recovered: &Recovered, fault: Option<Fault>) -> FaultyLog<L> {
+    pub(crate) fn new(inner: L, recovered: &Recovered, fault: Option<Fault>) -> FaultyLog<L> {
         let Recovered { hard_state, start, .. } = recovered;
         let next_index = recovered.last_index().saturating_add(1);
         FaultyLog {
@@ -68,7 +68,7 @@ impl<L: LogStore> FaultyLog<L> {
     }
 
     /// Plans another fault. The calls are counted from now on.
-    pub fn plan(&mut self, fault: Fault) {
+    pub(crate) fn plan(&mut self, fault: Fault) {
         self.syncs = 0;
         self.truncations = 0;
         self.installs = 0;

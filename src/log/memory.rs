@@ -19,14 +19,14 @@ use super::{
 
 /// The data that survives a [`MemoryLog`]. Clones share the same disk.
 #[derive(Debug, Clone)]
-pub struct MemoryDisk {
+pub(crate) struct MemoryDisk {
     identity: Identity,
     synced: Arc<Mutex<Replay>>,
 }
 
 impl MemoryDisk {
     /// Creates an empty disk for the log of `identity`.
-    pub fn new(identity: Identity) -> MemoryDisk {
+    pub(crate) fn new(identity: Identity) -> MemoryDisk {
         MemoryDisk { identity, synced: Arc::new(Mutex::new(Replay::EMPTY)) }
     }
 
@@ -42,7 +42,7 @@ impl MemoryDisk {
 /// A log on a [`MemoryDisk`]. It behaves like any [`LogStore`], except that its data is lost when
 /// the process ends.
 #[derive(Debug)]
-pub struct MemoryLog {
+pub(crate) struct MemoryLog {
     disk: MemoryDisk,
     bounds: Bounds,
     waiting: Vec<Record>,
@@ -52,7 +52,7 @@ pub struct MemoryLog {
 impl MemoryLog {
     /// Opens the log on `disk`. Only one log can be open at a time: the writes of a second one
     /// would conflict with those of the first.
-    pub fn open(disk: &MemoryDisk) -> (MemoryLog, Recovered) {
+    pub(crate) fn open(disk: &MemoryDisk) -> (MemoryLog, Recovered) {
         let replay = disk.synced.lock().clone();
         let bounds = replay.bounds;
         let recovered = Recovered {

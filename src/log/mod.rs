@@ -125,14 +125,14 @@ use bytes::Bytes;
 use crate::error::advice::{RESTORE, re_add};
 pub use disk::Log;
 #[cfg(test)]
-pub use faulty::{Fault, FaultyLog};
-pub use memory::{MemoryDisk, MemoryLog};
-pub use open_segments::{OpenSegment, OpenSegments};
-pub use spans::Span;
-pub use with_faults::LogWithFaults;
+pub(crate) use faulty::{Fault, FaultyLog};
+pub(crate) use memory::{MemoryDisk, MemoryLog};
+pub(crate) use open_segments::{OpenSegment, OpenSegments};
+pub(crate) use spans::Span;
+pub(crate) use with_faults::LogWithFaults;
 
 /// Default for [`Options::segment_bytes`].
-pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 
 /// The start of the log in a new cluster. It is not an entry: it stands for the initial members,
 /// which each of them knows from its configuration. A member that joins later starts with an empty
@@ -214,7 +214,7 @@ pub struct Options {
 
 /// Value of [`Options::reaches`] if the checkpoint cannot be read. Then a torn last write cannot be
 /// distinguished from an acknowledged one that was damaged later, so damage is assumed.
-pub const REACHES_UNKNOWN: u64 = u64::MAX;
+pub(crate) const REACHES_UNKNOWN: u64 = u64::MAX;
 
 /// The content of a log when it was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -266,7 +266,7 @@ impl Recovered {
 }
 
 /// The term of the entry at `index`, if it is in `unread` or in `entries`.
-pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
+pub(crate) fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
     let span = unread.iter().find(|span| (span.first_index..=span.last.index).contains(&index));
     if let Some(span) = span {
         return Some(span.last.term);
@@ -276,7 +276,7 @@ pub fn term_at(unread: &[Span], entries: &[Entry], index: u64) -> Option<u64> {
 
 /// Reads the tail of the log into memory. Takes spans from the end of `unread` as long as `wanted` accepts them, and
 /// prepends their entries to `entries`.
-pub fn read_tail(
+pub(crate) fn read_tail(
     log: &dyn LogStore,
     unread: &mut Vec<Span>,
     entries: &mut Vec<Entry>,

@@ -15,7 +15,7 @@ use crate::os::atomic_file::{self, Syncs};
 use crate::os::files;
 
 /// The segments of a log, oldest first. Their files stay open after the log is dropped.
-pub type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;
+pub(crate) type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;
 
 /// A segment file.
 #[derive(Debug, Clone)]

@@ -20,7 +20,7 @@
 //!   the peer is removed.
 //! - Counting a request takes only plain atomic operations: handles of labelled series are looked
 //!   up only once ([`GrpcMethod`], [`OpDurations`], [`PeerMetrics`]).
-//! - The number of label values that clients can choose is limited ([`MAX_CLIENT_API_VERSIONS`]).
+//! - The number of label values that clients can choose is limited (`MAX_CLIENT_API_VERSIONS`).
 //!
 //! Metrics of etcd components that kvorum does not have (the v2 store, bbolt's pages, the gRPC
 //! proxy, etcd's raft snapshot files) are exported as zero and have no field. `go_*` metrics are
@@ -42,13 +42,13 @@ use prometheus::{
     Registry, TextEncoder,
 };
 
-pub use self::grpc::{Grpc, GrpcMethod};
+pub(crate) use self::grpc::{Grpc, GrpcMethod};
 use self::register::{
     counter, counter_vec, exponential, float_gauge, float_gauge_vec, gauge, gauge_vec, histogram,
     histogram_vec,
 };
 use self::requests::{ClientRequests, op_durations, outcome_durations};
-pub use self::requests::{MAX_CLIENT_API_VERSIONS, Op, OpDurations, OutcomeDurations};
+pub(crate) use self::requests::{Op, OpDurations, OutcomeDurations};
 
 /// Declares [`Metrics`]. Each field's documentation is also the HELP text of its metric.
 macro_rules! metrics {
@@ -476,7 +476,6 @@ impl Metrics {
 
 /// Handles of the series for one peer; see [`Metrics::peer`].
 #[derive(Debug, Clone)]
-#[expect(missing_docs, reason = "each field is the metric of that name in `Metrics`")]
 pub struct PeerMetrics {
     pub active: IntGauge,
     pub disconnected: IntCounter,

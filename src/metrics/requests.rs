@@ -14,11 +14,10 @@ use crate::pb::kvorumpb::command::Request;
 
 /// Maximum number of distinct `client_api_version` label values, which clients choose. Calls with
 /// further versions are counted as `other`.
-pub const MAX_CLIENT_API_VERSIONS: usize = 64;
+pub(crate) const MAX_CLIENT_API_VERSIONS: usize = 64;
 
 /// The kind of a request, as in the labels `op` and `type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "each is the request of that name")]
 pub enum Op {
     Range,
     ReadonlyTxn,

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::grpc::CODES;
+use super::requests::MAX_CLIENT_API_VERSIONS;
 use super::*;
 
 /// Every metric name in the alerts and dashboards of etcd's `contrib/mixin`.

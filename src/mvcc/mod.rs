@@ -42,13 +42,14 @@ use bytes::Bytes;
 
 use crate::values::Kv;
 
-pub use by_revision::RevisionWalk;
-pub use gaps::Gaps;
-pub use hash::HashKv;
+pub(crate) use by_revision::RevisionWalk;
+pub(crate) use gaps::Gaps;
+pub(crate) use hash::HashKv;
 pub(crate) use record::read_records_with;
-pub use record::{Record, StoredRecord, key_of, read_records, record_bytes};
-pub use restore::{Checked, Checker, Restore, RestoreError, check as check_record};
-pub use store::{CompactStep, Store, WriteTxn};
+pub(crate) use record::{Record, StoredRecord, key_of, read_records, record_bytes};
+pub use restore::Restore;
+pub(crate) use restore::{Checked, Checker, RestoreError, check as check_record};
+pub(crate) use store::{Store, WriteTxn};
 
 /// Identifies a change: the write, and the change's position within that write.
 ///

@@ -18,9 +18,9 @@ use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, ReadError, read_all_with};
 
 /// A record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
-pub type Record = (Revision, bool, Bytes);
+pub(crate) type Record = (Revision, bool, Bytes);
 /// A record whose `KeyValue` may be on disk.
-pub type StoredRecord = (Revision, bool, Kv);
+pub(crate) type StoredRecord = (Revision, bool, Kv);
 
 impl Change {
     /// The change that created `version`, a version of `key`, and replaced `prev`.
@@ -73,7 +73,7 @@ pub(super) fn record(key: &[u8], version: &Version) -> StoredRecord {
 ///
 /// # Errors
 /// A record cannot be read.
-pub fn read_records(records: Vec<StoredRecord>) -> Result<Vec<Record>, ReadError> {
+pub(crate) fn read_records(records: Vec<StoredRecord>) -> Result<Vec<Record>, ReadError> {
     read_records_with(records, &mut || {})
 }
 
@@ -95,7 +95,7 @@ pub(super) fn tombstone(key: &[u8]) -> Kv {
 }
 
 /// The key of an encoded `KeyValue`; empty if there is none. The key is the first field.
-pub fn key_of(kv: &[u8]) -> &[u8] {
+pub(crate) fn key_of(kv: &[u8]) -> &[u8] {
     const KEY_TAG: u8 = 0x0a;
     let Some((&KEY_TAG, mut rest)) = kv.split_first() else { return &[] };
     let len = prost::decode_length_delimiter(&mut rest).unwrap_or_default();
@@ -129,7 +129,7 @@ pub(super) fn size_bytes(key: &[u8], version: &Version) -> u64 {
 }
 
 /// The size of a record whose encoded value has this length. A tombstone takes one byte more.
-pub fn record_bytes(kv_len: usize) -> u64 {
+pub(crate) fn record_bytes(kv_len: usize) -> u64 {
     (REVISION_KEY_BYTES + kv_len) as u64
 }
 

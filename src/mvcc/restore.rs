@@ -212,7 +212,7 @@ impl Store {
 ///
 /// # Errors
 /// [`RestoreError::Damaged`].
-pub fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Key, RestoreError> {
+pub(crate) fn check(found: Revision, tombstone: bool, kv: &Bytes) -> Result<Key, RestoreError> {
     decode(found, tombstone, kv.clone()).map(|(key, _)| Key::from(&key[..]))
 }
 

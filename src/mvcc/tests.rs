@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use super::history::COUNTED_MAX;
+use super::store::CompactStep;
 use super::watch::History as _;
 use super::*;
 use crate::error::Error;

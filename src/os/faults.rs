@@ -137,7 +137,7 @@ impl Gate {
 
 /// The disk of a member. Clones are the same disk.
 #[derive(Debug, Clone, Default)]
-pub struct Disk(Arc<DiskState>);
+pub(crate) struct Disk(Arc<DiskState>);
 
 #[derive(Debug, Default)]
 struct DiskState {
@@ -148,40 +148,40 @@ struct DiskState {
 
 impl Disk {
     /// Sets the time by which each sync of the log takes longer.
-    pub fn set_sync_delay(&self, delay: Duration) {
+    pub(crate) fn set_sync_delay(&self, delay: Duration) {
         let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.0.sync_delay_micros.store(micros, Ordering::Relaxed);
     }
 
     /// The time by which each sync of the log takes longer.
-    pub fn sync_delay(&self) -> Duration {
+    pub(crate) fn sync_delay(&self) -> Duration {
         Duration::from_micros(self.0.sync_delay_micros.load(Ordering::Relaxed))
     }
 
     /// Sets whether the next sync of the log fails.
-    pub fn set_fails(&self, fails: bool) {
+    pub(crate) fn set_fails(&self, fails: bool) {
         self.0.fails.store(fails, Ordering::Relaxed);
     }
 
     /// Whether this sync fails. The next one does not.
-    pub fn takes_failure(&self) -> bool {
+    pub(crate) fn takes_failure(&self) -> bool {
         self.0.fails.load(Ordering::Relaxed) && self.0.fails.swap(false, Ordering::Relaxed)
     }
 
     /// Sets whether the disk counts as full.
-    pub fn set_full(&self, is_full: bool) {
+    pub(crate) fn set_full(&self, is_full: bool) {
         self.0.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Whether the disk counts as full.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.0.is_full.load(Ordering::Relaxed)
     }
 }
 
 /// The faults of one run of a member.
 #[derive(Debug, Clone, Default)]
-pub struct Faults {
+pub(crate) struct Faults {
     /// New for each run.
     pub gate: Gate,
     /// The same in each run.

@@ -22,7 +22,7 @@
 //! - **Commands for the leader** use the same stream, so a write through a follower needs no
 //!   separate call and response. They are sent once. [`PeerEvent::Refused`] reports the commands
 //!   that were never sent or that the leader refused. The result of all others is unknown.
-//! - **Few wake-ups.** All waiting messages are sent as one gRPC message, up to [`BATCH_BYTES`]. A
+//! - **Few wake-ups.** All waiting messages are sent as one gRPC message, up to `BATCH_BYTES`. A
 //!   push takes a lock and, if the stream was idle, wakes the one task that writes.
 //! - **Dead connections** are detected by HTTP/2 pings, which the connector enables, because a
 //!   network partition closes no connection. A ping can wait behind a large message, so any progress
@@ -42,12 +42,12 @@
 //! creates the channels.
 
 mod admission;
-pub mod directories;
+pub(crate) mod directories;
 pub mod identity;
 mod link;
 mod new_urls;
 mod probe;
-pub mod proofs;
+pub(crate) mod proofs;
 pub mod pull;
 mod queue;
 mod receiver;
@@ -84,17 +84,16 @@ use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{self, MemberRecord, MembersRequest, MembersResponse, Proposal};
 use crate::version::ProtocolVersion;
 
-pub use self::queue::{
-    BATCH_BYTES, BULK_QUEUE_BYTES, BULK_QUEUE_MESSAGES, URGENT_QUEUE_BYTES, URGENT_QUEUE_MESSAGES,
-};
+#[cfg(test)]
+pub(crate) use self::queue::BULK_QUEUE_BYTES;
 pub use self::receiver::{PeerCall, Receiver, Refusals, SnapshotReplies};
 pub(crate) use self::serving::Ability;
-pub use self::timeouts::Timeouts;
+pub(crate) use self::timeouts::Timeouts;
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
 /// A member that is stopped by a signal (SIGSTOP) accepts connections, but never responds.
 /// [`Timeouts`] extends it.
-pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a message or response from another member, in bytes. Same value as etcd. It is
 /// the same for all members, whatever their `--max-request-bytes`: if another member refused an
 /// entry in the leader's log, all writes would block. No command comes near this size, see
@@ -102,19 +101,19 @@ pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Backoff between two attempts to connect to a peer. It is short only before the first connection, because the
 /// members of a new cluster start at about the same time, and wait for the last one.
-pub const RECONNECT_BACKOFF: Backoff =
+pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(5), max: Duration::from_millis(100) };
 /// Backoff after the peer rejected the connection. Retries will fail until an operator changes something.
-pub const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
+pub(crate) const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// Time between two measurements of the round-trip time to a peer.
-pub const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to keep sending queued messages to a peer that was removed from the list. They may
 /// include the entry that removes the member.
-pub const LINGER: Duration = Duration::from_secs(1);
+pub(crate) const LINGER: Duration = Duration::from_secs(1);
 
 /// Creates a channel to a peer URL. The channel connects on its first call. Called within the
 /// runtime, once for each connection.
-pub type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
+pub(crate) type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
 
 /// A peer URL for which no channel can be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -129,7 +128,7 @@ pub struct BadUrl {
 /// An event on a peer's connection, or the result of a sent command. The sending tasks call the
 /// handler, so it must not block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PeerEvent {
+pub(crate) enum PeerEvent {
     /// From now on, messages reach this peer.
     Connected(u64),
     /// Messages to this peer are late, but their bytes keep arriving. Reported up to ten times per second.
@@ -175,11 +174,11 @@ pub(crate) enum ContactKind {
 }
 
 /// The handler for events.
-pub type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
+pub(crate) type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
 
 /// The priority of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lane {
+pub(crate) enum Lane {
     /// Small messages that are useless when late: heartbeats, votes, their responses, timeout-now.
     Urgent,
     /// Entries.
@@ -189,12 +188,12 @@ pub enum Lane {
 }
 
 /// A client for calls to a peer. It adds the metadata that identifies both members.
-pub type Client = PeerClient<InterceptedService<Channel, Caller>>;
+pub(crate) type Client = PeerClient<InterceptedService<Channel, Caller>>;
 
 /// The connections to the other members. Clones share them, and dropping the last clone closes
 /// them.
 #[derive(Clone)]
-pub struct Peers {
+pub(crate) struct Peers {
     shared: Arc<LinkContext>,
     links: Arc<RwLock<BTreeMap<u64, Link>>>,
 }
@@ -232,7 +231,7 @@ fn client(channel: Channel, caller: Caller) -> Client {
 impl Peers {
     /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member. The cluster is
     /// assumed to use the oldest protocol version until `set_protocol` is called.
-    pub fn new(
+    pub(crate) fn new(
         identity: Identity,
         directories: Directories,
         proofs: Proofs,
@@ -260,17 +259,17 @@ impl Peers {
 
     /// Sets the protocol version that is in use. Only a change wakes the links, which then disconnect from peers with a
     /// lower version.
-    pub fn set_protocol(&self, protocol: ProtocolVersion) {
+    pub(crate) fn set_protocol(&self, protocol: ProtocolVersion) {
         self.shared.protocol.send_if_modified(|used| std::mem::replace(used, protocol) != protocol);
     }
 
     /// The key of the proofs in this member's calls.
-    pub fn secret(&self) -> &Secret {
+    pub(crate) fn secret(&self) -> &Secret {
         &self.shared.secret
     }
 
     /// The IDs of the data directories that this member knows.
-    pub fn directories(&self) -> &Directories {
+    pub(crate) fn directories(&self) -> &Directories {
         &self.shared.directories
     }
 
@@ -339,14 +338,14 @@ impl Peers {
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the
     /// message was dropped because the member is unknown or its queue is full. The caller then
     /// reports to raft that the member is unreachable.
-    pub fn send(&self, to: u64, message: Bytes, lane: Lane) -> bool {
+    pub(crate) fn send(&self, to: u64, message: Bytes, lane: Lane) -> bool {
         self.links.read().get(&to).is_some_and(|link| link.send(message, lane))
     }
 
     /// Queues a command for the leader `to`. Never blocks. Returns `false` if the member is unknown. The queue has no
     /// limit of its own: the caller limits the number of commands in flight in a term, and a command of a newer term
     /// removes those of older terms.
-    pub fn propose(&self, to: u64, proposal: Proposal) -> bool {
+    pub(crate) fn propose(&self, to: u64, proposal: Proposal) -> bool {
         let links = self.links.read();
         let Some(link) = links.get(&to) else { return false };
         link.propose(proposal);
@@ -357,7 +356,7 @@ impl Peers {
     /// members. Closes connections to removed members after sending the queued messages. A connection
     /// to an earlier URL stays until a new URL works. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
-    pub fn update(&self, peers: &[MemberRecord]) {
+    pub(crate) fn update(&self, peers: &[MemberRecord]) {
         // The rules for directory IDs depend on the member list too.
         self.shared.directories.known().set_members(peers);
         let mut links = self.links.write();
@@ -377,34 +376,38 @@ impl Peers {
 
     /// Returns a client for calls to the member `to`, at its URL on a separate connection from raft's
     /// messages. `None` if the member is unknown or its URLs are unusable.
-    pub fn client(&self, to: u64) -> Option<Client> {
+    pub(crate) fn client(&self, to: u64) -> Option<Client> {
         self.client_for(to, None)
     }
 
     /// Like [`Peers::client`], for calls on behalf of a client.
-    pub fn client_for(&self, to: u64, client: Option<&kvorumpb::Identity>) -> Option<Client> {
+    pub(crate) fn client_for(
+        &self,
+        to: u64,
+        client: Option<&kvorumpb::Identity>,
+    ) -> Option<Client> {
         self.links.read().get(&to)?.client(client)
     }
 
     /// Whether there are no other members.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.links.read().is_empty()
     }
 
     /// The metrics of a member.
-    pub fn metrics(&self, id: u64) -> PeerMetrics {
+    pub(crate) fn metrics(&self, id: u64) -> PeerMetrics {
         self.shared.metrics.peer(self.shared.identity.member_id, id)
     }
 
     /// The time since which messages have reached the member without interruption; `None` if they
     /// do not reach it now.
-    pub fn active_since(&self, id: u64) -> Option<Instant> {
+    pub(crate) fn active_since(&self, id: u64) -> Option<Instant> {
         self.links.read().get(&id)?.active_since()
     }
 
     /// Closes all connections after the queued messages are sent, or after [`LINGER`]. Does not
     /// wait for this. Also ends all writes to the file of proofs, and waits for one that is in progress.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.links.write().clear();
         self.shared.proofs.close();
     }

@@ -31,7 +31,7 @@ const PROOFS_MAX: usize = 128;
 type Confirmed = BTreeMap<u64, Hash>;
 
 /// This member's key, and the cache of its peers' confirmed proofs.
-pub struct Proofs {
+pub(crate) struct Proofs {
     key: Option<KeyBytes>,
     confirmed: Mutex<Confirmed>,
     /// `None` for a member in memory. Locked during a write.

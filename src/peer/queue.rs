@@ -36,16 +36,16 @@ use crate::pb::kvorumpb::{Proposal, RaftMessages};
 
 /// Maximum size of messages and commands that are sent as one, in bytes. A single one may be
 /// larger.
-pub const BATCH_BYTES: usize = 1024 * 1024;
+pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum number of appends that wait for one peer, and of responses to appends. Further ones are
 /// dropped. After a dropped message, raft treats the peer as unreachable.
-pub const BULK_QUEUE_MESSAGES: usize = 4096;
+pub(crate) const BULK_QUEUE_MESSAGES: usize = 4096;
 /// Maximum size of these messages in bytes. An empty lane accepts a message of any size.
-pub const BULK_QUEUE_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const BULK_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of urgent messages that wait for one peer. Further ones are dropped.
-pub const URGENT_QUEUE_MESSAGES: usize = 1024;
+pub(crate) const URGENT_QUEUE_MESSAGES: usize = 1024;
 /// Maximum size of these messages in bytes.
-pub const URGENT_QUEUE_BYTES: usize = 1024 * 1024;
+pub(crate) const URGENT_QUEUE_BYTES: usize = 1024 * 1024;
 
 /// The queue for one peer.
 pub(super) struct Queue {

@@ -11,7 +11,7 @@ const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Extends the timeouts of peer calls if the election timeout is above the default.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Timeouts {
+pub(crate) struct Timeouts {
     /// The amount by which the election timeout exceeds the default.
     pub(crate) extra: Duration,
 }

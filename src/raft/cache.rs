@@ -36,7 +36,7 @@ use crate::log::{Entry, HardState, LogId, Span};
 const APPLIED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Entries that all members have, and so all entries of a single member, are dropped above this size. They are second
 /// copies of the values, and nobody needs them: a member that joins gets a snapshot.
-pub const REPLICATED_BYTES_MAX: usize = 256 * 1024;
+pub(crate) const REPLICATED_BYTES_MAX: usize = 256 * 1024;
 
 /// Replaces [`APPLIED_BYTES_MAX`] while entries are kept only on disk. Raft sends all entries in memory
 /// at once when a member reaches them, and the queue for that member must have room for them.
@@ -50,7 +50,7 @@ pub(super) fn applied_bytes_max(members: usize) -> usize {
 }
 
 /// The same limit while older entries are kept only on disk, as after a start.
-pub fn applied_bytes_max_with_disk(members: usize) -> usize {
+pub(crate) fn applied_bytes_max_with_disk(members: usize) -> usize {
     applied_bytes_max(members).min(APPLIED_BYTES_MAX_WITH_DISK)
 }
 
@@ -120,7 +120,7 @@ impl OnDisk {
 }
 
 /// Entries `start.index + 1 ..= last().index`, and the newest hard state.
-pub struct LogCache {
+pub(crate) struct LogCache {
     /// The entry before the first cached one.
     pub(super) start: LogId,
     /// Size of all cached entries in bytes.

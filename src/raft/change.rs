@@ -47,7 +47,11 @@ pub(super) fn is_single(change: &ConfChangeV2) -> bool {
 ///
 /// # Errors
 /// The change cannot be encoded.
-pub fn change_entry(id: LogId, change: Change, command: Vec<u8>) -> Result<Entry, RaftError> {
+pub(crate) fn change_entry(
+    id: LogId,
+    change: Change,
+    command: Vec<u8>,
+) -> Result<Entry, RaftError> {
     let data = change
         .to_raft()
         .write_to_bytes()
@@ -68,7 +72,7 @@ pub fn is_change(entry: &Entry) -> bool {
 
 /// An entry that removes a member.
 #[derive(Debug, Clone, Copy)]
-pub struct Removal {
+pub(crate) struct Removal {
     /// The index of the entry.
     pub index: u64,
     /// The ID of the member.
@@ -76,7 +80,7 @@ pub struct Removal {
 }
 
 /// The last one of these entries that removes a member.
-pub fn last_removal(entries: &[Entry]) -> Option<Removal> {
+pub(crate) fn last_removal(entries: &[Entry]) -> Option<Removal> {
     entries.iter().rev().filter(|entry| is_change(entry)).find_map(|entry| {
         // An invalid change can be skipped here, because `Node::note_change` stops the member when it is committed.
         let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;

@@ -61,21 +61,23 @@ use raft::{Config as RaftConfig, ProgressState, RawNode, StateRole};
 use crate::error::advice::re_add;
 use crate::log::{Entry, HardState, LogId};
 use cache::OnDisk;
-pub use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
+pub(crate) use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
 use candidates::Candidates;
-pub use change::{Change, Removal, change_entry, is_change, last_removal};
+pub use change::{Change, is_change};
+pub(crate) use change::{Removal, change_entry, last_removal};
 use committed::Committed;
 use election::ElectionTimeout;
 use leader_transfer::LeaderTransfer;
-pub use message::{Kind, Malformed, Outgoing, Promise};
+pub use message::{Kind, Outgoing};
+pub(crate) use message::{Malformed, Promise};
 use one_way::OneWay;
 use receipt::LastReceipt;
 use retention::Retention;
 use stall::Stall;
-pub use types::{
-    Append, Configuration, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused,
-    Role, Start,
+pub(crate) use types::{
+    Append, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused, Role,
 };
+pub use types::{Configuration, Start};
 use writes::Writes;
 
 /// Maximum size of the entries in one message between members, in bytes. Same value as etcd.
@@ -509,7 +511,7 @@ impl Node {
 }
 
 /// The state machine command in an entry. The first entry of a leader's term has none.
-pub fn command(entry: &Entry) -> Option<&Bytes> {
+pub(crate) fn command(entry: &Entry) -> Option<&Bytes> {
     let command = if is_change(entry) { &entry.context } else { &entry.data };
     if command.is_empty() { None } else { Some(command) }
 }

@@ -155,7 +155,7 @@ pub struct Effects {
 }
 
 /// Why a proposal was refused.
-pub use crate::pb::kvorumpb::refusal::Reason as Refused;
+pub(crate) use crate::pb::kvorumpb::refusal::Reason as Refused;
 
 /// The replication progress of a member, as known to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

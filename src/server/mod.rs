@@ -66,8 +66,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-#[cfg(feature = "discovery")]
-pub(crate) use self::discovery::srv::client_urls;
 pub(crate) use self::hooks::Hooks;
 use self::leave::Departure;
 use self::running::Running;

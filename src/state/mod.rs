@@ -33,10 +33,12 @@ pub(crate) mod response;
 pub(crate) mod rolling;
 pub(crate) mod txn;
 
-pub use auth::{Access, AuthRow, AuthStore, AuthTable};
+pub(crate) use auth::{Access, AuthRow, AuthStore, AuthTable};
+pub use machine::StateMachine;
 #[cfg(test)]
 pub(crate) use machine::TRUSTS_STALE_LEADERS;
-pub use machine::{Delta, Dirty, Restored, StateMachine};
-pub use response::{Effects, LeaseChange, Outcome, Response};
+pub(crate) use machine::{Delta, Dirty, Restored};
+pub use response::Effects;
+pub(crate) use response::{LeaseChange, Outcome, Response};
 
 use crate::mvcc::watch::header;

@@ -9,7 +9,7 @@ use crate::pb::etcdserverpb::{
 use crate::state::answer::{DeleteAnswer, PutAnswer, TxnAnswer};
 
 /// The result of a command, for the member that proposed it.
-pub type Outcome = Result<Response, Error>;
+pub(crate) type Outcome = Result<Response, Error>;
 
 /// The response to a command. Headers contain the revision; the engine adds the rest.
 #[derive(Debug, Clone, PartialEq)]

@@ -33,7 +33,7 @@ use crate::values::{DataFile, KvFile};
 /// The state that survives the storages opened on it, and the faults to inject. Clones share the
 /// same disk.
 #[derive(Debug, Clone, Default)]
-pub struct FaultyDisk(Arc<Mutex<Disk>>);
+pub(crate) struct FaultyDisk(Arc<Mutex<Disk>>);
 
 /// The values of [`VersionFile::encode`].
 type VersionFileRecords = [Vec<u8>; 2];
@@ -129,17 +129,17 @@ impl Disk {
 
 impl FaultyDisk {
     /// Creates an empty disk without faults.
-    pub fn new() -> FaultyDisk {
+    pub(crate) fn new() -> FaultyDisk {
         FaultyDisk::default()
     }
 
     /// Like [`FaultyDisk::new`], for a checkpoint with this layout.
-    pub fn with(layout: Layout) -> FaultyDisk {
+    pub(crate) fn with(layout: Layout) -> FaultyDisk {
         FaultyDisk(Arc::new(Mutex::new(Disk { layout, ..Disk::default() })))
     }
 
     /// Opens the storage on this disk.
-    pub fn open(&self) -> FaultyStorage {
+    pub(crate) fn open(&self) -> FaultyStorage {
         let disk = self.0.lock();
         let encoded =
             if COUNTS_LEFTOVERS.get() { &disk.extended } else { &disk.current.version_file };
@@ -160,20 +160,20 @@ impl FaultyDisk {
     }
 
     /// Removes the index of the version file.
-    pub fn lose_index(&self) {
+    pub(crate) fn lose_index(&self) {
         self.0.lock().files.remove(INDEX);
     }
 
     /// Lets `count` more writes succeed. The next one and all that follow fail, until a power
     /// failure. The failing write may or may not have reached the disk. Each block of a file is a
     /// write.
-    pub fn fail_write_after(&self, count: u64) {
+    pub(crate) fn fail_write_after(&self, count: u64) {
         self.0.lock().writes_left = Some(count);
     }
 
     /// Like [`FaultyDisk::fail_write_after`], but the disk is full: a storage that failed can be
     /// opened again.
-    pub fn fill_after(&self, count: u64) {
+    pub(crate) fn fill_after(&self, count: u64) {
         let mut disk = self.0.lock();
         disk.writes_left = Some(count);
         disk.full = true;
@@ -181,19 +181,19 @@ impl FaultyDisk {
 
     /// Lets `count` more syncs succeed. The next one and all that follow fail, until a power
     /// failure.
-    pub fn fail_sync_after(&self, count: u64) {
+    pub(crate) fn fail_sync_after(&self, count: u64) {
         self.0.lock().syncs_left = Some(count);
     }
 
     /// Number of batches that have not been synced.
-    pub fn unsynced_writes(&self) -> usize {
+    pub(crate) fn unsynced_writes(&self) -> usize {
         self.0.lock().unsynced.len()
     }
 
     /// Simulates a power failure. The oldest `keep` batches since the last sync survive. Every
     /// other time, so do the unsynced ends of files. Storages
     /// opened before no longer work, and planned faults are cancelled.
-    pub fn power_cut(&self, keep: usize) {
+    pub(crate) fn power_cut(&self, keep: usize) {
         let mut disk = self.0.lock();
         let mut survivor = disk.synced.clone();
         for write in disk.unsynced.drain(..).take(keep) {
@@ -264,7 +264,7 @@ impl DataFile for FaultyFile {
 
 /// A [`Storage`] on a [`FaultyDisk`].
 #[derive(Debug)]
-pub struct FaultyStorage {
+pub(crate) struct FaultyStorage {
     disk: FaultyDisk,
     opened_after_cuts: u64,
     /// The versions that the next batch adds to the database.

@@ -53,7 +53,7 @@ pub struct Usage {
 }
 
 /// What so many records with this size of keys and values count for the limit.
-pub fn counted_bytes(count: u64, bytes: u64) -> u64 {
+pub(crate) fn counted_bytes(count: u64, bytes: u64) -> u64 {
     bytes.saturating_add(count.saturating_mul(RECORD_BYTES))
 }
 

@@ -47,11 +47,13 @@ use crate::invariant::Must as _;
 use crate::values::{KvFile, Place, ReadError};
 
 #[cfg(test)]
-pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
+pub(crate) use faulty::FaultyDisk;
 #[cfg(test)]
-pub use faulty::{FaultyDisk, FaultyStorage};
-pub use generations::{DiskGenerations, Generations, MemoryGenerations};
-pub use layout::{Layout, SledLimit, Usage, counted_bytes};
+pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
+pub(crate) use generations::MemoryGenerations;
+pub use generations::{DiskGenerations, Generations};
+pub use layout::Layout;
+pub(crate) use layout::{SledLimit, Usage, counted_bytes};
 pub use memory::MemoryStorage;
 pub use sled_storage::SledStorage;
 pub(crate) use sled_storage::salvage::Tables;
@@ -60,11 +62,11 @@ pub(crate) use version_file::salvage::Found;
 
 /// Maximum number of changes that a batch should hold, if it need not be atomic. While sled applies a batch, the
 /// checkpoints of all other servers in the process wait.
-pub const BATCH_MAX_CHANGES: usize = 200;
+pub(crate) const BATCH_MAX_CHANGES: usize = 200;
 /// Maximum size of keys and values that a batch should hold, in bytes.
-pub const BATCH_MAX_BYTES: usize = 1 << 20;
+pub(crate) const BATCH_MAX_BYTES: usize = 1 << 20;
 /// Maximum length of a key in bytes.
-pub const KEY_MAX_BYTES: usize = 4096;
+pub(crate) const KEY_MAX_BYTES: usize = 4096;
 /// The number of bytes before the `KeyValue` in a value of [`Table::Mvcc`].
 const VERSION_FLAGS_BYTES: usize = 1;
 
@@ -183,14 +185,14 @@ fn in_order(
 }
 
 /// Receives the records of a scan. `Break` ends the scan.
-pub type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
+pub(crate) type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 
 /// Receives the records of [`Storage::scan_versions`]: the key, the value, and the place of its
 /// `KeyValue` if that is in a file. With a place, the `KeyValue` may lack the field `value`, and may be a
 /// slice of a larger buffer. `Break` ends the scan.
-pub type VisitVersion<'a> = dyn FnMut(&[u8], Bytes, Option<Place>) -> ControlFlow<()> + 'a;
+pub(crate) type VisitVersion<'a> = dyn FnMut(&[u8], Bytes, Option<Place>) -> ControlFlow<()> + 'a;
 /// Receives the place of each `KeyValue` that [`Storage::append_versions_at`] writes.
-pub type Placed<'a> = dyn FnMut(Place) + 'a;
+pub(crate) type Placed<'a> = dyn FnMut(Place) + 'a;
 
 /// The order of the records that [`Storage::append_versions_at`] gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

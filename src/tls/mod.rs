@@ -12,7 +12,7 @@
 //! - ALPN offers `h2` and then `http/1.1`. gRPC clients refuse a server that does not offer `h2`,
 //!   and health probes use HTTP/1.1 on the same port.
 //! - A handshake checks whether the certificate, key and CA files have changed if the last check
-//!   was more than [`RELOAD_CHECK_INTERVAL`] ago. Existing connections are not affected.
+//!   was more than `RELOAD_CHECK_INTERVAL` ago. Existing connections are not affected.
 //! - `verifier` checks certificates by the rules of Go, which `x509` implements, during the handshake.
 //! - `san` compares the address of a peer with the names in its certificate, after the handshake.
 //! - There is no process-wide state: the crypto provider is passed explicitly.
@@ -58,8 +58,10 @@ use self::san::SanCheck;
 use self::self_signed::self_signed;
 use self::verifier::{Allowed, Trust, Verifier};
 
-pub use reload::RELOAD_CHECK_INTERVAL;
-pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
+#[cfg(test)]
+pub(crate) use reload::RELOAD_CHECK_INTERVAL;
+pub(crate) use settings::{AutoTls, TlsVersion};
+pub use settings::{Side, TlsError, TlsSettings};
 pub(crate) use test_certificates::test_certificates;
 #[cfg(test)]
 pub(crate) use tests::common_name;

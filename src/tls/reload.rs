@@ -17,7 +17,7 @@ use super::TlsError;
 use crate::os::task;
 
 /// Minimum time between two checks for changed files.
-pub const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Read<C> = Box<dyn Fn() -> Result<C, TlsError> + Send + Sync>;
 

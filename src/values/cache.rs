@@ -41,7 +41,7 @@ const BLOCKS_PART_MAX: u64 = 4;
 const BLOCKS_BYTES_MAX: u64 = 64 << 20;
 
 /// See the module documentation.
-pub struct ReadCache {
+pub(crate) struct ReadCache {
     entries: Cache<Key, Entry, BySize>,
     /// A Bloom filter of the places that were read from disk in this period. The first read allocates it.
     read: OnceLock<Box<[AtomicU64]>>,
@@ -70,7 +70,7 @@ struct BySize;
 
 impl ReadCache {
     /// A cache that takes up to `bytes_max` bytes.
-    pub fn new(bytes_max: usize) -> ReadCache {
+    pub(crate) fn new(bytes_max: usize) -> ReadCache {
         ReadCache {
             entries: Cache::with_weighter(bytes_max / USUAL_BYTES, bytes_max as u64, BySize),
             read: OnceLock::new(),
@@ -81,18 +81,18 @@ impl ReadCache {
     }
 
     /// The version at this place, if the cache has it.
-    pub fn get(&self, place: &Place) -> Option<Bytes> {
+    pub(crate) fn get(&self, place: &Place) -> Option<Bytes> {
         self.entries.get(&Address::of(place)).map(|entry| entry.kv)
     }
 
     /// Takes a version from the cache. Returns whether it is in memory now.
-    pub fn load(&self, kv: &mut Kv) -> bool {
+    pub(crate) fn load(&self, kv: &mut Kv) -> bool {
         let Kv::Disk(place) = &*kv else { return true };
         self.get(place).map(|found| *kv = Kv::Memory(found)).is_some()
     }
 
     /// Notes that `kv` was read from this place, and keeps a copy if that has happened before.
-    pub fn offer(&self, place: &Place, kv: &[u8]) {
+    pub(crate) fn offer(&self, place: &Place, kv: &[u8]) {
         if self.note_read(place.location) && (kv.len() as u64) < self.entries.capacity() {
             self.entries.insert(Key::of(place), Entry::new(Bytes::copy_from_slice(kv)));
         }
@@ -141,7 +141,7 @@ impl ReadCache {
     }
 
     /// Ends a period. Visits each entry, so it can take long.
-    pub fn free_unread(&self) {
+    pub(crate) fn free_unread(&self) {
         let Some(read) = self.read.get() else { return };
         // Blocks that enter meanwhile may stay, and count for the next period.
         let blocks_bytes = self.blocks_bytes.load(Ordering::Relaxed);
@@ -155,7 +155,7 @@ impl ReadCache {
     }
 
     /// The memory that the entries take.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.entries.weight()
     }
 

@@ -28,11 +28,11 @@ use bytes::Bytes;
 
 use crate::invariant::Must as _;
 
-pub use self::cache::ReadCache;
-pub use self::data_file::DataFile;
-pub use self::file::{KvFile, ReadError};
-pub use self::place::{Location, Place};
-pub use self::run::{Portion, RUN_BYTES, bytes_in_run};
+pub(crate) use self::cache::ReadCache;
+pub(crate) use self::data_file::DataFile;
+pub(crate) use self::file::{KvFile, ReadError};
+pub(crate) use self::place::{Location, Place};
+pub(crate) use self::run::{Portion, RUN_BYTES, bytes_in_run};
 
 /// Maximum versions on disk that an async thread reads itself, if they are in the page cache.
 /// A separate thread reads more than that.
@@ -42,7 +42,7 @@ const READS_AT_ONCE: usize = 32;
 const READ_AT_ONCE_BYTES: usize = 256 << 10;
 
 /// Whether an async thread may read so many versions with this sum of [`Kv::read_bytes`] from the page cache.
-pub fn is_short_read(count: usize, bytes: usize) -> bool {
+pub(crate) fn is_short_read(count: usize, bytes: usize) -> bool {
     count <= READS_AT_ONCE && bytes <= READ_AT_ONCE_BYTES
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn read_each(kvs: &[Kv], visit: &mut dyn FnMut(usize, Bytes)) -> Resu
 ///
 /// # Errors
 /// A file cannot be read, or is damaged.
-pub fn read_into(
+pub(crate) fn read_into(
     buffer: &mut [u8],
     parts: Vec<(usize, &Kv)>,
     cache: Option<&ReadCache>,
@@ -199,6 +199,6 @@ fn to_read<'a>(
 }
 
 /// Reads versions into the page cache. Blocks. The read that needs a version reports its error.
-pub fn prefetch(kvs: &[Kv]) {
+pub(crate) fn prefetch(kvs: &[Kv]) {
     kvs.iter().for_each(|kv| drop(kv.read()));
 }

@@ -16,20 +16,20 @@ use super::{Kv, block};
 
 /// Maximum sum of [`bytes_in_run`] of a run with more than one version. Readers need so much memory, and
 /// a rewrite three times as much. This limit and that function are part of the disk format.
-pub const RUN_BYTES: usize = 4 << 20;
+pub(crate) const RUN_BYTES: usize = 4 << 20;
 /// A [`Portion`] outside of runs ends with the version that reaches this size, in bytes.
 const PORTION_BYTES: usize = 256 << 10;
 /// A version that ends so many bytes after all others of a portion may still belong to their run.
 const NEAR_BYTES: u64 = 2 * block::CONTENT_BYTES as u64;
 
 /// What a `KeyValue` of this length counts in a run: about its size in memory.
-pub fn bytes_in_run(kv_len: usize) -> usize {
+pub(crate) fn bytes_in_run(kv_len: usize) -> usize {
     kv_len + 100
 }
 
 /// Versions in revision order that are read at once.
 #[derive(Debug, Default)]
-pub struct Portion {
+pub(crate) struct Portion {
     bytes: usize,
     /// The offset at which the last of them ends in the file.
     end: u64,
@@ -40,7 +40,7 @@ pub struct Portion {
 impl Portion {
     /// Adds the next version. Returns whether the portion is complete. It continues to the end of a run,
     /// so that each block is read once.
-    pub fn add(&mut self, kv: &Kv) -> bool {
+    pub(crate) fn add(&mut self, kv: &Kv) -> bool {
         self.bytes += bytes_in_run(kv.len());
         let end = if let Kv::Disk(place) = kv { place.end() } else { self.end };
         self.is_in_run |= end < self.end;

@@ -445,7 +445,7 @@ fn dead_documents_are_found() {
         ),
         2
     );
-    assert_eq!(paths("`src/error.rs`, `src/errand.rs`, `src/a or b`"), 1);
+    assert_eq!(paths("`src/version.rs`, `src/errand.rs`, `src/a or b`"), 1);
 
     let sources = [
         Source::new("tests/crash/main.rs", "#[test]\nfn kill_nine() {}"),

@@ -7,6 +7,7 @@ use prost::Message as _;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::Service as _;
 use tonic::{Code, Streaming};
 use tower::ServiceExt as _;
 

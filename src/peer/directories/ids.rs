@@ -10,7 +10,7 @@ const SNAPSHOT_KEY: u64 = 0;
 
 /// The IDs that one member knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct DirectoryIds {
+pub(crate) struct DirectoryIds {
     /// For each member ID, the ID of that member's data directory.
     members: BTreeMap<u64, u64>,
     /// Identifies the restored data with which the cluster began, if that is known.

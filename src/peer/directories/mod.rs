@@ -36,7 +36,7 @@ use tonic::metadata::MetadataMap;
 
 pub(crate) use self::file::FILE_NAME;
 use self::file::IdFile;
-pub use self::ids::DirectoryIds;
+pub(crate) use self::ids::DirectoryIds;
 pub(crate) use self::known::{KnownDirectories, Refused, Stored, Usage};
 use crate::os::task;
 use crate::pb::kvorumpb::MemberRecord;

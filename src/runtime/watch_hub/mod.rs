@@ -54,24 +54,19 @@ mod tests;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use tokio_stream::Stream;
 
 use self::early_progress::EarlyProgress;
 pub(crate) use self::feed::Feed;
 use self::feed::FeedMessage;
 pub(crate) use self::permissions::Check;
 use self::permissions::Permissions;
-use self::quick::{Delivery, QuickDelivery};
-pub(crate) use self::state::WatchStats;
 use self::state::{HubState, Limits};
 use self::stream::{Control, HubEnd, StreamOutbox};
 pub(crate) use self::stream::{HeaderSource, HubHandle};
@@ -81,8 +76,8 @@ use crate::mvcc::watch::{
     Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,
 };
 use crate::os::{memory, task};
+use crate::pb::etcdserverpb::WatchRequest;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use crate::random::Rng;
 use crate::values::{Kv, is_short_read};
 

@@ -2,15 +2,21 @@
 //! tasks are idle, so the tests do not wait.
 
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::task::Poll;
 
 use parking_lot::Mutex;
 use prost::Message;
 
+use super::state::{STREAM_BYTES, STREAM_RESPONSES};
+use super::stream::UNREAD_BATCHES;
 use super::*;
 use crate::mvcc::watch::tests::{Client, Past, Seen, create_at_random};
 use crate::mvcc::watch::{Compacted, Page, Watched};
 use crate::os::task;
-use crate::pb::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
+use crate::pb::etcdserverpb::{
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
+};
 use crate::pb::mvccpb::Event;
 
 /// A member that only serves watches.

@@ -1,6 +1,6 @@
 //! Finds the members of a cluster: in DNS, at a discovery service, or by asking peers.
 
-pub mod peers;
+pub(crate) mod peers;
 pub(super) mod registry;
 #[cfg(feature = "discovery")]
 pub(crate) mod srv;

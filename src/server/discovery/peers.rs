@@ -39,7 +39,7 @@ const ATTEMPTS_FOR: Duration = Duration::from_secs(30);
 
 /// Creates the channel to a peer URL. The channel connects on its first call. The error names the
 /// URL.
-pub type Connect<E> = dyn Fn(&str) -> Result<Channel, E> + Send + Sync;
+pub(crate) type Connect<E> = dyn Fn(&str) -> Result<Channel, E> + Send + Sync;
 
 /// No peer returned the member list.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub struct NobodyAnswered(
 
 /// Asks the peers for a member of a new cluster. Returns `None` if no peer answers, which is
 /// normal. Takes at most `NEW_TIMEOUT`. Dropping the future cancels the calls.
-pub async fn when_new<E: Error>(
+pub(crate) async fn when_new<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
 ) -> Option<MembersResponse> {
@@ -72,7 +72,7 @@ pub async fn when_new<E: Error>(
 ///
 /// # Errors
 /// No peer answered within `ATTEMPTS_FOR` plus one attempt.
-pub async fn when_joining<E: Error>(
+pub(crate) async fn when_joining<E: Error>(
     peer_urls: &[String],
     connect: &Connect<E>,
     timeouts: Timeouts,

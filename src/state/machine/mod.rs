@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-pub use self::checkpoint::{Delta, Dirty, Restored};
+pub(crate) use self::checkpoint::{Delta, Dirty, Restored};
 use self::leases::attach_lease;
 use self::versions::Versions;
 use super::auth::{Access, AuthStore, AuthTable, access};

@@ -403,7 +403,7 @@ impl Generations for DiskGenerations {
 
 /// Checkpoints in memory.
 #[derive(Debug, Default)]
-pub struct MemoryGenerations;
+pub(crate) struct MemoryGenerations;
 
 impl Generations for MemoryGenerations {
     fn begin(&mut self, _: Layout) -> Result<Box<dyn Storage>, StorageError> {

@@ -22,7 +22,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tonic::transport::Channel;
 
-pub use self::apply::AppliedActions;
+pub(crate) use self::apply::AppliedActions;
 use self::builder::Builder;
 use self::observer::Observer;
 use self::settings::{Certificates, Settings};

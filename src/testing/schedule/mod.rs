@@ -33,16 +33,14 @@ pub(super) mod run;
 mod tests;
 
 use std::fmt;
-use std::str::FromStr;
 use std::time::Duration;
 
 pub use self::mix::Faults;
 pub(super) use self::mix::{select, words};
 use self::random::{Fault, Random};
-use crate::config::{closest, parse_duration};
 use crate::random::Rng;
 use crate::testing::actions::method::Methods;
-use crate::testing::actions::{Action, InvalidAction, Meets, Target, occasion};
+use crate::testing::actions::{Action, Meets, Target};
 use crate::testing::faults::layer::Point;
 
 /// When which action happens. See the [module](self) for the syntax.

@@ -45,7 +45,7 @@ impl Random {
     }
 
     /// Cuts off a minority: one member of three, up to two of five.
-    fn partition(&mut self) -> Action {
+    pub(super) fn partition(&mut self) -> Action {
         let (first, size) =
             (self.numbers.below(self.members), 1 + self.numbers.below((self.members - 1) / 2));
         let is_cut_off = |index: &usize| (index + self.members - first) % self.members < size;

@@ -1,3 +1,4 @@
+use super::random::FAULTS;
 use super::*;
 
 /// The events as text: `10s kill leader`.

@@ -21,13 +21,12 @@ mod series;
 pub(crate) mod tests;
 
 use std::collections::BTreeMap;
-use std::iter::once;
 use std::time::{Duration, SystemTime};
 
 use self::clients::{Client, Clients};
 pub use self::findings::Finding;
 pub use self::met::Met;
-pub(crate) use self::series::{Counts, Series};
+pub(crate) use self::series::Series;
 use crate::testing::actions::Action;
 use crate::testing::state::State;
 pub use crate::testing::trace::Lane;

@@ -21,7 +21,7 @@ const FUNCTIONS: &str = concat!(
     r#"await_action() { until "$KVORUM" test-cluster report | grep -q "^[0-9].*$1"; do sleep 0.1; done; }"#,
 );
 
-fn program(directory: &Path, arguments: &[&str]) -> Output {
+fn output_of(directory: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(kvorum());
     command.args(arguments).env("KVORUM", kvorum()).envs([LONG_TIMEOUT]);
     command.current_dir(directory).output().unwrap()
@@ -35,7 +35,7 @@ fn run(directory: &Path, flags: &[&str], script: &str) -> Output {
 /// [`run`] for this word of `kvorum test-cluster`.
 pub(super) fn with_script(word: &str, directory: &Path, flags: &[&str], script: &str) -> Output {
     let script = format!("set -e; {FUNCTIONS}; {script}");
-    program(directory, &[&[word], flags, &["--", "sh", "-c", &script]].concat())
+    output_of(directory, &[&[word], flags, &["--", "sh", "-c", &script]].concat())
 }
 
 pub(super) fn text(bytes: &[u8]) -> String {
@@ -299,7 +299,7 @@ fn a_running_cluster_takes_schedules_and_reports_all_faults() {
     let _cluster = Process::start(&kvorum(), directory.path(), &arguments);
     let addresses = json_file(&directory.path().join("c.json"));
     let on_it = |arguments: &[&str]| {
-        program(directory.path(), &[&["test-cluster", "--control=c.json"], arguments].concat())
+        output_of(directory.path(), &[&["test-cluster", "--control=c.json"], arguments].concat())
     };
     // The outage is far above the limit, because probes that are late measure only a part of it.
     let schedule = "--schedule=at 100ms: no-leader 3s";
