@@ -308,13 +308,15 @@ fn the_log_says_when_it_is_ready_and_nothing_twice() {
 }
 
 #[tokio::test]
-async fn the_commands_reach_a_server_whose_whitelist_has_their_host_or_localhost() {
-    for (host, expected) in [("127.0.0.1", 200), ("localhost", 200), ("shop.example", 421)] {
+async fn the_commands_name_the_whitelist_of_a_server_that_lacks_their_host() {
+    let refusal = Err("the server's --host-whitelist lacks this host".to_owned());
+    for (host, expected) in [("127.0.0.1", Ok(200)), ("localhost", refusal)] {
         let cluster = Cluster::builder().members(1);
         let cluster =
             cluster.config(move |config| config.host_whitelist = [host.to_owned()].into());
         let cluster = cluster.start().await.unwrap();
-        let (status, _) = connector::get(&cluster.endpoints()[0], None, "/version").await.unwrap();
+        let answer = connector::get(&cluster.endpoints()[0], None, "/version").await;
+        let status = answer.map(|(status, _)| status).map_err(|error| error.to_string());
         assert_eq!(status, expected, "{host}");
     }
 }

@@ -15,7 +15,7 @@ use crate::os::task;
 use crate::os::test_ports::free_port;
 use crate::pb::kvorumpb::peer_client::PeerClient;
 use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{MemberRecord, RollingHash, SnapshotProgress, snapshot_chunk};
+use crate::pb::kvorumpb::{MemberRecord, Responder, RollingHash, SnapshotProgress, snapshot_chunk};
 use crate::peer::directories::{Age, Directories, Usage};
 use crate::peer::identity::Identity;
 use crate::peer::proofs::Proofs;
@@ -26,6 +26,7 @@ use crate::tls::tests::TestCa;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings};
 use crate::transport::connector::{Dial, connector, connector_with};
 use crate::transport::listener::{self, Listener, ServeOptions, SocketOptions};
+use crate::version::ProtocolVersion;
 
 /// Longer than any operation in these tests takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,7 +165,16 @@ impl Receiver for Fake {
             ..MemberRecord::default()
         };
         let members = vec![one, other];
-        Ok(MembersResponse { cluster_id: CLUSTER, members, ..MembersResponse::default() })
+        let responder =
+            Some(Responder { member_id: self.identity().member_id, ..Responder::default() });
+        let level = ProtocolVersion::OWN.0;
+        Ok(MembersResponse {
+            cluster_id: CLUSTER,
+            members,
+            level,
+            responder,
+            ..MembersResponse::default()
+        })
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, Error> {
