@@ -28,7 +28,7 @@ const (
 )
 
 var (
-	repeatPattern     = regexp.MustCompile(`(?m)^  repeat: +kvorum (?:test-cluster )?explore .*? --schedule '(.*?)' -- .*`)
+	repeatPattern     = regexp.MustCompile(`(?m)^  repeat: +kvorum explore .*? --schedule '(.*?)' -- .*`)
 	incompletePattern = regexp.MustCompile(`^incomplete: .*`)
 	// The number of calls of Explore in each test that runs.
 	explorations sync.Map

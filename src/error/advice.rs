@@ -45,7 +45,7 @@ pub(crate) const JOIN_AGAIN: &str = "With --join or --initial-cluster-state=auto
 
 /// For a server whose tokio runtime has ended.
 pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \
-    that tests share in a runtime in a static, or use kvorum::testing::Cluster";
+    that tests share in a runtime in a static, or use kvorum::testing::Cluster, with the feature testing";
 
 /// For a client of servers in other processes.
 pub(crate) const ONLY_IN_PROCESS: &str = "kvorum: this call needs a server in this process; use \

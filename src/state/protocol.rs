@@ -6,7 +6,8 @@
 //!
 //! **A new command, field or meaning of a value** needs a new protocol version, and a marker in the state by which
 //! [`StateMachine::protocol`](super::StateMachine::protocol) knows that the version is in use. It must not be proposed
-//! while a member may lack that version. This file does not compile until it names the command or field.
+//! while a member may lack that version. No command needs such a check at present, so the first one must add it, with
+//! the version in each peer's `MembersResponse`. This file does not compile until it names the command or field.
 
 use bytes::Bytes;
 use prost::Message as _;

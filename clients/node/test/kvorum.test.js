@@ -238,7 +238,7 @@ test('a program attaches to the cluster of run', async () => {
     await c.start();
     assert.equal(await c.get('a'), 'b');
   })`;
-  const run = ['test-cluster', 'run', '--members=1', '--tls', '--start=request', '--schedule=at 0s: heal', '--'];
+  const run = ['run', '--members=1', '--tls', '--start=request', '--schedule=at 0s: heal', '--'];
   execFileSync(findBinary(), [...run, process.execPath, '-e', program], { timeout: PATIENCE_MS });
 });
 

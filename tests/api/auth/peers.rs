@@ -159,9 +159,9 @@ impl Rig {
         match who {
             Client => crate::auth::users::with(self.root.token(), message),
             Itself => voter.named(voter.id, message),
-            Unknown => voter.named(1, message),
+            Unknown => proved(voter, 1, &Secret::random(), None, message),
             Earlier => voter.named(self.others[1].id, message),
-            Down => voter.named(self.others[2].id, message),
+            Down => proved(voter, self.others[2].id, &Secret::random(), None, message),
             Removed => voter.named(self.others[3].id, message),
             NoProof => voter.named(member, message),
             WrongProof => proved(voter, member, &Secret::random(), None, message),
