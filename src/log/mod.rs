@@ -199,7 +199,7 @@ pub struct Options {
     pub dir: PathBuf,
     /// Size of a segment file in bytes, limited to between 8 KiB and 1 PiB, and rounded up to pages
     /// of 4096 bytes. On a small disk, segments are smaller. The value can change between starts.
-    /// See [`SEGMENT_BYTES_DEFAULT`].
+    /// See `SEGMENT_BYTES_DEFAULT`.
     pub segment_bytes: u64,
     /// Whether to sync writes. Without syncs, a power failure loses acknowledged writes, and the
     /// log may fail to open.
@@ -208,7 +208,7 @@ pub struct Options {
     pub identity: Identity,
     /// The log is known to have contained a synced entry with this index, because the checkpoint
     /// contains it. A log that ends earlier is damaged, even if it looks as if only the last write
-    /// was torn. 0 if there never was such a checkpoint; [`REACHES_UNKNOWN`] if it cannot be read.
+    /// was torn. 0 if there never was such a checkpoint; `REACHES_UNKNOWN` if it cannot be read.
     pub reaches: u64,
 }
 

@@ -456,7 +456,7 @@ pub enum StorageError {
     /// A version was changed, or not added in the order of revisions.
     #[error("versions in the checkpoint must be added in order, and cannot be changed")]
     VersionOrder,
-    /// A key is longer than [`KEY_MAX_BYTES`].
+    /// A key is longer than `KEY_MAX_BYTES`.
     #[error("a key in table {table:?} has {len} bytes; the maximum is {KEY_MAX_BYTES}")]
     KeyTooLong {
         /// The key's table.

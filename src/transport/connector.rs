@@ -6,7 +6,7 @@
 //! unix://path ─────── socket file ──┘
 //! ```
 //!
-//! This is the client side of [`listener`](super::listener). [`crate::peer`] uses it and does not
+//! This is the client side of [`listener`](super::listener). `peer` uses it and does not
 //! know how connections are made. Broken connections are detected by [`CONNECT_TIMEOUT`] while
 //! connecting, and later by pings and by the kernel's timeout for unacknowledged data.
 

@@ -168,7 +168,7 @@ pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
     )
 }
 
-/// Like [`new_bytes`], but as a [`SledLimit`](crate::storage::SledLimit) counts them.
+/// Like [`new_bytes`], but as a `SledLimit` counts them.
 pub fn new_counted_bytes(delta: &Delta, held: i64) -> u64 {
     counted_bytes(new_records(delta, held).count() as u64, new_bytes(delta, held))
 }

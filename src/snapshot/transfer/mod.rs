@@ -12,7 +12,7 @@
 //! some ten milliseconds). Leases cannot be copied in steps, because a lease revoked in between
 //! would be missing while its keys are still included. The key versions follow in revision order,
 //! as in a checkpoint, in steps of at most `RECORDS_PER_STEP` and about one frame of data. So
-//! besides the leases, a source uses no more memory than a walk does ([`RevisionWalk`]), whatever
+//! besides the leases, a source uses no more memory than a walk does (`RevisionWalk`), whatever
 //! the size of the state. It pins its revision: compaction continues, but keeps the versions that
 //! the source has yet to read. The transfer, including resumed attempts, is given up when the
 //! receiver is so slow that too much is kept (see `held`).

@@ -44,7 +44,7 @@ pub struct NewMember {
     pub hard_state: HardState,
     /// The new revision if it was bumped. All revisions before it are compacted.
     pub bumped: Option<Revision>,
-    /// Whether the first write gets a far higher revision than the database has ([`Gaps`](crate::mvcc::Gaps)).
+    /// Whether the first write gets a far higher revision than the database has (`mvcc::Gaps`).
     pub skips_revisions: bool,
     /// The log entries after `log_start`. They are committed, and the first start applies them.
     pub entries: Vec<Entry>,

@@ -36,7 +36,7 @@ use crate::testing::error::Error;
 use crate::testing::text::Line;
 pub use crate::testing::trace::InstanceExit;
 
-/// The settings. See the [module](self).
+/// The settings of the scenarios.
 pub struct Failover {
     /// For a cluster of [`MEMBERS`].
     pub builder: Builder,
