@@ -585,8 +585,11 @@ async fn a_peer_that_does_not_read_fills_the_queue_and_no_more() {
         if request.uri().path().ends_with("/Members") {
             let mut trailers = http::HeaderMap::new();
             trailers.insert("grpc-status", 0.into());
-            let empty_message = http_body_util::Full::new(Bytes::from_static(&[0; 5]));
-            let body = empty_message.with_trailers(std::future::ready(Some(Ok(trailers))));
+            let members = MembersResponse { level: ProtocolVersion::OWN.0, ..Default::default() };
+            let members = prost::Message::encode_to_vec(&members);
+            let frame = [&[0, 0, 0, 0, members.len() as u8], &members[..]].concat();
+            let message = http_body_util::Full::new(Bytes::from(frame));
+            let body = message.with_trailers(std::future::ready(Some(Ok(trailers))));
             return ([(CONTENT_TYPE, "application/grpc")], axum::body::Body::new(body));
         }
         let (sender, never) = mpsc::channel::<Result<http_body::Frame<Bytes>, Error>>(1);
