@@ -122,14 +122,12 @@ pub struct Limits {
 
 impl Limits {
     /// The election timeout in heartbeat intervals, the unit that raft counts in.
-    #[doc(hidden)]
-    pub fn election_ticks(&self) -> u32 {
+    pub(crate) fn election_ticks(&self) -> u32 {
         self.ticks(self.election_timeout).max(1)
     }
 
     /// The number of whole heartbeat intervals in `time`.
-    #[doc(hidden)]
-    pub fn ticks(&self, time: Duration) -> u32 {
+    pub(crate) fn ticks(&self, time: Duration) -> u32 {
         let ticks = time.as_millis() / self.heartbeat.as_millis().max(1);
         u32::try_from(ticks).unwrap_or(u32::MAX)
     }
