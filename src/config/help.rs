@@ -9,7 +9,7 @@ use super::value::Kind;
 #[derive(Debug, Clone)]
 pub struct FlagHelp {
     /// Without dashes.
-    pub name: &'static str,
+    pub name: String,
     /// The first sentence of its help text.
     pub help: String,
     /// What may follow it.
@@ -22,7 +22,7 @@ pub enum Values {
     /// The flag is a boolean.
     None,
     /// One of these.
-    Words(Vec<&'static str>),
+    Words(Vec<String>),
     /// The name of a file.
     Path,
     /// Any text, so the shell offers none.
@@ -37,9 +37,15 @@ pub fn flags() -> impl Iterator<Item = FlagHelp> {
         let values = match flag.kind() {
             Kind::Bool => Values::None,
             Kind::Path => Values::Path,
-            _ => flag.words().map_or(Values::Any, |words| Values::Words(words.to_vec())),
+            _ => flag.words().map_or(Values::Any, |words| {
+                Values::Words(words.iter().map(ToString::to_string).collect())
+            }),
         };
-        FlagHelp { name: flag.name, help: sentence.trim_end_matches('.').to_owned(), values }
+        FlagHelp {
+            name: flag.name.to_owned(),
+            help: sentence.trim_end_matches('.').to_owned(),
+            values,
+        }
     })
 }
 

@@ -1,4 +1,4 @@
-//! The table of commands. Help texts, suggestions, shell completion and the man page come from it.
+//! The commands of `kvorum`. Help texts, suggestions, shell completion and the man page come from their definitions.
 //!
 //! The syntax is that of etcd's tools: `--flag=v`, `--flag v`, `-w v`, and `--flag` alone for a
 //! boolean. Flags may stand before the command and anywhere between the arguments. `--` ends the
@@ -8,8 +8,8 @@
 //! | exit code | |
 //! |---|---|
 //! | 0 | success |
-//! | 1 | the command failed, or the command or flag is unknown |
-//! | 2 | wrong number of arguments, flags that exclude each other, or a wrong value of a flag of `test-cluster` |
+//! | 1 | the command failed or is unknown, or a flag of `snapshot` is wrong |
+//! | 2 | wrong number of arguments, or a wrong flag of another command |
 //! | 3 | `snapshot rescue` wrote a file that lacks data |
 //! | 4 | unknown output format |
 //! | 5 | `snapshot save` reached no server, or it returned an error |
@@ -19,298 +19,73 @@
 
 use std::ffi::OsString;
 
+use clap::{Arg, CommandFactory as _, Parser};
 use kvorum::config::{self, Outcome};
-use kvorum::internal::config::{closest, flags_help};
+use kvorum::internal::config::{self as server_flags, closest, flags_help};
 
-use super::cli::arguments::{self, Arguments, Flag, WRITE_OUT, did_you_mean, flags_len, variable};
-use super::cli::completion::{self, Context};
-use super::cli::help::{self, Rows, columns};
-use super::cli::{
-    connection, history, kubernetes, offline, rescue, restore, save, state, status, test_cluster,
-    top,
-};
-use super::etcdctl;
-use super::failure::Failure;
+use super::cli::arguments::{Arguments, did_you_mean};
+use super::cli::help::{Rows, about, columns};
+use super::cli::line::{Line, Mistake, Request, Words};
+use super::cli::test_cluster::{self, COMMANDS, Mode, flags, help, runs};
+use super::cli::{completion, history, kubernetes, snapshot, state, top};
+use super::failure::{EXIT_ERROR, Failure};
 use super::terminal::command_line;
+use super::{etcdctl, etcdutl};
 
-/// A command of the program.
-pub(super) struct Command {
-    /// The words that call it.
-    path: &'static str,
-    /// Its arguments, for the help text.
-    arguments: &'static str,
-    /// Its most usual arguments, with which its help text begins.
-    example: &'static str,
-    /// What it does, for lists. It fits into the line of its path.
-    help: &'static str,
-    /// The end of its help text.
-    more: fn() -> String,
-    /// Its flags in groups, each with the prefix of its environment variables, which is empty if it has none.
-    flags: &'static [(&'static [Flag], &'static str)],
-    /// The words that may follow it, for shell completion.
-    words: fn() -> Rows,
-    /// Runs it and returns the text to print.
-    run: fn(&Arguments) -> Result<String, Failure>,
-    /// Changes any failure of it. It gets the arguments.
-    explain: fn(&[OsString], Failure) -> Failure,
-}
-
-const PLAIN: Command = Command {
-    path: "",
-    arguments: "<filename> [options]",
-    example: "",
-    help: "",
-    more: String::new,
-    flags: &[],
-    words: Vec::new,
-    run: |_| Ok(String::new()),
-    explain: |_, failure| failure,
-};
-
-const CONNECTION: (&[Flag], &str) = (connection::WITHOUT_OUTPUT, "ETCDCTL_");
-const OUTPUT: (&[Flag], &str) = (&[WRITE_OUT], "");
-
-/// It has a table of its own, and gets its arguments unchanged.
 const ETCDCTL: &str = "etcdctl";
-/// It also has the flags and help texts of `run`, `explore` and `failover`.
-const TEST_CLUSTER: &str = "test-cluster";
-/// It also has the commands of `kvorum`.
 const ETCDUTL: &str = "etcdutl";
 
-const COMMANDS: &[Command] = &[
-    Command { path: ETCDCTL, help: "Runs a command of etcdctl, such as put or get", ..PLAIN },
-    Command {
-        path: TEST_CLUSTER,
-        help: "Starts a cluster with faults on demand, or causes a fault",
-        flags: test_cluster::FLAGS,
-        words: test_cluster::words,
-        run: test_cluster::run,
-        explain: test_cluster::explain,
-        ..PLAIN
-    },
-    Command {
-        path: "kubernetes",
-        example: "--nodes 1 -- helm install shop ./chart --wait",
-        arguments: "[flags] [-- COMMAND]",
-        help: "Starts a Kubernetes control plane for tests",
-        more: kubernetes::more_help,
-        flags: &[(&[kubernetes::VERSION], "KVORUM_"), (kubernetes::FLAGS, "")],
-        run: kubernetes::run,
-        explain: kubernetes::explain,
-        ..PLAIN
-    },
-    Command {
-        path: "top",
-        example: "--endpoints 127.0.0.1:2379",
-        arguments: "[options]",
-        help: "Shows the members, the largest keys and the busiest clients",
-        more: || "On a terminal, it repeats this until you press q.\n".to_owned(),
-        flags: &[(top::FLAGS, ""), CONNECTION],
-        run: top::run,
-        ..PLAIN
-    },
-    Command {
-        path: "history",
-        example: "/config/mode",
-        arguments: "<key> [options]",
-        help: "Shows the versions of a key, with their differences",
-        flags: &[(history::FLAGS, ""), CONNECTION],
-        run: history::run,
-        ..PLAIN
-    },
-    Command {
-        path: "state save",
-        example: "clean.state",
-        help: "Saves the keys of a running kvorum or etcd to a file",
-        flags: &[(state::FLAGS, ""), (state::SAVE_FLAGS, ""), CONNECTION],
-        run: state::save,
-        explain: state::with_code_of_diff,
-        ..PLAIN
-    },
-    Command {
-        path: "state diff",
-        example: "clean.state",
-        help: "Shows the keys that differ from a saved state",
-        more: || {
-            "Exits with 0 if no key differs, with 1 if some do, and with 2 after an error.\n"
-                .to_owned()
-        },
-        flags: &[(state::FLAGS, ""), (&[state::SHOW_SECRETS], ""), CONNECTION],
-        run: state::diff,
-        explain: state::with_code_of_diff,
-        ..PLAIN
-    },
-    Command {
-        path: "state reset",
-        example: "clean.state",
-        help: "Deletes added keys, and restores changed and deleted ones",
-        flags: &[
-            (state::FLAGS, ""),
-            (state::RESET_FLAGS, ""),
-            (&[state::SETTLE], "KVORUM_STATE_"),
-            CONNECTION,
-        ],
-        run: state::reset,
-        explain: state::with_code_of_diff,
-        ..PLAIN
-    },
-    Command {
-        path: "snapshot save",
-        example: "backup.db",
-        help: "Saves a snapshot of a server to a file",
-        flags: &[(connection::FLAGS, "ETCDCTL_")],
-        run: save::run,
-        ..PLAIN
-    },
-    Command {
-        path: "snapshot status",
-        example: "backup.db -w table",
-        arguments: "<filename or data-dir>",
-        help: "Shows the hash, revision, keys and size of a snapshot",
-        flags: &[OUTPUT],
-        run: status::run,
-        ..PLAIN
-    },
-    Command {
-        path: "snapshot restore",
-        example: "backup.db --data-dir restored.etcd",
-        arguments: "<filename or data-dir> --data-dir <new> [options]",
-        help: "Creates a member of a new cluster from a snapshot",
-        flags: &[(restore::FLAGS, ""), OUTPUT],
-        run: restore::run,
-        ..PLAIN
-    },
-    Command {
-        path: "snapshot rescue",
-        example: "default.etcd rescued.db",
-        arguments: "<data-dir> <filename> [options]",
-        help: "Saves what is intact in a damaged data directory",
-        more: || "The member must be stopped. The command lists what is missing.\n".to_owned(),
-        flags: &[(rescue::FLAGS, "")],
-        run: rescue::run,
-        ..PLAIN
-    },
-    Command {
-        path: "etcdutl defrag",
-        example: "--data-dir default.etcd",
-        arguments: "--data-dir <directory>",
-        help: "Frees the disk space of a stopped member",
-        flags: &[(offline::DEFRAG_FLAGS, "")],
-        run: offline::defrag,
-        ..PLAIN
-    },
-    Command {
-        path: "etcdutl hashkv",
-        example: "backup.db",
-        arguments: "<filename or data-dir> [options]",
-        help: "Prints a checksum of the keys and revisions in a snapshot",
-        flags: &[(offline::HASHKV_FLAGS, "")],
-        run: offline::hashkv,
-        ..PLAIN
-    },
-    Command {
-        path: "etcdutl version",
-        arguments: "",
-        help: "Shows which etcd release this tool is compatible with",
-        flags: &[OUTPUT],
-        run: |_| Ok(help::version_of(ETCDUTL)),
-        ..PLAIN
-    },
-    Command {
-        path: "completion",
-        example: "bash >~/.local/share/bash-completion/completions/kvorum",
-        arguments: "bash|fish|zsh",
-        help: "Prints a script for shell completion of commands and flags",
-        words: completion::shells,
-        run: |arguments| {
-            let shell = arguments
-                .only("wrong number of arguments; use `kvorum completion bash|fish|zsh`")?;
-            completion::script("kvorum", &shell.to_string_lossy(), &contexts())
-        },
-        ..PLAIN
-    },
-    Command {
-        path: "version",
-        arguments: "",
-        help: "Shows the version of kvorum, and of the etcd that it follows",
-        run: |arguments| match arguments.positional.is_empty() {
-            true => server("--version"),
-            false => Err(Failure::usage("wrong number of arguments; use `kvorum version`")),
-        },
-        ..PLAIN
-    },
-    Command {
-        path: "help",
-        example: "snapshot restore",
-        arguments: "[command]",
-        help: "Shows this text, or the flags of a command",
-        words: || completion::next_words("", rows()),
-        run: |arguments| help_on(&arguments.positional),
-        ..PLAIN
-    },
-];
-
-impl Command {
-    fn flags(&self) -> impl Iterator<Item = &'static Flag> + Clone + use<> {
-        self.flags.iter().flat_map(|(flags, _)| *flags)
-    }
-
-    /// Parses its arguments. Returns `None` if they ask for help.
-    pub(super) fn parse(
-        &self,
-        arguments: impl Iterator<Item = OsString>,
-        variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Option<Arguments>, Failure> {
-        let arguments = Vec::from_iter(arguments);
-        // etcd's tools print their whole help after an error. That of the others would hide the error in the end of a log.
-        let help = || match self.path.starts_with("snapshot") || self.path.starts_with(ETCDUTL) {
-            true => self.help(&arguments).1,
-            false => format!("`kvorum {} --help` lists the flags.", self.help(&arguments).0),
-        };
-        arguments::parse(self.flags, &help, arguments.iter().cloned(), variable)
-    }
-
-    fn answer(&self, arguments: &[OsString]) -> Result<String, Failure> {
-        let clean: Vec<OsString> =
-            arguments.iter().map(without_line_end).collect::<Result<_, _>>()?;
-        match self.parse(clean.into_iter(), &variable)? {
-            Some(arguments) => (self.run)(&arguments),
-            None => Ok(self.help(arguments).1),
-        }
-    }
-
-    /// The words that name it with these arguments, and its help text.
-    fn help(&self, arguments: &[OsString]) -> (String, String) {
-        if self.path == TEST_CLUSTER {
-            return test_cluster::help(arguments);
-        }
-        let example = help::example(format!("kvorum {} {}", self.path, self.example).trim_end());
-        let text = help::of_command(
-            self.help,
-            &format!("kvorum {} {}", self.path, self.arguments),
-            self.flags(),
-        );
-        (
-            self.path.to_owned(),
-            format!("{example}{text}\n{}", (self.more)()).trim_end().to_owned() + "\n",
-        )
-    }
+/// The text of each fits into its line of `kvorum --help`.
+#[derive(Parser)]
+#[command(name = "kvorum")]
+enum Command {
+    #[command(about = COMMANDS[0].1)]
+    Explore(flags::Explore),
+    #[command(about = COMMANDS[1].1)]
+    Failover(flags::Failover),
+    #[command(about = COMMANDS[2].1)]
+    Run(flags::Run),
+    /// Starts a cluster with faults on demand, or causes a fault
+    TestCluster(flags::TestCluster),
+    /// Starts a Kubernetes control plane for tests
+    #[command(
+        before_help = "Example:\n  kvorum kubernetes --nodes 1 -- helm install shop ./chart --wait"
+    )]
+    #[command(override_usage = "kvorum kubernetes [flags] [-- COMMAND]")]
+    #[command(after_help = kubernetes::MORE_HELP)]
+    Kubernetes(kubernetes::Flags),
+    /// Shows the members, the largest keys and the busiest clients
+    #[command(before_help = "Example:\n  kvorum top --endpoints 127.0.0.1:2379")]
+    #[command(override_usage = "kvorum top [options]")]
+    #[command(after_help = "On a terminal, it repeats this until you press q.")]
+    Top(top::Flags),
+    /// Shows the versions of a key, with their differences
+    #[command(before_help = "Example:\n  kvorum history /config/mode")]
+    #[command(override_usage = "kvorum history <key> [options]")]
+    History(history::Flags),
+    /// Saves the keys of a store, and resets it to them
+    #[command(subcommand)]
+    State(state::Command),
+    /// Saves, checks, restores and rescues snapshots
+    #[command(subcommand)]
+    Snapshot(snapshot::Command),
+    /// Prints a script for shell completion of commands and flags
+    #[command(
+        before_help = "Example:\n  kvorum completion bash >~/.local/share/bash-completion/completions/kvorum"
+    )]
+    #[command(override_usage = "kvorum completion bash|fish|zsh")]
+    Completion,
+    /// Shows the version of kvorum, and of the etcd that it follows
+    Version,
+    /// Shows this text, or the flags of a command
+    #[command(before_help = "Example:\n  kvorum help snapshot restore")]
+    #[command(override_usage = "kvorum help [command]")]
+    Help,
 }
 
-pub(super) fn find(path: &str) -> Option<&'static Command> {
-    COMMANDS.iter().find(|command| command.path == path)
-}
-
-/// The paths of all commands, and what they do.
-fn rows() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
-    test_cluster::test_commands().chain(COMMANDS.iter().map(|command| (command.path, command.help)))
-}
-
-/// The commands below a word, without that word.
-fn below(group: &str) -> impl Iterator<Item = (&'static str, &'static Command)> {
-    COMMANDS.iter().filter_map(move |command| {
-        Some((command.path.strip_prefix(group)?.strip_prefix(' ')?, command))
-    })
+/// The commands with their flags, and those of etcd's tools.
+fn definition() -> clap::Command {
+    Command::command().subcommands([etcdctl::definition(), etcdutl::definition()])
 }
 
 /// Returns the output of a command, or `None` if the command line starts a server.
@@ -320,67 +95,129 @@ pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> 
     {
         return Some(etcdctl::job::supervise(command).map(|()| String::new()));
     }
-    let is_test =
-        arguments.first().and_then(|word| word.to_str()).is_some_and(test_cluster::is_command);
-    let (path, rest) =
-        if is_test { (TEST_CLUSTER.to_owned(), arguments.to_vec()) } else { split(arguments)? };
-    if path == TEST_CLUSTER
-        && !is_test
-        && let Some(word) = test_cluster::command_in(&rest)
-    {
-        let text = format!("`{word}` is a command of its own; write `kvorum {word}`");
-        return Some(Err(Failure::usage(text)));
+    // etcd's tools find their own commands, because a flag such as --prefix has no value there.
+    let program = Command::command().subcommands([ETCDCTL, ETCDUTL].map(clap::Command::new));
+    let mut line = Line::new(&program, arguments.to_vec(), Words::Whole);
+    let first = *line.words().first()?;
+    if first == ETCDCTL {
+        return Some(etcdctl::answer(line.rest).map(|()| String::new()));
     }
-    if path == ETCDCTL {
-        return Some(etcdctl::answer(rest).map(|()| String::new()));
-    }
-    let (command, result) = match find(&path) {
-        Some(command) => (command, command.answer(&rest)),
-        None => (below(&path).next()?.1, answer_group(&path, &rest)),
+    line.rest = match line.rest.iter().map(without_line_end).collect() {
+        Ok(rest) => rest,
+        Err(failure) => return Some(Err(failure)),
     };
-    Some(result.map_err(|failure| (command.explain)(&rest, failure)))
+    if first == ETCDUTL {
+        return Some(etcdutl::answer(line.rest));
+    }
+    Some(parse(&line).and_then(|request| match request {
+        Request::Help(text) => Ok(text),
+        Request::Run(command, arguments) => run(command, &arguments),
+    }))
 }
 
-/// Splits the arguments into the words of a command or of a group, and the others. Flags of the commands may
-/// stand before each word, as in `etcdctl`. Any other flag belongs to the server, and so do the arguments after it.
-fn split(arguments: &[OsString]) -> Option<(String, Vec<OsString>)> {
-    let (mut path, mut rest, mut at) = (String::new(), arguments.to_vec(), 0);
-    while find(&path).is_none() {
-        at += flags_len(rest.get(at..).unwrap_or_default(), &|| {
-            COMMANDS.iter().flat_map(Command::flags)
-        });
-        let Some(word) = rest.get(at).and_then(|word| word.to_str()) else { break };
-        let longer = format!("{path} {word}").trim().to_owned();
-        if longer == path || find(&longer).is_none() && below(&longer).next().is_none() {
-            break;
+/// Adds the help texts and the advice of the commands for tests, and gives a wrong flag its exit code.
+fn parse(line: &Line<'_>) -> Result<Request<Command>, Failure> {
+    let mode = match line.words().as_slice() {
+        ["explore"] => Mode::Explore,
+        ["failover"] => Mode::Failover,
+        ["run"] => Mode::Run,
+        ["test-cluster"] => Mode::Serve,
+        ["snapshot", ..] => return Ok(line.parse()?),
+        _ => return line.parse().map_err(|mistake| as_usage(mistake.into())),
+    };
+    let word =
+        line.first_argument().filter(|_| mode == Mode::Serve).unwrap_or_default().to_lowercase();
+    if COMMANDS.iter().any(|(name, _)| *name == word) {
+        return Err(Failure::usage(format!(
+            "`{word}` is a command of its own; write `kvorum {word}`"
+        )));
+    }
+    match line.parse() {
+        Ok(Request::Help(_)) if test_cluster::words().iter().any(|(name, _)| *name == word) => {
+            Ok(Request::Help(help::of_actions()))
         }
-        path = longer;
-        rest.remove(at);
+        Ok(Request::Help(_)) => Ok(Request::Help(help::of(mode))),
+        Ok(request) => Ok(request),
+        Err(Mistake::UnknownFlag(flag, failure)) => {
+            Err(Failure::usage(advice(line, mode, &flag).unwrap_or(failure.message)))
+        }
+        Err(Mistake::Value(arguments, failure)) => {
+            let starts_cluster = mode != Mode::Serve || arguments.positional.is_empty();
+            let reports = arguments.given("report").filter(|_| starts_cluster);
+            test_cluster::remove_reports(reports.map(str::to_owned).as_slice(), mode);
+            Err(as_usage(*failure))
+        }
+        Err(Mistake::Other(failure)) => Err(as_usage(*failure)),
     }
-    (!path.is_empty()).then_some((path, rest))
 }
 
-/// Answers a word with several commands that none of them follows.
-fn answer_group(group: &str, rest: &[OsString]) -> Result<String, Failure> {
-    let mut names: Rows = below(group).map(|(name, command)| (name, command.help)).collect();
-    if group == ETCDUTL {
-        names.extend(below("snapshot").map(|(_, command)| (command.path, command.help)));
+/// What to do about an unknown flag of a command for tests, unless it is a typing error.
+fn advice(line: &Line<'_>, mode: Mode, flag: &str) -> Option<String> {
+    let (name, command, program) =
+        (flag.trim_start_matches('-'), line.command(), Command::command());
+    let has_flag =
+        |other: &&clap::Command| other.get_arguments().any(|flag| flag.get_long() == Some(name));
+    let owner =
+        COMMANDS.iter().filter_map(|(other, _)| program.find_subcommand(other)).find(has_flag);
+    let is_misspelled = closest(name, command.get_arguments().filter_map(Arg::get_long)).is_some();
+    match owner.filter(|_| !is_misspelled) {
+        Some(owner) => Some(format!(
+            "{flag} is not for `{}`, but for `{}`; remove it",
+            command.get_name(),
+            owner.get_name()
+        )),
+        // The flags of the program to run look like unknown flags.
+        None if mode != Mode::Serve && !line.rest.contains(&"--".into()) => {
+            Some(format!("unknown flag: {flag}; write -- before the command"))
+        }
+        None => None,
     }
-    let program = if group == ETCDUTL { group.to_owned() } else { format!("kvorum {group}") };
-    let help = format!(
-        "Usage:\n  {program} <command>\n\nCommands:\n{}\n`{program} <command> --help` shows a command's flags.\n",
-        columns(names.iter().copied())
-    );
-    let word = rest.get(flags_len(rest, &|| below(group).flat_map(|(_, command)| command.flags())));
-    let word = word.map(|word| word.to_string_lossy()).unwrap_or_default();
-    if ["", "-h", "--help", "help"].contains(&word.trim_end()) {
-        return Ok(help);
+}
+
+fn run(command: Command, arguments: &Arguments) -> Result<String, Failure> {
+    let no_text = |()| String::new();
+    match command {
+        Command::Explore(flags) => runs::explore(flags, arguments).map(no_text).map_err(as_usage),
+        Command::Failover(flags) => runs::failover(flags, arguments).map(no_text).map_err(as_usage),
+        Command::Run(flags) => runs::run(flags, arguments).map(no_text),
+        Command::TestCluster(flags) => test_cluster::run(&flags, arguments),
+        Command::Kubernetes(flags) => kubernetes::run(&flags, arguments).map_err(as_usage),
+        Command::Top(flags) => top::run(flags, arguments),
+        Command::History(flags) => history::run(&flags, arguments),
+        Command::State(command) => state::run(command, arguments),
+        Command::Snapshot(command) => snapshot::run(command, arguments),
+        Command::Completion => completion::script("kvorum", arguments, &contexts()),
+        Command::Version if arguments.positional.is_empty() => server("--version"),
+        Command::Version => Err(Failure::usage("wrong number of arguments; use `kvorum version`")),
+        Command::Help => help_on(&arguments.positional),
     }
-    let of_kvorum = (group == ETCDUTL).then(|| answer(rest)).flatten();
-    of_kvorum.unwrap_or_else(|| {
-        let meant = did_you_mean(&word, names.iter().map(|(name, _)| *name));
-        Err(Failure::new(format!("unknown command {word:?} for {program:?}{meant}\n\n{help}")))
-    })
+}
+
+/// Leaves the exit code 1 to a result, such as a bug that was found or a command that has failed. That has no text.
+fn as_usage(failure: Failure) -> Failure {
+    match failure.exit_code {
+        EXIT_ERROR if !failure.message.is_empty() => Failure::usage(failure.message),
+        _ => failure,
+    }
+}
+
+/// The words of all commands, and what they do. Each of etcd's tools has one row.
+fn rows() -> Rows {
+    let row = |words: String, command: &clap::Command| (words, about(command));
+    let mut rows = Rows::new();
+    for command in definition().get_subcommands() {
+        let name = command.get_name();
+        if command.has_subcommands() && ![ETCDCTL, ETCDUTL].contains(&name) {
+            rows.extend(
+                command
+                    .get_subcommands()
+                    .map(|below| row(format!("{name} {}", below.get_name()), below)),
+            );
+        } else {
+            rows.push(row(name.to_owned(), command));
+        }
+    }
+    rows
 }
 
 /// The text of `kvorum --help`: the flags of the server, and then the commands, which stay on the screen.
@@ -388,7 +225,7 @@ pub(crate) fn overview() -> String {
     format!(
         "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}",
         flags_help(),
-        columns(rows())
+        columns(rows().into_iter())
     )
 }
 
@@ -400,22 +237,18 @@ fn help_on(words: &[OsString]) -> Result<String, Failure> {
         return server(&first);
     }
     answer(&[words, &["--help".into()]].concat()).unwrap_or_else(|| {
-        let meant = did_you_mean(&first, first_words());
+        let meant =
+            did_you_mean(&first, definition().get_subcommands().map(clap::Command::get_name));
         Err(Failure::new(format!("unknown command {first:?} for \"kvorum\"{meant}")))
     })
 }
 
-fn first_words() -> impl Iterator<Item = &'static str> {
-    completion::next_words("", rows()).into_iter().map(|(word, _)| word)
-}
-
 /// What to write instead, if the server has refused these arguments because they were meant as a command.
 pub(crate) fn suggestion(arguments: &[OsString]) -> Option<String> {
-    let word = arguments
-        .get(flags_len(arguments, &|| COMMANDS.iter().flat_map(Command::flags)))?
-        .to_str()?;
-    let of_etcdctl = completion::next_words("", etcdctl::rows());
-    let text = if of_etcdctl.iter().any(|(name, _)| *name == word) {
+    let program = definition();
+    let line = Line::new(&program, arguments.to_vec(), Words::Whole);
+    let word = line.first_argument()?;
+    let text = if etcdctl::definition().find_subcommand(word).is_some() {
         // Flags and the arguments of `user` are not repeated, because one can be a password.
         let has_flags = arguments.iter().any(|word| word.as_encoded_bytes().starts_with(b"-"));
         match has_flags || word == "user" {
@@ -426,7 +259,8 @@ pub(crate) fn suggestion(arguments: &[OsString]) -> Option<String> {
             ),
         }
     } else {
-        let meant = closest(word, first_words()).filter(|_| !word.starts_with('-'))?;
+        let names = program.get_subcommands().map(clap::Command::get_name);
+        let meant = closest(word, names).filter(|_| !word.starts_with('-'))?;
         format!("Or did you mean the command {meant}?\n")
     };
     Some(text)
@@ -442,20 +276,18 @@ fn server(argument: &str) -> Result<String, Failure> {
 }
 
 /// What may follow each command, for shell completion.
-fn contexts() -> Vec<Context> {
-    let own = COMMANDS.iter().filter(|command| command.path != ETCDCTL);
-    let own = own.map(|command| Context::new(command.path, (command.words)(), command.flags()));
-    let of_etcdctl = etcdctl::contexts().into_iter().map(|context| context.below(ETCDCTL));
-    let of_tests = test_cluster::commands()
-        .map(|(name, flags)| Context::new(name, Vec::new(), flags.into_iter()));
-    let first = Context::of_server(completion::next_words("", rows()));
-    [first]
-        .into_iter()
-        .chain(completion::groups(rows(), &[]))
-        .chain(own)
-        .chain(of_tests)
-        .chain(of_etcdctl)
-        .collect()
+fn contexts() -> Vec<completion::Context> {
+    let mut contexts = completion::contexts(&definition());
+    let commands = contexts.first().map(|first| first.commands.clone()).unwrap_or_default();
+    for context in &mut contexts {
+        match context.words.as_str() {
+            "" => context.flags.extend(server_flags::flags().map(|flag| (flag, None))),
+            "test-cluster" => context.commands = test_cluster::words(),
+            "help" => context.commands.clone_from(&commands),
+            _ => {}
+        }
+    }
+    contexts
 }
 
 /// Removes the carriage return that a script with Windows line endings adds to an argument. It
@@ -473,7 +305,8 @@ fn without_line_end(argument: &OsString) -> Result<OsString, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::failure::{EXIT_ERROR, EXIT_USAGE};
+    use super::super::cli::help as layout;
+    use super::super::failure::EXIT_USAGE;
     use super::*;
 
     #[test]
@@ -508,6 +341,9 @@ mod tests {
             ("test-cluster members --output x.json", "remove one of them", EXIT_USAGE),
             ("test-cluster --program etcd members", "remove one of them", EXIT_USAGE),
             ("test-cluster --members=1 run -- true", "write `kvorum run`", EXIT_USAGE),
+            ("run mysql -ps3cret", "unknown flag: -p; write -- before", EXIT_USAGE),
+            ("explore --seed 3 true", "--seed is not for `explore`, but for `run`", EXIT_USAGE),
+            ("run --runs x true", "give a whole number from 1", EXIT_USAGE),
             ("test-cluster nosuch", "quiet, members, leader", EXIT_ERROR),
             ("test-cluster membrs", "did you mean members?", EXIT_ERROR),
             ("test-cluster --log-level warm", "Did you mean this?\n\twarn", EXIT_USAGE),
@@ -527,8 +363,21 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_value_removes_the_last_report_but_an_unknown_flag_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let report = directory.path().join("report.json");
+        for (flag, stays) in [("--verbose", true), ("--runs=x", false)] {
+            std::fs::write(&report, "{}").unwrap();
+            let line = ["run", "tool", "--report", report.to_str().unwrap(), flag];
+            answer(&line.map(OsString::from)).unwrap().unwrap_err();
+            assert_eq!(report.exists(), stays, "{flag}");
+        }
+    }
+
+    #[test]
     fn a_command_may_stand_behind_its_flags() {
         let words = |text: &str| text.split_whitespace().map(OsString::from).collect::<Vec<_>>();
+        let program = definition();
         for (arguments, expected) in [
             ("snapshot save f --cert c", Some("save f --cert c")),
             ("--endpoints=a snapshot save f", Some("save --endpoints=a f")),
@@ -549,10 +398,13 @@ mod tests {
             ("", None),
         ] {
             // The name of the command in its group, and the other arguments.
-            let first = split(&words(arguments))
-                .map(|(path, rest)| [words(path.trim_start_matches("snapshot")), rest].concat());
+            let first = Some(Line::new(&program, words(arguments), Words::Whole))
+                .filter(|line| !line.words().is_empty())
+                .map(|line| [words(&line.words()[1..].join(" ")), line.rest].concat());
             assert_eq!(first, expected.map(words), "{arguments}");
         }
+        let of_get = answer(&words("etcdctl --prefix get put end")).unwrap().unwrap_err();
+        assert!(of_get.message.contains("only accept one argument when `--prefix`"), "{of_get}");
         let failure = answer(&words("--name=a snapshot destroy"));
         assert!(failure.is_some(), "it is no server");
     }
@@ -561,16 +413,10 @@ mod tests {
     fn each_command_is_listed_suggested_and_explained_within_the_terminal() {
         let overview = overview();
         let screen: Vec<&str> = overview.lines().rev().take(23).collect();
-        let mut texts = vec![overview.clone(), answer(&[ETCDUTL.into()]).unwrap().unwrap()];
-        for command in COMMANDS {
-            let is_listed =
-                |line: &&str| line.trim().starts_with(command.path) && line.ends_with(command.help);
-            assert!(
-                screen.iter().any(is_listed),
-                "{} is not on the last screen, in one line",
-                command.path
-            );
-            texts.push(command.help(&[]).1);
+        let mut texts = vec![overview.clone(), help::of(Mode::Serve), help::of_actions()];
+        for (words, text) in rows() {
+            let is_listed = |line: &&str| line.trim().starts_with(&words) && line.ends_with(&text);
+            assert!(screen.iter().any(is_listed), "{words} is not on the last screen, in one line");
         }
         for name in ["explore", "failover", "run"] {
             assert!(
@@ -586,7 +432,13 @@ mod tests {
             );
             texts.push(text);
         }
-        texts.extend(etcdctl::help_texts());
+        let program = definition();
+        for completion::Context { words, .. } in contexts().iter().skip(1) {
+            let line =
+                Line::new(&program, words.split(' ').map(OsString::from).collect(), Words::Whole);
+            assert!(!about(line.command()).is_empty(), "{words}");
+            texts.push(layout::of(words, line.command()));
+        }
         let wide: Vec<_> = texts
             .iter()
             .flat_map(|text| text.lines())

@@ -16,7 +16,8 @@ pub(crate) const EXIT_BAD_CONNECTION: u8 = 2;
 const EXIT_BAD_ARGUMENTS: u8 = 128;
 
 /// Why a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Failure {
     /// The text to print after `Error: `.
     pub(crate) message: String,

@@ -4,6 +4,7 @@
 mod cli;
 pub(crate) mod commands;
 mod etcdctl;
+mod etcdutl;
 mod failure;
 mod json;
 mod kubernetes;

@@ -15,7 +15,7 @@ use textwrap::wrap_algorithms::wrap_first_fit;
 const COLUMNS: usize = 80;
 /// What precedes each line that kvorum writes between those of another program.
 const PREFIX: &str = "kvorum: ";
-pub(crate) const CLEAR_LINE: &str = "\r\x1b[K";
+const CLEAR_LINE: &str = "\r\x1b[K";
 
 /// Whether the cursor is behind a line of progress.
 static HAS_PROGRESS: AtomicBool = AtomicBool::new(false);

@@ -109,6 +109,7 @@ const HOMES: &[(&str, &[&str])] = &[
     ("hickory_resolver", &["os"]),
     ("rustls_native_certs", &["tls"]),
     ("rcgen", &["tls"]),
+    ("clap", &["program"]),
     ("ureq", &["program"]),
     ("tracing_subscriber", &["program"]),
     ("opentelemetry", &["trace"]),

@@ -346,7 +346,8 @@ fn documents_name_commands_that_run() {
 fn documents_name_flags_and_constants_that_exist() {
     let words = library().iter().flat_map(Source::words);
     let known: BTreeSet<String> = words.map(|word| word.text.clone()).collect();
-    let flags: Vec<&str> = kvorum::internal::config::flags().map(|flag| flag.name).collect();
+    let flags: Vec<_> = kvorum::internal::config::flags().collect();
+    let flags: Vec<&str> = flags.iter().map(|flag| flag.name.as_str()).collect();
     // The other pages also name the flags of commands and of other programs.
     let of_kvorum =
         ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs/limits.md", "docs/flags.md"];

@@ -1,135 +1,28 @@
-//! The flags and arguments of a command, in the syntax of etcd's tools.
+//! The arguments of a command, and the values and flags that several commands have.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::time::Duration;
 
-use kvorum::config::parse_int;
-use kvorum::internal::config::{closest, parse_duration, without_users};
+use clap::builder::{PossibleValue, TypedValueParser};
+use clap::{Arg, Args, Command};
+use kvorum::internal::config::{closest, without_users};
 
-use super::Failure;
+use super::{EXIT_BAD_FEATURE, Failure};
 
-/// A flag of a command.
-pub(crate) struct Flag {
-    /// Its name, without dashes.
-    pub(crate) name: &'static str,
-    /// The type of the value, for the help text. Empty for a boolean flag.
-    pub(crate) kind: &'static str,
-    /// The default value.
-    pub(crate) default: &'static str,
-    /// A one-line description.
-    pub(crate) help: &'static str,
-}
-
-/// A boolean flag.
-pub(crate) const fn switch(name: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind: "", default: "", help }
-}
-
-/// A flag whose value is a text.
-pub(crate) const fn string(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind: "string", default, help }
-}
-
-/// A flag whose value is a number that is not negative.
-pub(crate) const fn uint(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind: "uint", default, help }
-}
-
-/// A flag whose value is a time such as `2s`.
-pub(crate) const fn duration(
-    name: &'static str,
-    default: &'static str,
-    help: &'static str,
-) -> Flag {
-    Flag { name, kind: "duration", default, help }
-}
-
-/// A flag whose value is a list with commas. Each further flag adds to the list.
-pub(crate) const fn list(name: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind: LIST, default, help }
-}
-
-const LIST: &str = "strings";
-
-/// The output format. All commands have this flag.
-pub(crate) const WRITE_OUT: Flag =
-    string("write-out", "simple", "Print results as simple, table, json or fields; -w for short");
-
-/// The output format of kvorum's own commands.
-pub(crate) const TEXT_OR_JSON: Flag =
-    string("write-out", "simple", "Print results as simple or json; -w for short");
-
-/// The letters of the short flags, with their long names.
-pub(super) const SHORT_NAMES: [(&str, &str); 5] = [
-    ("d", "discovery-srv"),
-    ("h", "help"),
-    ("i", "interactive"),
-    ("l", "listen"),
-    ("w", WRITE_OUT.name),
-];
-
-/// The parsed flags and arguments.
+/// What a command line has beside the values of its flags.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Arguments {
-    flags: BTreeMap<&'static str, String>,
-    /// The flags that are on the command line or set by an environment variable.
-    pub(crate) given: BTreeSet<&'static str>,
-    /// Those of them that are on the command line.
-    pub(crate) written: BTreeSet<&'static str>,
     /// Arguments that are not flags.
     pub(crate) positional: Vec<OsString>,
     /// The number of [`positional`](Arguments::positional) arguments before `--`, if there is one.
     pub(crate) before_dashes: Option<usize>,
+    /// The flags that are set, with their values as they were written.
+    pub(crate) given: Vec<(String, String)>,
 }
 
 impl Arguments {
-    /// Returns the value of a flag, or its default.
-    pub(crate) fn get(&self, name: &str) -> &str {
-        self.flags.get(name).map_or("", String::as_str)
-    }
-
-    /// Returns the value of a flag if it is set, even if the value is empty.
+    /// Returns a value as it was written, for a command that passes the flag on.
     pub(crate) fn given(&self, name: &str) -> Option<&str> {
-        self.given.contains(name).then(|| self.get(name))
-    }
-
-    /// Replaces the value of a flag, or removes it.
-    pub(crate) fn set(&mut self, name: &'static str, value: Option<&str>) {
-        self.flags.insert(name, value.unwrap_or_default().to_owned());
-        if value.is_some() {
-            self.given.insert(name)
-        } else {
-            self.given.remove(name)
-        };
-    }
-
-    /// Reads [`TEXT_OR_JSON`].
-    pub(crate) fn wants_json(&self) -> Result<bool, Failure> {
-        match self.get("write-out").to_lowercase().as_str() {
-            "json" => Ok(true),
-            "simple" => Ok(false),
-            other => Err(Failure::new(format!(
-                "unsupported output format {other:?}: use simple or json"
-            ))),
-        }
-    }
-
-    /// Returns whether a boolean flag is set.
-    pub(crate) fn is_set(&self, name: &str) -> bool {
-        self.get(name) == "true"
-    }
-
-    /// Returns the number that a flag sets.
-    pub(crate) fn int(&self, name: &str) -> Result<i64, Failure> {
-        let value = self.get(name);
-        parse_int(value).map_err(|error| invalid(name, value, &error))
-    }
-
-    /// Returns the time that a flag sets.
-    pub(crate) fn duration(&self, name: &str) -> Result<Duration, Failure> {
-        let value = self.get(name);
-        parse_duration(value).map_err(|error| invalid(name, value, &error.to_string()))
+        self.given.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns the only argument. Fails with `message` unless there is exactly one.
@@ -139,6 +32,101 @@ impl Arguments {
             _ => Err(Failure::usage(message)),
         }
     }
+}
+
+/// Parses a value with a function. The words are for the help and for shell completion.
+#[derive(Clone)]
+pub(crate) struct Choice<T>(
+    pub(crate) &'static [&'static str],
+    pub(crate) fn(&str) -> Result<T, Failure>,
+);
+
+impl<T: Clone + Send + Sync + 'static> TypedValueParser for Choice<T> {
+    type Value = T;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        flag: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<T, clap::Error> {
+        self.1.parse_ref(command, flag, value)
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(self.0.iter().map(PossibleValue::new)))
+    }
+}
+
+/// A value of `--write-out`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Simple,
+    Fields,
+    Json,
+    Protobuf,
+    Table,
+}
+
+impl Format {
+    pub(crate) const NAMES: [(&str, Format); 5] = [
+        ("simple", Format::Simple),
+        ("fields", Format::Fields),
+        ("json", Format::Json),
+        ("protobuf", Format::Protobuf),
+        ("table", Format::Table),
+    ];
+}
+
+/// The output format of etcd's tools.
+#[derive(Args, Clone)]
+pub(crate) struct WriteOut {
+    /// Format of the results
+    #[arg(long, short, value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Choice(&["fields", "json", "simple", "table"], format))]
+    pub(crate) write_out: Format,
+}
+
+fn format(written: &str) -> Result<Format, Failure> {
+    let found = Format::NAMES.into_iter().find(|(name, _)| *name == written);
+    found
+        .map(|(_, format)| format)
+        .ok_or_else(|| Failure::with_code("unsupported output format", EXIT_BAD_FEATURE))
+}
+
+/// The output format of kvorum's own commands.
+#[derive(Args)]
+pub(crate) struct TextOrJson {
+    /// Format of the results
+    #[arg(long, short, value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Choice(&["json", "simple"], text_or_json))]
+    write_out: Format,
+}
+
+impl TextOrJson {
+    pub(crate) fn is_json(&self) -> bool {
+        self.write_out == Format::Json
+    }
+}
+
+fn text_or_json(written: &str) -> Result<Format, Failure> {
+    match written.to_lowercase().as_str() {
+        "json" => Ok(Format::Json),
+        "simple" => Ok(Format::Simple),
+        other => {
+            Err(Failure::new(format!("unsupported output format {other:?}: use simple or json")))
+        }
+    }
+}
+
+/// The definitions of a group of flags.
+pub(crate) fn flags_of<T: Args>() -> Vec<Arg> {
+    T::augment_args(Command::new("")).get_arguments().cloned().collect()
+}
+
+/// The value of a flag, unless it is missing or empty.
+pub(crate) fn filled(value: &Option<String>) -> Option<&str> {
+    value.as_deref().filter(|value| !value.is_empty())
 }
 
 /// Splits a list of URLs as scripts and templates write it: `a,b,`, `"a,b"`, `["a", "b"]` or `[a b]`.
@@ -152,57 +140,19 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
     items.map(move |item| item.trim_matches(is_around)).filter(|item| !item.is_empty())
 }
 
-/// The name of the environment variable of a flag.
-pub(crate) fn variable_of(prefix: &str, flag: &Flag) -> String {
-    format!("{prefix}{}", flag.name).to_uppercase().replace('-', "_")
-}
-
-fn invalid(name: &str, value: &str, why: &str) -> Failure {
-    Failure::new(format!("invalid argument {value:?} for \"--{name}\" flag: {why}"))
+/// Refuses `user:password@` in a list of URLs, before a message can show it.
+pub(crate) fn refuse_users(flag: &str, urls: &str) -> Result<(), Failure> {
+    if without_users(urls) == urls {
+        return Ok(());
+    }
+    Err(Failure::new(format!("--{flag}: URL must not contain a user or a password")))
 }
 
 /// Suggests the closest name, if there is one.
-pub(crate) fn did_you_mean(written: &str, names: impl Iterator<Item = &'static str>) -> String {
+pub(crate) fn did_you_mean<'a>(written: &str, names: impl Iterator<Item = &'a str>) -> String {
     closest(written, names)
         .map(|name| format!("\n\nDid you mean this?\n\t{name}"))
         .unwrap_or_default()
-}
-
-/// Splits an argument into the flag's name and its value, if it contains one.
-pub(crate) fn name_and_value(argument: &str) -> (&str, Option<&str>) {
-    let (written, value) = match argument.split_once('=') {
-        Some((written, value)) => (written, Some(value)),
-        None => (argument, None),
-    };
-    if let Some(name) = written.strip_prefix("--") {
-        return (name, value);
-    }
-    let letters = written.strip_prefix('-');
-    if let Some((_, name)) = SHORT_NAMES.iter().find(|(short, _)| Some(*short) == letters) {
-        return (name, value);
-    }
-    // `-wjson` is the same as `-w json` and `-w=json`.
-    match written.strip_prefix("-w") {
-        attached @ Some(_) => (WRITE_OUT.name, attached),
-        None => (written, value),
-    }
-}
-
-/// Returns how many arguments at the start are these flags or their values. The result exceeds the
-/// number of arguments if a value is missing.
-pub(crate) fn flags_len<F: Iterator<Item = &'static Flag>>(
-    arguments: &[OsString],
-    flags: &impl Fn() -> F,
-) -> usize {
-    let mut at = 0;
-    while let Some(argument) = arguments.get(at).and_then(|argument| argument.to_str())
-        && argument.starts_with('-')
-    {
-        let (name, value) = name_and_value(argument);
-        let Some(flag) = flags().find(|flag| flag.name == name) else { break };
-        at += if value.is_some() || flag.kind.is_empty() { 1 } else { 2 };
-    }
-    at
 }
 
 /// Reads an environment variable that sets a flag.
@@ -215,145 +165,9 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     Some(unquoted.filter(|_| name != "ETCDCTL_PASSWORD").unwrap_or(value).to_owned())
 }
 
-/// The value of a boolean flag, as Go reads it.
-fn boolean(value: &str) -> Option<&'static str> {
-    match value {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some("true"),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some("false"),
-        _ => None,
-    }
-}
-
-/// Parses the arguments of a command. Returns `None` if they ask for help.
-///
-/// `groups` are the command's flags, each group with the prefix of its environment variables, which
-/// `variable` reads. A group without variables has an empty prefix. `help` is the help text, for
-/// errors.
-pub(crate) fn parse(
-    groups: &[(&'static [Flag], &str)],
-    help: &dyn Fn() -> String,
-    mut arguments: impl Iterator<Item = OsString>,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<Option<Arguments>, Failure> {
-    let wrong = |what: String| Failure::new(format!("{what}\n{}", help()));
-    let checked = |flag: &Flag, value: String| match (flag.kind, boolean(&value)) {
-        ("", Some(value)) => Ok(value.to_owned()),
-        ("", None) => Err(wrong(format!(
-            "invalid argument {value:?} for \"--{}\" flag: give true or false",
-            flag.name
-        ))),
-        _ => Ok(value),
-    };
-    let mut parsed = Arguments::default();
-    for (flags, prefix) in groups {
-        for flag in *flags {
-            let name = variable_of(prefix, flag);
-            let set = if prefix.is_empty() { None } else { variable(&name) };
-            let value = match set.filter(|value| !value.is_empty()) {
-                Some(value) => {
-                    parsed.given.insert(flag.name);
-                    checked(flag, value)?
-                }
-                None => flag.default.to_owned(),
-            };
-            parsed.flags.insert(flag.name, value);
-        }
-    }
-    let flags = || groups.iter().flat_map(|(flags, _)| *flags);
-    while let Some(argument) = arguments.next() {
-        let is_flag = argument.len() > 1 && argument.as_encoded_bytes().starts_with(b"-");
-        if parsed.before_dashes.is_some() || !is_flag {
-            parsed.positional.push(argument);
-            continue;
-        }
-        if argument == "--" {
-            parsed.before_dashes = Some(parsed.positional.len());
-            continue;
-        }
-        let text = |argument: OsString| {
-            // The argument is not shown, because it may be a password.
-            argument.into_string().map_err(|_| {
-                Failure::usage("a flag or its value is not UTF-8: convert it to UTF-8")
-            })
-        };
-        let argument = text(argument)?;
-        let (name, value) = name_and_value(&argument);
-        if name == "help" || name == "-help" {
-            return Ok(None);
-        }
-        let flag = flags().find(|flag| flag.name == name).ok_or_else(|| {
-            // The rest may be a password.
-            let written = argument.split(['=', ' ']).next().unwrap_or_default();
-            match written.strip_prefix("--") {
-                Some(name) => {
-                    let meant = did_you_mean(name, flags().map(|flag| flag.name));
-                    wrong(format!("unknown flag: --{name}{meant}"))
-                }
-                None => {
-                    let letter = written.chars().nth(1).unwrap_or_default();
-                    wrong(format!("unknown shorthand flag: {letter:?} in -{letter}"))
-                }
-            }
-        })?;
-        let value = match value {
-            Some(value) => checked(flag, value.to_owned())?,
-            None if flag.kind.is_empty() => "true".to_owned(),
-            None => match arguments.next() {
-                Some(value) => text(value)?,
-                None => return Err(wrong(format!("flag needs an argument: --{name}"))),
-            },
-        };
-        let is_first = parsed.written.insert(flag.name);
-        let value = match parsed.flags.remove(flag.name) {
-            Some(before) if flag.kind == LIST && !is_first => format!("{before},{value}"),
-            _ => value,
-        };
-        parsed.flags.insert(flag.name, value);
-        parsed.given.insert(flag.name);
-    }
-    remove_users(&mut parsed)?;
-    Ok(Some(parsed))
-}
-
-/// Keeps `user:password@` in URLs out of all messages. etcdctl ignores it in `--endpoints` too.
-fn remove_users(parsed: &mut Arguments) -> Result<(), Failure> {
-    for (name, value) in &mut parsed.flags {
-        if *name == "endpoints" {
-            *value = without_users(value);
-        } else if (name.ends_with("-urls") || *name == "initial-cluster")
-            && without_users(value) != *value
-        {
-            let text = format!("--{name}: URL must not contain a user or a password");
-            return Err(Failure::new(text));
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::EXIT_ERROR;
     use super::*;
-
-    fn parsed(arguments: &[&str]) -> Result<Option<Arguments>, Failure> {
-        let command = crate::program::commands::find("snapshot restore").unwrap();
-        command.parse(arguments.iter().map(OsString::from), &|_| None)
-    }
-
-    #[test]
-    fn flags_may_be_written_as_etcds_tools_take_them() {
-        let given = parsed(&["--name=a", "file", "--data-dir", "d", "--skip-hash-check", "-wjson"])
-            .unwrap()
-            .unwrap();
-        assert_eq!(given.positional, ["file"]);
-        assert_eq!((given.get("name"), given.get("data-dir")), ("a", "d"));
-        assert_eq!(given.get("initial-cluster-token"), "etcd-cluster");
-        assert!(given.is_set("skip-hash-check") && !given.is_set("mark-compacted"));
-        let given = parsed(&["--skip-hash-check=false", "--", "--name"]).unwrap().unwrap();
-        assert_eq!(given.positional, ["--name"]);
-        assert!(!given.is_set("skip-hash-check"));
-        assert!(parsed(&["x", "--help"]).unwrap().is_none());
-    }
 
     #[test]
     fn lists_are_read_as_templates_write_them() {
@@ -371,32 +185,5 @@ mod tests {
             ["[::1]", "unix://a b"]
         );
         assert_eq!(items("[]").chain(items("\"\"")).count(), 0);
-    }
-
-    #[test]
-    fn no_error_shows_a_password() {
-        for argument in ["-ps3cret", "--password s3cret", "--initial-cluster=a=http://u:s3cret@h:1"]
-        {
-            let message = parsed(&[argument]).unwrap_err().message;
-            assert!(!message.contains("s3cret"), "{message}");
-        }
-        let arguments = [OsString::from("--endpoints=http://u:s3cret@h:1")].into_iter();
-        let flags = [(super::super::connection::FLAGS, "")];
-        let given = parse(&flags, &String::new, arguments, &|_| None).unwrap().unwrap();
-        assert_eq!(given.get("endpoints"), "http://h:1");
-    }
-
-    #[test]
-    fn what_is_no_flag_is_refused() {
-        for (arguments, text) in [
-            (&["--bla"][..], "unknown flag: --bla"),
-            (&["-x"], "unknown shorthand flag: 'x' in -x"),
-            (&["--name"], "flag needs an argument: --name"),
-            (&["--skip-hash-check=maybe"], "invalid argument \"maybe\""),
-        ] {
-            let failure = parsed(arguments).unwrap_err();
-            assert!(failure.message.starts_with(text), "{}", failure.message);
-            assert_eq!(failure.exit_code, EXIT_ERROR);
-        }
     }
 }

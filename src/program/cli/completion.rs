@@ -1,18 +1,19 @@
 //! `kvorum completion SHELL`: a script for shell completion of commands, flags and values.
 //!
-//! The script is generated from the tables of commands and flags, so it matches the program that
+//! The script is generated from the definitions of commands and flags, so it matches the program that
 //! printed it. Bash gets a word list for each command. Fish and zsh also show the help texts.
 //!
 //! Flags may stand before a command. So each script skips flags and their values, and treats a word
-//! as a command if a [`Context`] has it.
+//! as a command if a [`Context`] has it. The script of clap_complete for bash does not, and does not complete `--flag=value`.
 
 use std::collections::BTreeSet;
 
-use kvorum::internal::config::{FlagHelp, Values, flags};
+use clap::{Arg, Command, ValueHint};
+use kvorum::internal::config::{FlagHelp, Values};
 
 use super::Failure;
-use super::arguments::{Flag, SHORT_NAMES};
-use super::help::Rows;
+use super::arguments::Arguments;
+use super::help::{Rows, about};
 
 /// Generates the script of one shell.
 type Writer = fn(&str, &[Context]) -> String;
@@ -21,77 +22,60 @@ const SHELLS: [(&str, Writer); 3] = [("bash", bash), ("fish", fish), ("zsh", zsh
 
 /// What may follow some words of a command line.
 pub(crate) struct Context {
-    /// The words after the program's name, such as `snapshot save`. Empty for the server.
-    words: String,
-    /// Commands with their help texts.
-    commands: Rows,
-    flags: Vec<FlagHelp>,
-    /// The server has `--discovery-srv` too, but no `-d`.
-    has_short_flags: bool,
+    /// The words after the program's name, such as `snapshot save`.
+    pub(crate) words: String,
+    pub(crate) commands: Rows,
+    /// Each with the letter of its short form.
+    pub(crate) flags: Vec<(FlagHelp, Option<char>)>,
 }
 
-impl Context {
-    /// What may follow these words.
-    pub(crate) fn new(
-        words: &str,
-        commands: Rows,
-        flags: impl Iterator<Item = &'static Flag>,
-    ) -> Context {
-        let mut names = BTreeSet::new();
-        let flag = |flag: &Flag| FlagHelp {
-            name: flag.name,
-            help: flag.help.to_owned(),
-            values: match (flag.kind, flag.name) {
-                ("", _) => Values::None,
-                (_, "write-out") => Values::Words(vec!["fields", "json", "simple", "table"]),
-                (_, "consistency") => Values::Words(vec!["l", "s"]),
-                (_, "order") => Values::Words(vec!["ASCEND", "DESCEND"]),
-                (_, "sort-by") => {
-                    Values::Words(vec!["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"])
-                }
-                (_, "cacert" | "cert" | "data-dir" | "key" | "output" | "wal-dir") => Values::Path,
-                _ => Values::Any,
-            },
-        };
-        Context {
-            words: words.to_owned(),
-            commands,
-            flags: flags.filter(|flag| names.insert(flag.name)).map(flag).chain([help()]).collect(),
-            has_short_flags: true,
-        }
-    }
+/// The contexts of a program, which is the first one, and of all its commands.
+pub(crate) fn contexts(program: &Command) -> Vec<Context> {
+    let mut program = program.clone().disable_help_subcommand(true);
+    program.build();
+    contexts_below("", &program)
+}
 
-    /// What may follow `kvorum`.
-    pub(crate) fn of_server(commands: Rows) -> Context {
-        Context {
-            words: String::new(),
-            commands,
-            flags: flags().chain([help()]).collect(),
-            has_short_flags: false,
-        }
-    }
+fn contexts_below(words: &str, command: &Command) -> Vec<Context> {
+    let commands =
+        command.get_subcommands().map(|below| (below.get_name().to_owned(), about(below)));
+    let shells = SHELLS.iter().filter(|_| command.get_name() == "completion");
+    let shells =
+        shells.map(|(name, _)| ((*name).to_owned(), "Print the script for this shell".to_owned()));
+    let own = Context {
+        words: words.to_owned(),
+        commands: commands.chain(shells).collect(),
+        flags: command.get_arguments().map(|flag| (flag_help(flag), flag.get_short())).collect(),
+    };
+    let below = command.get_subcommands().flat_map(|below| {
+        contexts_below(format!("{words} {}", below.get_name()).trim_start(), below)
+    });
+    [own].into_iter().chain(below).collect()
+}
 
-    /// The same after this word.
-    pub(crate) fn below(self, word: &str) -> Context {
-        Context { words: format!("{word} {}", self.words).trim_end().to_owned(), ..self }
-    }
-
-    fn short(&self, name: &str) -> Option<&'static str> {
-        short(name).filter(|_| self.has_short_flags)
+fn flag_help(flag: &Arg) -> FlagHelp {
+    let words =
+        Vec::from_iter(flag.get_possible_values().iter().map(|word| word.get_name().to_owned()));
+    FlagHelp {
+        name: flag.get_long().unwrap_or_default().to_owned(),
+        help: flag.get_help().map(ToString::to_string).unwrap_or_default(),
+        values: match flag.get_value_hint() {
+            _ if !flag.get_action().takes_values() => Values::None,
+            _ if !words.is_empty() => Values::Words(words),
+            ValueHint::AnyPath => Values::Path,
+            _ => Values::Any,
+        },
     }
 }
 
-/// The words that may follow `completion`.
-pub(crate) fn shells() -> Rows {
-    SHELLS.map(|(name, _)| (name, "Print the completion script for this shell")).to_vec()
-}
-
-fn help() -> FlagHelp {
-    FlagHelp { name: "help", help: "Show the help.".to_owned(), values: Values::None }
-}
-
-/// Returns the completion script of a program for a shell.
-pub(crate) fn script(program: &str, shell: &str, contexts: &[Context]) -> Result<String, Failure> {
+/// Returns the completion script of a program for the shell that the argument names.
+pub(crate) fn script(
+    program: &str,
+    arguments: &Arguments,
+    contexts: &[Context],
+) -> Result<String, Failure> {
+    let shell = arguments
+        .only(&format!("wrong number of arguments; use `{program} completion bash|fish|zsh`"))?;
     let found = SHELLS.iter().find(|(name, _)| *name == shell);
     let names = SHELLS.map(|(name, _)| name).join(", ");
     let (_, write) = found.ok_or_else(|| {
@@ -100,71 +84,40 @@ pub(crate) fn script(program: &str, shell: &str, contexts: &[Context]) -> Result
     Ok(write(program, contexts))
 }
 
-/// The words that follow `above` in the paths of these commands, each once.
-pub(crate) fn next_words(
-    above: &str,
-    commands: impl Iterator<Item = (&'static str, &'static str)>,
-) -> Rows {
-    let next = commands.filter_map(|(path, help)| match path.split_once(' ') {
-        Some((first, _)) if above.is_empty() => Some((first, "Has several commands")),
-        Some((first, second)) => (first == above).then_some((second, help)),
-        None => above.is_empty().then_some((path, help)),
-    });
-    let mut seen = BTreeSet::new();
-    next.filter(|(word, _)| seen.insert(*word)).collect()
-}
-
-/// The contexts of the words that have several commands, such as `member`.
-pub(crate) fn groups(
-    commands: impl Iterator<Item = (&'static str, &'static str)> + Clone,
-    flags: &'static [Flag],
-) -> Vec<Context> {
-    let groups: BTreeSet<&str> =
-        commands.clone().filter_map(|(path, _)| Some(path.split_once(' ')?.0)).collect();
-    groups
-        .into_iter()
-        .map(|group| Context::new(group, next_words(group, commands.clone()), flags.iter()))
-        .collect()
-}
-
 fn names(context: &Context) -> String {
-    let commands = context.commands.iter().map(|(name, _)| (*name).to_owned());
-    let flags = context.flags.iter().map(|flag| format!("--{}", flag.name));
+    let commands = context.commands.iter().map(|(name, _)| name.clone());
+    let flags = context.flags.iter().map(|(flag, _)| format!("--{}", flag.name));
     commands.chain(flags).collect::<Vec<_>>().join(" ")
 }
 
-/// Returns every flag that has a list of values, without duplicates.
-fn with_words(contexts: &[Context]) -> Vec<(&'static str, String)> {
-    let flags = contexts.iter().flat_map(|context| &context.flags);
-    let mut words: Vec<(&str, String)> = flags
-        .filter_map(|flag| match &flag.values {
-            Values::Words(words) => Some((flag.name, words.join(" "))),
-            _ => None,
-        })
-        .collect();
-    words.sort();
-    words.dedup();
-    words
-}
-
-/// The letter of a flag that has a short form, as in `-w`.
-fn short(name: &str) -> Option<&'static str> {
-    SHORT_NAMES.iter().find(|(_, long)| *long == name).map(|(short, _)| *short)
+/// The patterns of the flags that have a list of values, with those values.
+fn with_words(contexts: &[Context]) -> Vec<(String, String)> {
+    let mut found: Vec<(String, String)> = Vec::new();
+    for (flag, short) in contexts.iter().flat_map(|context| &context.flags) {
+        if let Values::Words(words) = &flag.values {
+            found.push((Vec::from_iter(spellings(&flag.name, *short)).join("|"), words.join(" ")));
+        }
+    }
+    // The longest list of a flag stays.
+    found.sort_by_key(|(pattern, words)| (pattern.clone(), usize::MAX - words.len()));
+    found.dedup_by_key(|(pattern, _)| pattern.clone());
+    found
 }
 
 /// The ways to write a flag with this name and this letter.
-fn spellings(name: &str, short: Option<&str>) -> impl Iterator<Item = String> {
+fn spellings(name: &str, short: Option<char>) -> impl Iterator<Item = String> + use<> {
     [format!("--{name}")].into_iter().chain(short.map(|short| format!("-{short}")))
 }
 
 /// The flags that take the next word as their value in every command that has them.
 fn with_values(contexts: &[Context]) -> Vec<String> {
     let flags = contexts.iter().flat_map(|context| &context.flags);
-    let names = |is_switch| -> BTreeSet<&str> {
-        let flags = flags.clone().filter(|flag| matches!(flag.values, Values::None) == is_switch);
-        flags.map(|flag| flag.name).collect()
+    let names = |is_switch| -> BTreeSet<String> {
+        let flags =
+            flags.clone().filter(|(flag, _)| matches!(flag.values, Values::None) == is_switch);
+        flags.flat_map(|(flag, short)| spellings(&flag.name, *short)).collect()
     };
-    names(false).difference(&names(true)).flat_map(|name| spellings(name, short(name))).collect()
+    names(false).difference(&names(true)).cloned().collect()
 }
 
 /// The words of all contexts, each in quotes.
@@ -203,8 +156,7 @@ _{program}() {{
     case $flag in
 "#
     );
-    for (name, words) in with_words(contexts) {
-        let pattern = spellings(name, short(name)).collect::<Vec<_>>().join("|");
+    for (pattern, words) in with_words(contexts) {
         script.push_str(&format!(
             "    {pattern}) COMPREPLY=($(compgen -W '{words}' -- \"$cur\")); return ;;\n"
         ));
@@ -248,7 +200,7 @@ _{program}() {{
             script.push_str(&format!("            '{name}:{}'\n", quoted(help)));
         }
         script.push_str("        )\n        flags=(\n");
-        for flag in &context.flags {
+        for (flag, short) in &context.flags {
             // In a zsh spec, brackets and colons end the help text.
             let help = quoted(&flag.help).replace(['[', ']'], "").replace(':', "\\:");
             let rest = match &flag.values {
@@ -257,7 +209,7 @@ _{program}() {{
                 Values::Path => format!("=[{help}]:file:_files"),
                 Values::Any => format!("=[{help}]:value:"),
             };
-            for name in spellings(flag.name, context.short(flag.name)) {
+            for name in spellings(&flag.name, *short) {
                 script.push_str(&format!("            '{name}{rest}'\n"));
             }
         }
@@ -302,16 +254,15 @@ end
         for (name, help) in &context.commands {
             script.push_str(&format!("{condition} -f -a {name} -d '{}'\n", quoted(help)));
         }
-        for flag in &context.flags {
+        for (flag, short) in &context.flags {
             let values = match &flag.values {
                 Values::None => String::new(),
                 Values::Words(words) => format!(" -x -a '{}'", words.join(" ")),
                 Values::Path => " -r -F".to_owned(),
                 Values::Any => " -x".to_owned(),
             };
-            let short =
-                context.short(flag.name).map(|short| format!(" -s {short}")).unwrap_or_default();
-            let (name, help) = (flag.name, quoted(&flag.help));
+            let short = short.map(|short| format!(" -s {short}")).unwrap_or_default();
+            let (name, help) = (&flag.name, quoted(&flag.help));
             script.push_str(&format!("{condition} -l {name}{short}{values} -d '{help}'\n"));
         }
     }

@@ -9,16 +9,22 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::internal::config::closest;
+use clap::Args;
+use clap::ValueHint::AnyPath;
+use kvorum::config::parse_int;
+use kvorum::internal::config::{closest, parse_duration, without_users};
 use kvorum::internal::remote::{Credentials, Link, Need, endpoint_url, has_tls};
 use kvorum::internal::tls::client::ClientTls;
 use kvorum::internal::tls::{Side, TlsSettings};
 use kvorum::internal::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
-use super::arguments::{
-    Arguments, Flag, WRITE_OUT, duration, items, list, string, switch, variable_of,
-};
+use super::arguments::{WriteOut, filled, flags_of, items, variable};
 use super::{Failure, password};
+
+/// The defaults of `--endpoints`, `--dial-timeout` and `--command-timeout`, which have more effects if they are set.
+const ENDPOINT: &str = "127.0.0.1:2379";
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The ping timeout with `--keepalive-timeout=0s`, as in etcdctl.
 const DEFAULT_PING_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,61 +35,119 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_PINGS: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The variables that select the server.
-const SERVER_VARIABLES: [&str; 2] = ["ETCDCTL_ENDPOINTS", "ETCDCTL_DISCOVERY_SRV"];
+const SERVER_VARIABLES: [&str; 2] = [ENDPOINTS, DOMAIN];
+const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
+const DOMAIN: &str = "ETCDCTL_DISCOVERY_SRV";
 /// The variables that are no flags. `ETCDCTL_API` has no effect.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
+/// The flags that select a server and a user.
+#[derive(Args, Clone)]
+pub(crate) struct Connection {
+    /// gRPC endpoints, separated by commas (default 127.0.0.1:2379)
+    #[arg(long, value_name = "URLS")]
+    pub(crate) endpoints: Vec<String>,
+    /// Verify the server's certificate with this CA bundle
+    #[arg(long, env = "ETCDCTL_CACERT", value_name = "FILE", value_hint = AnyPath)]
+    pub(crate) cacert: Option<String>,
+    /// TLS certificate file of the client
+    #[arg(long, env = "ETCDCTL_CERT", value_name = "FILE", value_hint = AnyPath)]
+    pub(crate) cert: Option<String>,
+    /// TLS key file of the client
+    #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE", value_hint = AnyPath)]
+    pub(crate) key: Option<String>,
+    /// Skip verification of the server's certificate (insecure)
+    #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY")]
+    pub(crate) insecure_skip_tls_verify: bool,
+    /// User name, or name:password
+    #[arg(long, env = "ETCDCTL_USER")]
+    pub(crate) user: Option<String>,
+    /// Password for --user
+    #[arg(long, env = "ETCDCTL_PASSWORD")]
+    pub(crate) password: Option<String>,
+    /// JWT token, instead of --user and --password
+    #[arg(long, env = "ETCDCTL_AUTH_JWT_TOKEN", value_name = "TOKEN")]
+    pub(crate) auth_jwt_token: Option<String>,
+    /// Time to connect; a longer one than --command-timeout waits for a server that is down (default 2s)
+    #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) dial_timeout: Option<Duration>,
+    /// Timeout for a command; commands that take long have none unless it is set (default 5s)
+    #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "TIME")]
+    #[arg(value_parser = parse_duration)]
+    pub(crate) command_timeout: Option<Duration>,
+    /// Time between two pings to the server; less than 10s counts as 10s
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "TIME")]
+    #[arg(default_value = "2s", value_parser = parse_duration)]
+    pub(crate) keepalive_time: Duration,
+    /// Time to wait for the response to a ping
+    #[arg(long, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "TIME")]
+    #[arg(default_value = "6s", value_parser = parse_duration)]
+    pub(crate) keepalive_timeout: Duration,
+    /// Domain whose SRV records name the endpoints
+    #[arg(long, value_name = "DOMAIN", short)]
+    pub(crate) discovery_srv: Option<String>,
+    /// Suffix of the service name in these SRV records
+    #[arg(long, env = "ETCDCTL_DISCOVERY_SRV_NAME", value_name = "NAME")]
+    pub(crate) discovery_srv_name: Option<String>,
+    /// Accept SRV records of endpoints without TLS (default true)
+    #[arg(long, env = "ETCDCTL_INSECURE_DISCOVERY", default_value_t = true)]
+    pub(crate) insecure_discovery: bool,
+    /// Connect without TLS if no TLS flag is set and the endpoint has no scheme (default true)
+    #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", default_value_t = true)]
+    pub(crate) insecure_transport: bool,
+    /// Size limit for requests; 0 means 2 MiB
+    #[arg(long, env = "ETCDCTL_MAX_REQUEST_BYTES", value_name = "N")]
+    #[arg(default_value = "0", value_parser = parse_int)]
+    pub(crate) max_request_bytes: i64,
+    /// Size limit for responses; 0 means no limit
+    #[arg(long, env = "ETCDCTL_MAX_RECV_BYTES", value_name = "N")]
+    #[arg(default_value = "0", value_parser = parse_int)]
+    pub(crate) max_recv_bytes: i64,
+}
+
 /// The flags that all commands of etcdctl have.
-pub(crate) const FLAGS: &[Flag] = &[
-    list("endpoints", "127.0.0.1:2379", "gRPC endpoints, separated by commas"),
-    string("cacert", "", "Verify the server's certificate with this CA bundle"),
-    string("cert", "", "TLS certificate file of the client"),
-    string("key", "", "TLS key file of the client"),
-    switch("insecure-skip-tls-verify", "Skip verification of the server's certificate (insecure)"),
-    string("user", "", "User name and password as name[:password]"),
-    string("password", "", "Password for --user"),
-    string("auth-jwt-token", "", "JWT token, instead of --user and --password"),
-    duration(
-        "dial-timeout",
-        "2s",
-        "Time to connect; a longer one than --command-timeout waits for a server that is down",
-    ),
-    duration(
-        "command-timeout",
-        "5s",
-        "Timeout for a command; commands that take long have none unless it is set",
-    ),
-    duration(
-        "keepalive-time",
-        "2s",
-        "Time between two pings to the server; less than 10s counts as 10s",
-    ),
-    duration("keepalive-timeout", "6s", "Time to wait for the response to a ping"),
-    string("discovery-srv", "", "Domain whose SRV records name the endpoints; -d for short"),
-    string("discovery-srv-name", "", "Suffix of the service name in these SRV records"),
-    Flag {
-        name: "insecure-discovery",
-        kind: "",
-        default: "true",
-        help: "Accept SRV records of endpoints without TLS",
-    },
-    Flag {
-        name: "insecure-transport",
-        kind: "",
-        default: "true",
-        help: "Connect without TLS if no TLS flag is set and the endpoint has no scheme",
-    },
-    string("max-request-bytes", "0", "Size limit for requests; 0 means 2 MiB"),
-    string("max-recv-bytes", "0", "Size limit for responses; 0 means no limit"),
-    WRITE_OUT,
-    switch("hex", "Print keys, values and IDs in hexadecimal"),
-    switch("debug", "Print the values of these flags"),
-];
+#[derive(Args)]
+#[command(mut_arg("write_out", |flag| flag.env("ETCDCTL_WRITE_OUT")))]
+pub(crate) struct Common {
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+    #[command(flatten)]
+    pub(crate) format: WriteOut,
+    /// Print keys, values and IDs in hexadecimal
+    #[arg(long, env = "ETCDCTL_HEX")]
+    pub(crate) hex: bool,
+    /// Print the values of these flags
+    #[arg(long, env = "ETCDCTL_DEBUG")]
+    pub(crate) debug: bool,
+}
 
-/// [`FLAGS`] without the last three, which are about the output.
-pub(crate) const WITHOUT_OUTPUT: &[Flag] = FLAGS.split_at(FLAGS.len() - 3).0;
+impl Connection {
+    /// The value of `--endpoints` or of its variable.
+    fn given_endpoints(&self) -> Option<String> {
+        match self.endpoints.is_empty() {
+            true => variable(ENDPOINTS).filter(|list| !list.is_empty()),
+            false => Some(self.endpoints.join(",")),
+        }
+    }
 
-/// The values of [`FLAGS`].
+    /// The list of endpoints. It lacks `user:password@`, which etcdctl ignores too, so that no message shows that.
+    pub(crate) fn endpoints(&self) -> String {
+        self.given_endpoints().map_or(ENDPOINT.to_owned(), |list| without_users(&list))
+    }
+
+    /// The domain whose records name the endpoints. Its variable does not replace `--endpoints` on the command line.
+    pub(crate) fn domain(&self) -> Option<String> {
+        match &self.discovery_srv {
+            Some(domain) if domain.is_empty() && self.given_endpoints().is_some() => None,
+            Some(domain) => Some(domain.clone()),
+            None => {
+                variable(DOMAIN).filter(|domain| !domain.is_empty() && self.endpoints.is_empty())
+            }
+        }
+    }
+}
+
+/// The values of a [`Connection`].
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
     /// As they were written, without spaces and quotes.
@@ -104,56 +168,52 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Reads the flags. Asks for a password that is missing.
-    pub(crate) fn from(given: &Arguments) -> Result<Settings, Failure> {
-        let text = |name| Some(given.get(name)).filter(|value| !value.is_empty());
-        let path = |name| text(name).map(PathBuf::from);
-        for name in ["cert", "key", "cacert"] {
-            if given.given(name) == Some("") {
-                return Err(Failure::usage(format!("empty string is passed to --{name} option")));
-            }
-        }
-        let credentials = match (text("auth-jwt-token"), text("user"), text("password")) {
-            (Some(token), ..) => Credentials::Token(token.to_owned()),
-            (None, None, _) => Credentials::None,
-            (None, Some(user), password) => {
-                let (name, password) = match (password, user.split_once(':')) {
-                    (Some(password), _) => (user, password.to_owned()),
-                    (None, Some((name, password))) => (name, password.to_owned()),
-                    (None, None) => (user, password::ask()?),
-                };
-                Credentials::Password(name.to_owned(), password)
-            }
+    pub(crate) fn from(given: &Connection) -> Result<Settings, Failure> {
+        let path = |name: &str, value: &Option<String>| match value.as_deref() {
+            Some("") => Err(Failure::usage(format!("empty string is passed to --{name} option"))),
+            value => Ok(value.map(PathBuf::from)),
         };
-        let discovered = domain(given).filter(|_| !given.is_set("insecure-discovery"));
-        let unless_zero =
-            |name| given.duration(name).map(|time| Some(time).filter(|time| !time.is_zero()));
-        let (dial_timeout, command_timeout) =
-            (unless_zero("dial-timeout")?, given.duration("command-timeout")?);
+        let tls = TlsSettings {
+            side: Side::Command,
+            cert_file: path("cert", &given.cert)?,
+            key_file: path("key", &given.key)?,
+            trusted_ca_file: path("cacert", &given.cacert)?,
+            skip_verify: given.insecure_skip_tls_verify,
+            server_name: given.domain().filter(|_| !given.insecure_discovery),
+            ..TlsSettings::default()
+        };
+        let credentials =
+            match (filled(&given.auth_jwt_token), filled(&given.user), filled(&given.password)) {
+                (Some(token), ..) => Credentials::Token(token.to_owned()),
+                (None, None, _) => Credentials::None,
+                (None, Some(user), password) => {
+                    let (name, password) = match (password, user.split_once(':')) {
+                        (Some(password), _) => (user, password.to_owned()),
+                        (None, Some((name, password))) => (name, password.to_owned()),
+                        (None, None) => (user, password::ask()?),
+                    };
+                    Credentials::Password(name.to_owned(), password)
+                }
+            };
+        let unless_zero = |time: Duration| Some(time).filter(|time| !time.is_zero());
+        let command_timeout = given.command_timeout.unwrap_or(COMMAND_TIMEOUT);
         Ok(Settings {
-            endpoints: items(given.get("endpoints")).map(str::to_owned).collect(),
+            endpoints: items(&given.endpoints()).map(str::to_owned).collect(),
             credentials,
             dial: Dial {
-                timeout: dial_timeout.unwrap_or(CONNECT_TIMEOUT),
-                ping_interval: unless_zero("keepalive-time")?
+                timeout: unless_zero(given.dial_timeout.unwrap_or(DIAL_TIMEOUT))
+                    .unwrap_or(CONNECT_TIMEOUT),
+                ping_interval: unless_zero(given.keepalive_time)
                     .unwrap_or(NO_PINGS)
                     .max(CLIENT_PING_INTERVAL),
-                ping_timeout: unless_zero("keepalive-timeout")?.unwrap_or(DEFAULT_PING_TIMEOUT),
+                ping_timeout: unless_zero(given.keepalive_timeout).unwrap_or(DEFAULT_PING_TIMEOUT),
                 ..Dial::default()
             },
             command_timeout,
-            first_wait: dial_timeout
-                .filter(|wait| given.given("dial-timeout").is_some() && *wait > command_timeout),
-            needs_leader: given.get("consistency") != "s",
-            needs_tls: given.given("insecure-transport") == Some("false"),
-            tls: TlsSettings {
-                side: Side::Command,
-                cert_file: path("cert"),
-                key_file: path("key"),
-                trusted_ca_file: path("cacert"),
-                skip_verify: given.is_set("insecure-skip-tls-verify"),
-                server_name: discovered.map(str::to_owned),
-                ..TlsSettings::default()
-            },
+            first_wait: given.dial_timeout.filter(|wait| *wait > command_timeout),
+            needs_leader: true,
+            needs_tls: !given.insecure_transport,
+            tls,
             loaded_tls: Rc::default(),
         })
     }
@@ -187,24 +247,16 @@ impl Settings {
     }
 }
 
-/// The domain whose records name the endpoints. Its variable does not replace `--endpoints` on the command line.
-pub(super) fn domain(given: &Arguments) -> Option<&str> {
-    let is_replaced =
-        given.written.contains("endpoints") && !given.written.contains("discovery-srv");
-    let is_unused =
-        |domain: &&str| is_replaced || (domain.is_empty() && given.given("endpoints").is_some());
-    given.given("discovery-srv").filter(|domain| !is_unused(domain))
-}
-
 /// Warns about variables that have no effect. Their values may be secret.
 ///
 /// # Errors
 /// Such a variable names another server than the default one, which the command would use instead.
-pub(super) fn check_variables(given: &Arguments) -> Result<(), Failure> {
-    let known = FLAGS.iter().map(|flag| variable_of("ETCDCTL_", flag));
-    let known: Vec<String> = known.chain(OTHER_VARIABLES.map(str::to_owned)).collect();
-    let endpoint = given.get("endpoints");
-    let is_default = given.given("endpoints").is_none() && domain(given).is_none();
+pub(super) fn check_variables(given: &Connection) -> Result<(), Failure> {
+    let flags = flags_of::<Common>();
+    let known = flags.iter().filter_map(|flag| flag.get_env()?.to_str());
+    let known: Vec<&str> = known.chain(SERVER_VARIABLES).chain(OTHER_VARIABLES).collect();
+    let endpoint = &given.endpoints();
+    let is_default = given.given_endpoints().is_none() && given.domain().is_none();
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy();
         let problem = if SERVER_VARIABLES.contains(&&*name) && is_default {

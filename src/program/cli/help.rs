@@ -1,12 +1,23 @@
 //! The layout of help texts. They fit a terminal of 80 columns.
 
+use clap::{Arg, Command};
 use kvorum::internal::config::wrapped;
 use kvorum::version::ETCD_VERSION;
 
-use super::arguments::Flag;
-
 /// Names with what they do.
-pub(crate) type Rows = Vec<(&'static str, &'static str)>;
+pub(crate) type Rows = Vec<(String, String)>;
+
+/// The help text of the command that is called by these words.
+pub(crate) fn of(words: &str, command: &Command) -> String {
+    let command = command.clone().mut_args(|flag| flag.hide_env(true));
+    let mut command = command.bin_name(words).disable_help_subcommand(true).term_width(80);
+    command.render_help().to_string()
+}
+
+/// What a command does.
+pub(crate) fn about(command: &Command) -> String {
+    command.get_about().map(ToString::to_string).unwrap_or_default()
+}
 
 /// Two columns. The texts of the second one are wrapped.
 pub(crate) fn columns<N: AsRef<str>, T: AsRef<str>>(
@@ -19,38 +30,19 @@ pub(crate) fn columns<N: AsRef<str>, T: AsRef<str>>(
     .collect()
 }
 
-/// Describes flags.
-pub(crate) fn of_flags(flags: impl Iterator<Item = &'static Flag> + Clone) -> String {
-    columns(flags.map(|Flag { name, kind, default, help }| {
-        let default =
-            if default.is_empty() { String::new() } else { format!(" (default {default:?})") };
-        (format!("--{name} {kind}"), format!("{help}{default}"))
-    }))
-}
-
-/// Describes flags with as much room for their texts as there is. It leaves out the types of their values.
-pub(crate) fn narrow(flags: impl Iterator<Item = &'static Flag> + Clone) -> String {
-    columns(flags.map(|Flag { name, default, help, .. }| {
-        let default =
-            if default.is_empty() { String::new() } else { format!(" (default {default})") };
-        (format!("--{name}"), format!("{help}{default}"))
+/// Describes flags with as much room for their texts as there is. Unlike clap, it leaves out the names of their values.
+pub(crate) fn narrow(flags: &[Arg]) -> String {
+    columns(flags.iter().map(|flag| {
+        let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+        let default = flag.get_default_values().first();
+        let default = default.map(|value| format!(" (default {})", value.display()));
+        (format!("--{}", flag.get_long().unwrap_or_default()), help + &default.unwrap_or_default())
     }))
 }
 
 /// The beginning of a help text.
 pub(crate) fn example(commands: &str) -> String {
     format!("Example:\n  {}\n\n", commands.replace('\n', "\n  "))
-}
-
-/// The help text of a command.
-pub(crate) fn of_command(
-    help: &str,
-    usage: &str,
-    flags: impl Iterator<Item = &'static Flag> + Clone,
-) -> String {
-    let flags = of_flags(flags);
-    let title = if flags.is_empty() { "" } else { "\nFlags:\n" };
-    format!("{}\nUsage:\n{}{title}{flags}", wrapped("", 0, help), wrapped("  ", 6, usage))
 }
 
 /// The output of `etcdctl version` or `etcdutl version`.

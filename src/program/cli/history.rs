@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use kvorum::client::prefix_range;
+use kvorum::config::parse_int;
 use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
@@ -14,31 +16,41 @@ use kvorum::saved_state::Change;
 use serde_json::Value;
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, TEXT_OR_JSON, string, switch};
+use super::arguments::{Arguments, TextOrJson};
 use super::client::Client;
+use super::connection::Connection;
 use super::keys::{Changes, Found, Pages, revision_of};
-use super::state::SHOW_SECRETS;
+use super::state::Secrets;
 use crate::program::stdout;
 
-pub(crate) const FLAGS: &[Flag] = &[
-    switch("prefix", "Show all keys that begin with <key>"),
-    string("rev", "0", "Leave out the changes before this revision"),
-    SHOW_SECRETS,
-    TEXT_OR_JSON,
-];
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Show all keys that begin with the key
+    #[arg(long)]
+    prefix: bool,
+    /// Leave out the changes before this revision
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    rev: i64,
+    #[command(flatten)]
+    secrets: Secrets,
+    #[command(flatten)]
+    format: TextOrJson,
+    #[command(flatten)]
+    connection: Connection,
+}
 
 /// Limit of the time between two changes. The server may search all revisions meanwhile.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failure> {
     let key = Bytes::copy_from_slice(arguments.only("give one argument: the key")?.as_bytes());
-    let range = if arguments.is_set("prefix") { prefix_range(key) } else { (key, Bytes::new()) };
-    let is_json = arguments.wants_json()?;
-    let client = Client::new(arguments)?;
+    let range = if flags.prefix { prefix_range(key) } else { (key, Bytes::new()) };
+    let is_json = flags.format.is_json();
+    let client = Client::new(&flags.connection)?;
     let mut is_empty = true;
     let mut print = |revision: i64, previous: Option<&KeyValue>, current: Option<KeyValue>| {
         is_empty = false;
-        let change = Change::between(previous, current, arguments.is_set("show-secrets"));
+        let change = Change::between(previous, current, flags.secrets.show_secrets);
         let text = match is_json.then(|| change.to_json()) {
             Some(Value::Object(mut fields)) => {
                 fields.insert("revision".to_owned(), revision.into());
@@ -48,13 +60,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
         };
         stdout::write_next(text.as_bytes())
     };
-    client.block_on(list(&client, range, arguments.int("rev")?.max(1), &mut print))?;
+    client.block_on(list(&client, range, flags.rev.max(1), &mut print))?;
     if is_empty {
-        let hint = if arguments.is_set("prefix") {
-            ""
-        } else {
-            ". For the keys below a prefix, add --prefix"
-        };
+        let hint = if flags.prefix { "" } else { ". For the keys below a prefix, add --prefix" };
         let _ = writeln!(io::stderr(), "No versions found{hint}");
     }
     Ok(String::new())

@@ -1,4 +1,4 @@
-//! What the commands do, and what they share with etcdctl: flags, help texts and the client. `commands` has their table.
+//! What the commands do, and what they share with etcdctl: flags, help texts and the client. `commands` lists them.
 
 pub(crate) mod arguments;
 pub(crate) mod client;
@@ -8,12 +8,14 @@ pub(crate) mod help;
 pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod kubernetes;
+pub(crate) mod line;
 pub(crate) mod offline;
 pub(crate) mod password;
 pub(crate) mod progress;
 pub(crate) mod rescue;
 pub(crate) mod restore;
 pub(crate) mod save;
+pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod status;
 pub(crate) mod table;

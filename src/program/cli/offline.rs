@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use clap::Args;
 use kvorum::internal::etcd_files::decode;
 use kvorum::internal::etcd_files::file::SnapshotFile;
 use kvorum::internal::mvcc::Restore;
@@ -13,26 +14,20 @@ use kvorum::internal::startup::defragment::defragment;
 use kvorum::internal::startup::rescue;
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, WRITE_OUT, duration, string};
+use super::arguments::{Arguments, Format};
 use super::progress::Progress;
 use super::rescue::Source;
 use super::status::unsupported_format;
 use super::table::table;
 
-pub(super) const TIMEOUT: Flag =
-    duration("timeout", "10s", "Accepted for compatibility with etcdutl; has no effect");
+#[derive(Args)]
+pub(crate) struct Timeout {
+    /// Accepted for compatibility with etcdutl; has no effect
+    #[arg(long, value_name = "TIME")]
+    timeout: Option<String>,
+}
 
-pub(crate) const DEFRAG_FLAGS: &[Flag] =
-    &[string("data-dir", "", "The data directory; no server may use it"), TIMEOUT, WRITE_OUT];
-
-pub(crate) const HASHKV_FLAGS: &[Flag] = &[
-    string("rev", "0", "Leave out changes after this revision; 0 leaves out none"),
-    TIMEOUT,
-    WRITE_OUT,
-];
-
-pub(crate) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
-    let dir = arguments.get("data-dir");
+pub(crate) fn defrag(dir: &str, arguments: &Arguments) -> Result<String, Failure> {
     let usage = |cause| {
         Failure::new(format!(
             "{cause}: name the data directory, as in `etcdutl defrag --data-dir default.etcd`"
@@ -68,25 +63,28 @@ pub(crate) fn defrag(arguments: &Arguments) -> Result<String, Failure> {
     Ok(String::new())
 }
 
-pub(crate) fn hashkv(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn hashkv(
+    revision: i64,
+    format: Format,
+    arguments: &Arguments,
+) -> Result<String, Failure> {
     let path = arguments.only("hashkv requires exactly one argument")?;
     let _progress = Progress::begin("hashing");
     let source = Source::of(Path::new(path), true)?;
-    let [hash, revision, compacted] =
-        hash(&source.file, arguments.int("rev")?).map_err(Failure::new)?;
-    Ok(match arguments.get("write-out") {
-        "simple" => format!("{hash}, {revision}, {compacted}\n"),
-        "json" => format!(
+    let [hash, revision, compacted] = hash(&source.file, revision).map_err(Failure::new)?;
+    Ok(match format {
+        Format::Simple => format!("{hash}, {revision}, {compacted}\n"),
+        Format::Json => format!(
             "{{\"hash\":{hash},\"hashRevision\":{revision},\"compactRevision\":{compacted}}}\n"
         ),
-        "fields" => format!(
+        Format::Fields => format!(
             "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\"Compact revision\" : {compacted}\n"
         ),
-        "table" => {
+        Format::Table => {
             let row = [hash, revision, compacted].map(|number| number.to_string());
             table(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[row.to_vec()])
         }
-        _ => return Err(unsupported_format()),
+        Format::Protobuf => return Err(unsupported_format()),
     })
 }
 

@@ -1,63 +1,35 @@
 //! Shows the progress of a long command, if standard error is a terminal.
 
-use std::io::{self, Write as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::program::terminal::{self, CLEAR_LINE};
+use indicatif::{ProgressBar, ProgressFinish, ProgressState, ProgressStyle};
 
-/// Time between two updates. A command that ends sooner shows nothing.
+/// Time between two updates.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The percentage until [`Progress::set`] is called.
-const UNKNOWN: u64 = u64::MAX;
 
 /// A line with the time that has passed, and the part that is done. Dropping it removes the line.
-pub(crate) struct Progress {
-    percent: Arc<AtomicU64>,
-    /// The thread ends when the sender is dropped.
-    painter: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
-}
+pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     pub(crate) fn begin(what: &'static str) -> Progress {
-        let percent = Arc::new(AtomicU64::new(UNKNOWN));
-        let (shown, (sender, ended), began) =
-            (Arc::clone(&percent), mpsc::channel(), Instant::now());
-        let paint = move || {
-            let mut has_line = false;
-            while ended.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let line = match (shown.load(Ordering::Relaxed), began.elapsed().as_secs()) {
-                    (UNKNOWN, secs) => format!("{what}: {secs} s"),
-                    (percent, secs) => format!("{what}: {percent:3} %, {secs} s"),
-                };
-                let _ = write!(io::stderr(), "{CLEAR_LINE}{line}");
-                has_line = true;
-            }
-            if has_line {
-                let _ = write!(io::stderr(), "{CLEAR_LINE}");
-            }
+        let text = move |state: &ProgressState, line: &mut dyn std::fmt::Write| {
+            let _ = match (state.pos(), state.elapsed().as_secs()) {
+                // A short command shows nothing.
+                _ if state.elapsed() < INTERVAL => Ok(()),
+                (0, secs) => write!(line, "{what}: {secs} s"),
+                (percent, secs) => write!(line, "{what}: {percent:3} %, {secs} s"),
+            };
         };
-        if terminal::columns(io::stderr()).is_none() {
-            return Progress { percent, painter: None };
+        let style = ProgressStyle::with_template("{text}")
+            .unwrap_or_else(|_| ProgressStyle::default_spinner());
+        let bar = ProgressBar::new(100).with_style(style.with_key("text", text));
+        if !bar.is_hidden() {
+            bar.enable_steady_tick(INTERVAL);
         }
-        // Without the thread, the command works too.
-        let painter = thread::Builder::new().spawn(paint).ok();
-        Progress { percent, painter: painter.map(|painter| (sender, painter)) }
+        Progress(bar.with_finish(ProgressFinish::AndClear))
     }
 
     pub(crate) fn set(&self, done: u64, of: u64) {
-        self.percent.store((done.saturating_mul(100) / of.max(1)).min(100), Ordering::Relaxed);
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if let Some((sender, painter)) = self.painter.take() {
-            drop(sender);
-            let _ = painter.join();
-        }
+        self.0.set_position((done.saturating_mul(100) / of.max(1)).min(100));
     }
 }

@@ -8,7 +8,7 @@ use kvorum::internal::startup::rescue::{self, Missing, Rescued};
 use tempfile::TempDir;
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, string};
+use super::arguments::Arguments;
 use super::progress::Progress;
 use crate::program::stdout;
 use crate::program::terminal::command_line;
@@ -16,17 +16,14 @@ use crate::program::terminal::command_line;
 /// The exit code if the file was written, but can lack data.
 pub(super) const EXIT_INCOMPLETE: u8 = 3;
 
-/// The flags.
-pub(crate) const FLAGS: &[Flag] = &[string("wal-dir", "", "The member's --wal-dir, if it has one")];
-
 /// Runs the command.
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(wal_dir: Option<&str>, arguments: &Arguments) -> Result<String, Failure> {
     let [data_dir, file] = arguments.positional.as_slice() else {
         return Err(Failure::usage(
             "snapshot rescue requires two arguments: <data-dir> <filename>",
         ));
     };
-    let wal_dir = Some(arguments.get("wal-dir")).filter(|dir| !dir.is_empty()).map(Path::new);
+    let wal_dir = wal_dir.map(Path::new);
     let file = Path::new(file);
     let progress = Progress::begin("rescuing");
     let rescued = rescue::rescue(Path::new(data_dir), wal_dir, file).map_err(Failure::new)?;

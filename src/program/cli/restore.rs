@@ -3,84 +3,84 @@
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
+use clap::Args;
+use clap::ValueHint::AnyPath;
 use kvorum::config::Url;
 use kvorum::internal::startup::join;
 use kvorum::internal::startup::restore::{self, Restore, Restored};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, items, string, switch, uint};
-use super::offline::TIMEOUT;
+use super::arguments::{Arguments, filled, items, refuse_users};
+use super::offline::Timeout;
 use super::progress::Progress;
 use super::rescue::Source;
 
 /// The flags, without `--write-out`.
-pub(crate) const FLAGS: &[Flag] = &[
-    string("data-dir", "", "Path to the output data directory; <name>.etcd when not set"),
-    string("wal-dir", "", "Path to the WAL directory (use --data-dir if none given)"),
-    string("name", "default", "Human-readable name for this member"),
-    string(
-        "initial-cluster",
-        "default=http://localhost:2380",
-        "Initial cluster configuration for restore bootstrap",
-    ),
-    string(
-        "initial-cluster-token",
-        "etcd-cluster",
-        "Initial cluster token for the etcd cluster during restore bootstrap",
-    ),
-    string(
-        "initial-advertise-peer-urls",
-        "http://localhost:2380",
-        "List of this member's peer URLs to advertise to the rest of the cluster",
-    ),
-    switch(
-        "skip-hash-check",
-        "Ignore snapshot integrity hash value (required if copied from data directory)",
-    ),
-    uint(
-        "bump-revision",
-        "0",
-        "How much to increase the latest revision after restore; when not set, the first write gets a far higher one",
-    ),
-    switch(
-        "mark-compacted",
-        "Mark the latest revision after restore as the point of scheduled compaction \
-         (required if --bump-revision > 0, disallowed otherwise)",
-    ),
-    switch("disable-auth", "Disable authentication in the restored data; users and roles are kept"),
-    uint("initial-memory-map-size", "0", "Accepted for compatibility with etcdutl; has no effect"),
-    TIMEOUT,
-];
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Path to the output data directory; NAME.etcd when not set
+    #[arg(long, value_name = "DIR", value_hint = AnyPath)]
+    data_dir: Option<String>,
+    /// Path to the WAL directory (use --data-dir if none given)
+    #[arg(long, value_name = "DIR", value_hint = AnyPath)]
+    wal_dir: Option<String>,
+    /// Human-readable name for this member
+    #[arg(long, default_value = "default")]
+    name: String,
+    /// Initial cluster configuration for restore bootstrap
+    #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
+    initial_cluster: String,
+    /// Initial cluster token for the etcd cluster during restore bootstrap
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    initial_cluster_token: String,
+    /// List of this member's peer URLs to advertise to the rest of the cluster
+    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
+    initial_advertise_peer_urls: String,
+    /// Ignore snapshot integrity hash value (required if copied from data directory)
+    #[arg(long)]
+    skip_hash_check: bool,
+    /// How much to increase the latest revision after restore; when not set, the first write gets a far higher one
+    #[arg(long, value_name = "N")]
+    bump_revision: Option<u64>,
+    /// Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0,
+    /// disallowed otherwise)
+    #[arg(long)]
+    mark_compacted: bool,
+    /// Disable authentication in the restored data; users and roles are kept
+    #[arg(long)]
+    disable_auth: bool,
+    /// Accepted for compatibility with etcdutl; has no effect
+    #[arg(long, value_name = "N")]
+    initial_memory_map_size: Option<String>,
+    #[command(flatten)]
+    timeout: Timeout,
+}
 
 /// Runs the command.
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(flags: Flags, arguments: &Arguments) -> Result<String, Failure> {
     let file = PathBuf::from(arguments.only("snapshot restore requires exactly one argument")?);
-    let bump = arguments.get("bump-revision");
-    let bump_revision: u64 = bump.parse().map_err(|_| {
-        Failure::new(format!("invalid argument {bump:?} for \"--bump-revision\" flag"))
-    })?;
-    if (bump_revision > 0) != arguments.is_set("mark-compacted") {
+    if (flags.bump_revision.unwrap_or(0) > 0) != flags.mark_compacted {
         return Err(Failure::usage("--mark-compacted required if --revision-bump > 0"));
     }
-    let name = arguments.get("name").to_owned();
-    let advertised = arguments.get("initial-advertise-peer-urls");
-    let initial_cluster = cluster(arguments.get("initial-cluster"))?;
+    let (name, advertised) = (flags.name, &flags.initial_advertise_peer_urls);
+    refuse_users("initial-cluster", &flags.initial_cluster)?;
+    refuse_users("initial-advertise-peer-urls", advertised)?;
+    let initial_cluster = cluster(&flags.initial_cluster)?;
     check_cluster(&name, &initial_cluster, advertised)?;
-    let directory =
-        |name| Some(arguments.get(name)).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let skip_hash_check = arguments.is_set("skip-hash-check");
+    let directory = |flag| filled(flag).map(PathBuf::from);
+    let skip_hash_check = flags.skip_hash_check;
     let progress = Progress::begin("restoring");
     let source = Source::of(&file, skip_hash_check)?;
     let restore = Restore {
         file: source.file.clone(),
-        data_dir: directory("data-dir").unwrap_or_else(|| restore::default_data_dir(&name)),
-        wal_dir: directory("wal-dir"),
+        data_dir: directory(&flags.data_dir).unwrap_or_else(|| restore::default_data_dir(&name)),
+        wal_dir: directory(&flags.wal_dir),
         name,
         initial_cluster,
-        cluster_token: arguments.get("initial-cluster-token").to_owned(),
+        cluster_token: flags.initial_cluster_token,
         skip_hash_check,
-        bump_revision: arguments.given("bump-revision").and(Some(bump_revision)),
-        disable_auth: arguments.is_set("disable-auth"),
+        bump_revision: flags.bump_revision,
+        disable_auth: flags.disable_auth,
     };
     let restored = restore::restore(&restore, &mut |done, of| progress.set(done, of));
     drop(progress);

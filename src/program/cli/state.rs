@@ -1,12 +1,14 @@
 //! `kvorum state save|diff|reset FILE`: the commands for [`kvorum::saved_state`].
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::Path;
+use std::time::Duration;
 
+use clap::{Args, Subcommand};
 use kvorum::Error;
 use kvorum::client::prefix_range;
+use kvorum::internal::config::parse_duration;
 use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -16,41 +18,73 @@ use kvorum::saved_state::{Change, SavedState, Selection, Store};
 use serde_json::{Value, json};
 
 use super::Failure;
-use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, list, switch};
+use super::arguments::{Arguments, TextOrJson};
 use super::client::Client;
+use super::connection::Connection;
 
-/// The flags of all three commands. They have no variables.
-pub(crate) const FLAGS: &[Flag] = &[
-    list("prefix", "", "Select only keys with one of these prefixes, separated by commas"),
-    list("exclude", "", "Leave out keys with one of these prefixes, separated by commas"),
-    TEXT_OR_JSON,
-];
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Saves the keys of a running kvorum or etcd to a file
+    #[command(before_help = "Example:\n  kvorum state save clean.state")]
+    #[command(override_usage = "kvorum state save <filename> [options]")]
+    Save {
+        /// Wait until no key has changed for this time, because controllers write late
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
+        settle: Duration,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Shows the keys that differ from a saved state
+    #[command(before_help = "Example:\n  kvorum state diff clean.state")]
+    #[command(override_usage = "kvorum state diff <filename> [options]")]
+    #[command(
+        after_help = "Exits with 0 if no key differs, with 1 if some do, and with 2 after an error."
+    )]
+    Diff {
+        #[command(flatten)]
+        secrets: Secrets,
+        #[command(flatten)]
+        flags: Flags,
+    },
+    /// Deletes added keys, and restores changed and deleted ones
+    #[command(before_help = "Example:\n  kvorum state reset clean.state")]
+    #[command(override_usage = "kvorum state reset <filename> [options]")]
+    Reset {
+        /// Replace the keys although the file was saved from another cluster
+        #[arg(long)]
+        allow_other_cluster: bool,
+        /// Repeat the reset until nothing has differed for this time, because controllers write late
+        #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
+        // `kvorum kubernetes --controllers` sets this variable.
+        #[arg(env = "KVORUM_STATE_SETTLE")]
+        settle: Duration,
+        #[command(flatten)]
+        flags: Flags,
+    },
+}
 
-/// The further flags of `save`.
-pub(crate) const SAVE_FLAGS: &[Flag] = &[duration(
-    "settle",
-    "0s",
-    "Wait until no key has changed for this time, because controllers write late",
-)];
-
-/// The further flags of `reset`.
-pub(crate) const RESET_FLAGS: &[Flag] = &[switch(
-    "allow-other-cluster",
-    "Replace the keys although the file was saved from another cluster",
-)];
-
-/// A flag of `reset`, which `kvorum kubernetes --controllers` sets with its variable.
-pub(crate) const SETTLE: Flag = duration(
-    "settle",
-    "0s",
-    "Repeat the reset until nothing has differed for this time, because controllers write late",
-);
+/// The flags of all three commands.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Select only keys with one of these prefixes, separated by commas
+    #[arg(long, value_name = "PREFIXES")]
+    prefix: Vec<String>,
+    /// Leave out keys with one of these prefixes, separated by commas
+    #[arg(long, value_name = "PREFIXES")]
+    exclude: Vec<String>,
+    #[command(flatten)]
+    format: TextOrJson,
+    #[command(flatten)]
+    connection: Connection,
+}
 
 /// A flag of `diff` and of `kvorum history`.
-pub(crate) const SHOW_SECRETS: Flag = switch(
-    "show-secrets",
-    "Show the values of Kubernetes Secrets, and of keys whose names have secret, password or token",
-);
+#[derive(Args)]
+pub(crate) struct Secrets {
+    /// Show the values of Kubernetes Secrets, and of keys whose names have secret, password or token
+    #[arg(long)]
+    pub(super) show_secrets: bool,
+}
 
 /// The characters of patterns, variables, quotes and line ends.
 const NOT_IN_PREFIXES: [char; 11] =
@@ -73,10 +107,10 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn new(arguments: &Arguments) -> Result<Call<'_>, Failure> {
+    fn new<'a>(flags: &Flags, arguments: &'a Arguments) -> Result<Call<'a>, Failure> {
         let file = Path::new(arguments.only("give one argument: the file of the state")?);
-        let prefixes = |flag: &str| {
-            let all = arguments.given(flag).into_iter().flat_map(|all| all.split(','));
+        let prefixes = |flag: &str, lists: &[String]| {
+            let all = lists.iter().flat_map(|all| all.split(','));
             let all: Vec<String> = all.map(str::to_owned).collect();
             // It is usually a variable that is not set, and it would match all keys.
             match all.iter().find(|prefix| prefix.is_empty() || prefix.starts_with(' ')) {
@@ -86,11 +120,12 @@ impl Call<'_> {
                 None => Ok(all.into_iter()),
             }
         };
-        let selection = prefixes("prefix")?.fold(Selection::default(), Selection::prefix);
-        let excluded: Vec<String> = prefixes("exclude")?.collect();
+        let selection =
+            prefixes("prefix", &flags.prefix)?.fold(Selection::default(), Selection::prefix);
+        let excluded: Vec<String> = prefixes("exclude", &flags.exclude)?.collect();
         let selection = excluded.iter().cloned().fold(selection, Selection::exclude);
-        let is_json = arguments.wants_json()?;
-        Ok(Call { file, selection, excluded, is_json, client: Client::new(arguments)? })
+        let is_json = flags.format.is_json();
+        Ok(Call { file, selection, excluded, is_json, client: Client::new(&flags.connection)? })
     }
 
     fn read(&self) -> Result<SavedState, Failure> {
@@ -178,10 +213,24 @@ fn spellings(prefix: &str) -> BTreeSet<String> {
         .collect()
 }
 
-pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
-    let call = Call::new(arguments)?;
+pub(crate) fn run(command: Command, arguments: &Arguments) -> Result<String, Failure> {
+    let call = |flags: Flags| Call::new(&flags, arguments);
+    let result = match command {
+        Command::Save { settle, flags } => call(flags).and_then(|call| save(&call, settle)),
+        Command::Diff { secrets, flags } => call(flags).and_then(|call| diff(&call, &secrets)),
+        Command::Reset { allow_other_cluster, settle, flags } => {
+            call(flags).and_then(|call| reset(&call, allow_other_cluster, settle))
+        }
+    };
+    // Each failure with a message has the same exit code.
+    result.map_err(|failure| match failure.message.is_empty() {
+        true => failure,
+        false => Failure { exit_code: EXIT_TROUBLE, ..failure },
+    })
+}
+
+fn save(call: &Call<'_>, time: Duration) -> Result<String, Failure> {
     call.check_excluded(None)?;
-    let time = arguments.duration("settle")?;
     let saved = SavedState::save_when_settled(&call.client, call.selection.clone(), time);
     let saved = call.client.block_on(saved).map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
@@ -194,14 +243,13 @@ pub(crate) fn save(arguments: &Arguments) -> Result<String, Failure> {
     Ok(call.output(text, || json!({"keys": keys, "revision": revision})))
 }
 
-pub(crate) fn reset(arguments: &Arguments) -> Result<String, Failure> {
-    let call = Call::new(arguments)?;
+fn reset(call: &Call<'_>, allows_other_cluster: bool, time: Duration) -> Result<String, Failure> {
     let mut saved = call.read()?;
-    if arguments.is_set("allow-other-cluster") {
+    if allows_other_cluster {
         saved = saved.allow_other_cluster();
     }
     saved.read_marks(call.file);
-    let reset = saved.reset_until_settled(&call.client, arguments.duration("settle")?);
+    let reset = saved.reset_until_settled(&call.client, time);
     let reset = call.client.block_on(reset).map_err(Failure::new)?;
     saved.write_marks(call.file);
     call.warn_if(saved.key_count() == 0 && reset.passes == 0);
@@ -209,10 +257,9 @@ pub(crate) fn reset(arguments: &Arguments) -> Result<String, Failure> {
 }
 
 /// Prints the result itself. If keys differ, it fails without a message.
-pub(crate) fn diff(arguments: &Arguments) -> Result<String, Failure> {
-    let call = Call::new(arguments)?;
+fn diff(call: &Call<'_>, secrets: &Secrets) -> Result<String, Failure> {
     let mut saved = call.read()?;
-    if arguments.is_set("show-secrets") {
+    if secrets.show_secrets {
         saved = saved.show_secrets();
     }
     let text = |change: Change| {
@@ -231,15 +278,6 @@ pub(crate) fn diff(arguments: &Arguments) -> Result<String, Failure> {
         return Ok(String::new());
     }
     Err(Failure::with_code("", EXIT_DIFFERS))
-}
-
-/// Gives each failure with a message the same exit code.
-pub(crate) fn with_code_of_diff(_: &[OsString], failure: Failure) -> Failure {
-    if failure.message.is_empty() {
-        failure
-    } else {
-        Failure { exit_code: EXIT_TROUBLE, ..failure }
-    }
 }
 
 impl Store for Client {

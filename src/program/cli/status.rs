@@ -8,21 +8,21 @@ use kvorum::internal::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
 use kvorum::internal::etcd_files::status::{Status, status};
 use kvorum::internal::startup::stage;
 
-use super::arguments::Arguments;
+use super::arguments::{Arguments, Format};
 use super::progress::Progress;
 use super::rescue::Source;
 use super::table::{self, human_bytes};
 use super::{EXIT_BAD_FEATURE, Failure};
 
 /// Runs the command.
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(format: Format, arguments: &Arguments) -> Result<String, Failure> {
     let path = arguments.only("snapshot status requires exactly one argument")?;
-    let show = match arguments.get("write-out") {
-        "simple" => simple,
-        "json" => json,
-        "fields" => fields,
-        "table" => table,
-        _ => return Err(unsupported_format()),
+    let show = match format {
+        Format::Simple => simple,
+        Format::Json => json,
+        Format::Fields => fields,
+        Format::Table => table,
+        Format::Protobuf => return Err(unsupported_format()),
     };
     let progress = Progress::begin("checking");
     let source = Source::of(Path::new(path), true)?;

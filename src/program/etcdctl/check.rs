@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
 use kvorum::internal::random::Rng;
@@ -19,44 +20,48 @@ use kvorum::pb::etcdserverpb::{
 };
 use tokio::time::{Instant, sleep_until};
 
+use super::endpoint::Targets;
 use super::lock::signals;
 use super::maintenance::defragment_each;
 use super::output::{unsupported, write};
-use super::{Call, Client, Command, EXIT_INVALID_INPUT, Failure, Flag};
-use crate::program::cli::arguments::{string, switch};
+use super::{Call, Client, EXIT_INVALID_INPUT, Failure};
+use crate::program::cli::arguments::Choice;
 use crate::program::cli::progress::Progress;
 
-const LOAD: Flag = string("load", "s", "Size of the test: s, m, l or xl");
-const AUTO_COMPACT: Flag = switch("auto-compact", "Afterwards, discard the history of all keys");
-const AUTO_DEFRAG: Flag = switch("auto-defrag", "Afterwards, defragment each endpoint");
-const PREFIX_HELP: &str = "Where the test writes its keys; no key may begin with it";
+#[derive(Args)]
+pub(super) struct Flags {
+    /// Size of the test
+    #[arg(long, default_value = "s", value_parser = Choice(&["s", "m", "l", "xl"], load))]
+    load: (usize, u64, u64),
+    /// Where the test writes its keys; no key may begin with it
+    #[arg(long)]
+    prefix: String,
+    /// Afterwards, discard the history of all keys
+    #[arg(long)]
+    auto_compact: bool,
+    /// Afterwards, defragment each endpoint
+    #[arg(long)]
+    auto_defrag: bool,
+}
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "check datascale",
-        arguments: "[options]",
-        help: "Writes many keys, and prints how much memory the first endpoint needs for them",
-        flags: &[
-            LOAD,
-            string("prefix", "/etcdctl-check-datascale/", PREFIX_HELP),
-            AUTO_COMPACT,
-            AUTO_DEFRAG,
-        ],
-        run: datascale,
-    },
-    Command {
-        words: "check perf",
-        arguments: "[options]",
-        help: "Writes at a fixed rate for a minute, and fails if the cluster is too slow",
-        flags: &[
-            LOAD,
-            string("prefix", "/etcdctl-check-perf/", PREFIX_HELP),
-            AUTO_COMPACT,
-            AUTO_DEFRAG,
-        ],
-        run: perf,
-    },
-];
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Writes many keys, and prints how much memory the first endpoint needs for them
+    #[command(mut_arg("prefix", |flag| flag.required(false).default_value("/etcdctl-check-datascale/")))]
+    Datascale(Flags),
+    /// Writes at a fixed rate for a minute, and fails if the cluster is too slow
+    #[command(mut_arg("prefix", |flag| flag.required(false).default_value("/etcdctl-check-perf/")))]
+    Perf(Flags),
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Datascale(flags) => datascale(call, &flags),
+            Command::Perf(flags) => perf(call, &flags),
+        }
+    }
+}
 
 /// The names of a load, its concurrent requests, the writes per second of `perf`, and the keys of `datascale`.
 const LOADS: [([&str; 2], usize, u64, u64); 4] = [
@@ -91,26 +96,26 @@ struct Outcome {
     errors: BTreeMap<String, u64>,
 }
 
-fn load(call: &Call) -> Result<(usize, u64, u64), Failure> {
-    call.no_arguments()?;
-    let name = call.arguments.get("load");
+fn load(name: &str) -> Result<(usize, u64, u64), Failure> {
     let found = LOADS.into_iter().find(|(names, ..)| names.contains(&name.to_lowercase().as_str()));
     let unknown = || unsupported(&format!("unknown load option {name}: use s, m, l or xl"));
     found.map(|(_, clients, rate, keys)| (clients, rate, keys)).ok_or_else(unknown)
 }
 
-fn perf(call: &Call) -> Result<(), Failure> {
-    let (clients, rate, _) = load(call)?;
+fn perf(call: &Call, flags: &Flags) -> Result<(), Failure> {
+    call.no_arguments()?;
+    let (clients, rate, _) = flags.load;
     let keys = rate * PERF_TIME.as_secs();
     let load = Load { clients, keys, rate: Some(rate), key_bytes: 256, value_bytes: 1024 };
-    let (outcome, ()) = run(call, call.connect()?, &load, |_| ())?;
+    let (outcome, ()) = run(call, flags, call.connect()?, &load, |_| ())?;
     let (text, has_passed) = outcome.verdict(rate);
     write(text)?;
     if has_passed { Ok(()) } else { Err(Failure::new("")) }
 }
 
-fn datascale(call: &Call) -> Result<(), Failure> {
-    let (clients, _, keys) = load(call)?;
+fn datascale(call: &Call, flags: &Flags) -> Result<(), Failure> {
+    call.no_arguments()?;
+    let (clients, _, keys) = flags.load;
     let client = call.connect()?;
     let before = resident_bytes(&client, "before")?;
     write(format!(
@@ -118,7 +123,8 @@ fn datascale(call: &Call) -> Result<(), Failure> {
          {clients} concurrent clients].\n"
     ))?;
     let load = Load { clients, keys, rate: None, key_bytes: 512, value_bytes: 512 };
-    let (outcome, after) = run(call, client, &load, |client| resident_bytes(client, "after"))?;
+    let (outcome, after) =
+        run(call, flags, client, &load, |client| resident_bytes(client, "after"))?;
     if !outcome.errors.is_empty() {
         write(outcome.error_lines())?;
         return Err(Failure::new(""));
@@ -142,11 +148,12 @@ fn resident_bytes(client: &Client, when: &str) -> Result<f64, Failure> {
 /// Writes the keys, calls `measure`, and deletes them, also after a signal.
 fn run<T>(
     call: &Call,
+    flags: &Flags,
     mut client: Client,
     load: &Load,
     measure: impl FnOnce(&Client) -> T,
 ) -> Result<(Outcome, T), Failure> {
-    let prefix = call.arguments.get("prefix");
+    let prefix = &flags.prefix;
     let (key, range_end) = prefix_range(Bytes::from(prefix.to_owned()));
     let delete =
         DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
@@ -177,14 +184,14 @@ fn run<T>(
     if !is_complete {
         return Err(Failure::new("interrupted; the keys of the test are deleted"));
     }
-    if call.arguments.is_set("auto-compact") {
+    if flags.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
         let request = CompactionRequest { revision, physical: true };
         client.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", request)?;
         write(format!("Compacted with revision {revision}\n"))?;
     }
-    if call.arguments.is_set("auto-defrag") {
-        defragment_each(call, &client)?;
+    if flags.auto_defrag {
+        defragment_each(call, &client, Targets::default())?;
     }
     Ok((outcome, measured))
 }

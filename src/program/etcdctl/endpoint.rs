@@ -5,7 +5,9 @@
 use std::io::{self, Write as _};
 use std::time::Instant;
 
+use clap::{Args, Subcommand};
 use futures_util::future::join_all;
+use kvorum::config::parse_int;
 use kvorum::internal::remote::{MEMBER_LIST, RANGE, STATUS};
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
@@ -17,46 +19,52 @@ use super::json::{self, Json};
 use super::notation::quote;
 use super::output::{Format, Reply};
 use super::text::Text;
-use super::{Call, Client, Command, EXIT_BAD_CONNECTION, Failure, Flag, fields};
+use super::{Call, Client, EXIT_BAD_CONNECTION, Failure, fields};
 use crate::program::cli::EXIT_ERROR;
-use crate::program::cli::arguments::{string, switch};
 use crate::program::cli::table::{human_bytes, table};
 
 /// The flag of commands that can ask all members.
-pub(super) const CLUSTER: Flag =
-    switch("cluster", "Run on every member; --endpoints is only used to find them");
+#[derive(Args, Default)]
+pub(super) struct Targets {
+    /// Run on every member; --endpoints is only used to find them
+    #[arg(long)]
+    cluster: bool,
+}
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "endpoint hashkv",
-        arguments: "",
-        help: "Prints a checksum of the keys and revisions on each server",
-        flags: &[
-            CLUSTER,
-            string("rev", "0", "Leave out changes after this revision; 0 leaves out none"),
-        ],
-        run: hashkv,
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Prints a checksum of the keys and revisions on each server
+    Hashkv {
+        #[command(flatten)]
+        targets: Targets,
+        /// Leave out changes after this revision; 0 leaves out none
+        #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+        rev: i64,
     },
-    Command {
-        words: "endpoint health",
-        arguments: "",
-        help: "Tests that each server answers a read and has no alarm",
-        flags: &[CLUSTER],
-        run: health,
-    },
-    Command {
-        words: "endpoint status",
-        arguments: "",
-        help: "Shows version, database size and raft state of each server",
-        flags: &[CLUSTER],
-        run: status,
-    },
-];
+    /// Tests that each server answers a read and has no alarm
+    Health(Targets),
+    /// Shows version, database size and raft state of each server
+    Status(Targets),
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Hashkv { targets, rev } => hashkv(call, targets, rev),
+            Command::Health(targets) => health(call, targets),
+            Command::Status(targets) => status(call, targets),
+        }
+    }
+}
 
 /// Returns a client for each endpoint of `--endpoints`, or with `--cluster` of all members.
-pub(super) fn each(call: &Call, client: &Client) -> Result<Vec<(String, Client)>, Failure> {
+pub(super) fn each(
+    call: &Call,
+    client: &Client,
+    targets: Targets,
+) -> Result<Vec<(String, Client)>, Failure> {
     call.no_arguments()?;
-    let endpoints = match call.arguments.is_set("cluster") {
+    let endpoints = match targets.cluster {
         false => client.settings.endpoints.clone(),
         true => {
             let request = MemberListRequest { linearizable: true };
@@ -85,6 +93,7 @@ type Answers<A> = (Vec<(String, A)>, Option<String>);
 /// of endpoint`.
 fn ask<Q, A>(
     call: &Call,
+    targets: Targets,
     what: &str,
     method: &'static str,
     request: Q,
@@ -94,7 +103,7 @@ where
     A: Message + Default + 'static,
 {
     let client = call.connect()?;
-    let clients = each(call, &client)?;
+    let clients = each(call, &client, targets)?;
     let answers = clients.iter().map(|(_, client)| client.send::<Q, A>(method, request));
     let answers = client.block_on(join_all(answers));
     let (mut found, mut problem) = (Vec::new(), None);
@@ -162,12 +171,12 @@ struct Health {
 
 struct HealthList(Vec<Health>);
 
-fn health(call: &Call) -> Result<(), Failure> {
+fn health(call: &Call, targets: Targets) -> Result<(), Failure> {
     let client = call.connect()?;
-    let clients = each(call, &client)?;
+    let clients = each(call, &client, targets)?;
     let checks = clients
         .iter()
-        .map(|(endpoint, client)| check(endpoint, client, call.arguments.given("cert").is_some()));
+        .map(|(endpoint, client)| check(endpoint, client, call.connection.cert.is_some()));
     let list = HealthList(client.block_on(join_all(checks)));
     call.print(&list)?;
     let mut is_unhealthy = false;
@@ -281,8 +290,8 @@ impl Reply for HealthList {
 
 struct Statuses(Vec<(String, StatusResponse)>);
 
-fn status(call: &Call) -> Result<(), Failure> {
-    let (statuses, problem) = ask(call, "status", STATUS, StatusRequest {})?;
+fn status(call: &Call, targets: Targets) -> Result<(), Failure> {
+    let (statuses, problem) = ask(call, targets, "status", STATUS, StatusRequest {})?;
     call.print(&Statuses(statuses))?;
     // The reason was already reported.
     if problem.is_some() { Err(Failure::new("")) } else { Ok(()) }
@@ -379,9 +388,10 @@ impl Reply for Statuses {
 
 struct Hashes(Vec<(String, HashKvResponse)>);
 
-fn hashkv(call: &Call) -> Result<(), Failure> {
-    let request = HashKvRequest { revision: call.arguments.int("rev")? };
-    let (hashes, problem) = ask(call, "hash", "/etcdserverpb.Maintenance/HashKV", request)?;
+fn hashkv(call: &Call, targets: Targets, revision: i64) -> Result<(), Failure> {
+    let request = HashKvRequest { revision };
+    let (hashes, problem) =
+        ask(call, targets, "hash", "/etcdserverpb.Maintenance/HashKV", request)?;
     call.print(&Hashes(hashes))?;
     problem.map_or(Ok(()), |problem| Err(Failure::new(problem)))
 }

@@ -7,7 +7,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use kvorum::client::prefix_range;
+use kvorum::config::parse_int;
 use kvorum::internal::os::input::{DATA_BYTES_MAX, read_all};
 use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -20,11 +22,11 @@ use prost::Message as _;
 
 use super::json::Json;
 use super::notation::{int, quote};
-use super::output::{Format, Reply, unsupported, write};
+use super::output::{Format, Output, Reply, unsupported, write};
 use super::text::Text;
 use super::words::are_empty;
-use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields, simple};
-use crate::program::cli::arguments::{string, switch};
+use super::{Arguments, Call, Client, Failure, bad_arguments, fields, simple};
+use crate::program::cli::arguments::Choice;
 
 /// Time to interrupt a `del` of a range without `--range`.
 const DELETE_PAUSE: Duration = Duration::from_secs(2);
@@ -32,88 +34,162 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 /// A range end that means no upper limit.
 const NO_END: Bytes = Bytes::from_static(b"\0");
 
-pub(super) const GET_FLAGS: &[Flag] = &[
-    string(
-        "consistency",
-        "l",
-        "l reads the latest state; s reads the member's copy, which may be older",
-    ),
-    string("order", "", "Direction of the sort: ASCEND, or DESCEND for the largest first"),
-    string("sort-by", "", "Field that decides the order: KEY, VALUE, VERSION, CREATE or MODIFY"),
-    string("limit", "0", "Return at most this many keys; 0 means all"),
-    switch("prefix", "Read all keys that begin with <key>"),
-    switch("from-key", "Read <key> and all keys that sort after it"),
-    string("rev", "0", "Read the state at this revision; 0 means the latest"),
-    switch("keys-only", "Leave out the values"),
-    switch("count-only", "Print how many keys match; needs -w fields"),
-    switch("print-value-only", "Leave out the keys; needs -w simple"),
-    string("min-create-rev", "0", "Skip keys created before this revision"),
-    string("max-create-rev", "0", "Skip keys created after this revision; 0 skips none"),
-    string("min-mod-rev", "0", "Skip keys last changed before this revision"),
-    string("max-mod-rev", "0", "Skip keys last changed after this revision; 0 skips none"),
-    switch("stream", "Receive the result in several messages"),
-];
+/// A flag of the commands that read.
+#[derive(Args)]
+pub(super) struct Consistency {
+    /// l reads the latest state; s reads the member's copy, which may be older
+    #[arg(long, value_name = "MODE")]
+    #[arg(default_value = "l", value_parser = Choice(&["l", "s"], consistency))]
+    consistency: Read,
+}
 
-pub(super) const PUT_FLAGS: &[Flag] = &[
-    string("lease", "0", "Delete the key when the lease with this hexadecimal ID ends"),
-    switch("prev-kv", "Print the previous value"),
-    switch("ignore-value", "Leave the value as it is; the key must exist"),
-    switch("ignore-lease", "Leave the lease as it is; the key must exist"),
-];
+#[derive(Clone, Copy, PartialEq)]
+enum Read {
+    Linearizable,
+    Serializable,
+}
 
-pub(super) const DEL_FLAGS: &[Flag] = &[
-    switch("prefix", "Remove all keys that begin with <key>"),
-    switch("prev-kv", "Also print what was deleted"),
-    switch("from-key", "Remove <key> and all keys that sort after it"),
-    switch("range", "Confirm that [range_end] is meant, and skip the pause of 2 seconds"),
-];
+#[derive(Args)]
+pub(super) struct Get {
+    #[command(flatten)]
+    consistency: Consistency,
+    /// Direction of the sort
+    #[arg(long, value_parser = Choice(&["ASCEND", "DESCEND"], order))]
+    order: Option<SortOrder>,
+    /// Field that decides the order
+    #[arg(long, value_name = "FIELD")]
+    #[arg(value_parser = Choice(&["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"], target))]
+    sort_by: Option<SortTarget>,
+    /// Return at most this many keys; 0 means all
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    limit: i64,
+    /// Read all keys that begin with the key
+    #[arg(long)]
+    prefix: bool,
+    /// Read the key and all keys that sort after it
+    #[arg(long)]
+    from_key: bool,
+    /// Read the state at this revision; 0 means the latest
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    rev: i64,
+    /// Leave out the values
+    #[arg(long)]
+    keys_only: bool,
+    /// Print how many keys match; needs -w fields
+    #[arg(long)]
+    count_only: bool,
+    /// Leave out the keys; needs -w simple
+    #[arg(long)]
+    print_value_only: bool,
+    /// Skip keys created before this revision
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    min_create_rev: i64,
+    /// Skip keys created after this revision; 0 skips none
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    max_create_rev: i64,
+    /// Skip keys last changed before this revision
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    min_mod_rev: i64,
+    /// Skip keys last changed after this revision; 0 skips none
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    max_mod_rev: i64,
+    /// Receive the result in several messages
+    #[arg(long)]
+    stream: bool,
+}
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "get",
-        arguments: "[options] <key> [range_end]",
-        help: "Prints keys with their values",
-        flags: GET_FLAGS,
-        run: get,
-    },
-    Command {
-        words: "put",
-        arguments: "[options] <key> <value> (<value> can also be given from stdin)",
-        help: "Sets the value of a key",
-        flags: PUT_FLAGS,
-        run: put,
-    },
-    Command {
-        words: "del",
-        arguments: "[options] <key> [range_end]",
-        help: "Deletes keys and prints how many there were",
-        flags: DEL_FLAGS,
-        run: del,
-    },
-    Command {
-        words: "compaction",
-        arguments: "[options] <revision>",
-        help: "Discards old values, so that earlier revisions cannot be read",
-        flags: &[switch("physical", "Answer only when the server has finished the compaction")],
-        run: compaction,
-    },
-];
+#[derive(Args)]
+pub(super) struct Put {
+    /// Delete the key when the lease with this hexadecimal ID ends
+    #[arg(long, value_name = "ID", default_value = "0", value_parser = lease)]
+    lease: i64,
+    /// Print the previous value
+    #[arg(long)]
+    prev_kv: bool,
+    /// Leave the value as it is; the key must exist
+    #[arg(long)]
+    ignore_value: bool,
+    /// Leave the lease as it is; the key must exist
+    #[arg(long)]
+    ignore_lease: bool,
+}
 
-fn get(call: &Call) -> Result<(), Failure> {
-    let arguments = &call.arguments;
-    let request = get_request(arguments)?;
-    let client = call.connect()?;
-    let response = match arguments.is_set("stream") {
+#[derive(Args)]
+pub(super) struct Del {
+    /// Remove all keys that begin with the key
+    #[arg(long)]
+    prefix: bool,
+    /// Also print what was deleted
+    #[arg(long)]
+    prev_kv: bool,
+    /// Remove the key and all keys that sort after it
+    #[arg(long)]
+    from_key: bool,
+    /// Confirm that the range end is meant, and skip the pause of 2 seconds
+    #[arg(long)]
+    range: bool,
+}
+
+impl Consistency {
+    pub(super) fn is_linearizable(&self) -> bool {
+        self.consistency == Read::Linearizable
+    }
+
+    /// A serializable read also works on a member without a leader.
+    pub(super) fn connect(&self, call: &Call) -> Result<Client, Failure> {
+        let mut client = call.connect()?;
+        client.settings.needs_leader = self.is_linearizable();
+        Ok(client)
+    }
+}
+
+fn consistency(written: &str) -> Result<Read, Failure> {
+    match written {
+        "l" => Ok(Read::Linearizable),
+        "s" => Ok(Read::Serializable),
+        _ => Err(unsupported(&format!("unknown consistency flag {written:?}"))),
+    }
+}
+
+fn order(written: &str) -> Result<SortOrder, Failure> {
+    match written.to_uppercase().as_str() {
+        "" => Ok(SortOrder::None),
+        "ASCEND" => Ok(SortOrder::Ascend),
+        "DESCEND" => Ok(SortOrder::Descend),
+        _ => Err(unsupported(&format!("bad sort order {written}"))),
+    }
+}
+
+fn target(written: &str) -> Result<SortTarget, Failure> {
+    match written.to_uppercase().as_str() {
+        "" | "KEY" => Ok(SortTarget::Key),
+        "CREATE" => Ok(SortTarget::Create),
+        "MODIFY" => Ok(SortTarget::Mod),
+        "VALUE" => Ok(SortTarget::Value),
+        "VERSION" => Ok(SortTarget::Version),
+        _ => Err(unsupported(&format!("bad sort target {written}"))),
+    }
+}
+
+fn lease(written: &str) -> Result<i64, Failure> {
+    int(written, 16)
+        .map_err(|error| bad_arguments(format!("bad lease ID ({error}), expecting ID in Hex")))
+}
+
+pub(super) fn get(call: &Call, flags: &Get) -> Result<(), Failure> {
+    let request = get_request(flags, &call.arguments)?;
+    let client = flags.consistency.connect(call)?;
+    let response = match flags.stream {
         true => client.block_on(get_stream(&client, request))?,
         false => client.call(RANGE, request)?,
     };
-    if arguments.is_set("count-only") && call.output.format != Format::Fields {
+    if flags.count_only && call.output.format != Format::Fields {
         return Err(bad_arguments("--count-only is only for `--write-out=fields`"));
     }
-    if arguments.is_set("print-value-only") && call.output.format != Format::Simple {
+    if flags.print_value_only && call.output.format != Format::Simple {
         return Err(bad_arguments("print-value-only is only for `--write-out=simple`"));
     }
-    call.print(&response)
+    write(Output { is_value_only: flags.print_value_only, ..call.output }.render(&response)?)
 }
 
 /// Collects the parts of a response.
@@ -131,8 +207,8 @@ async fn get_stream(client: &Client, request: RangeRequest) -> Result<RangeRespo
 }
 
 /// Returns the request of a `get` with these arguments.
-pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure> {
-    let (keys_only, count_only) = (arguments.is_set("keys-only"), arguments.is_set("count-only"));
+pub(super) fn get_request(flags: &Get, arguments: &Arguments) -> Result<RangeRequest, Failure> {
+    let (keys_only, count_only) = (flags.keys_only, flags.count_only);
     let (key, range_end) = match arguments.positional.as_slice() {
         [] => {
             return Err(bad_arguments(
@@ -140,55 +216,41 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure
             ));
         }
         [_, _, rest @ ..] if !are_empty(rest) => return Err(too_many("get")),
-        [key, rest @ ..] => selected(arguments, key, rest.first())?,
+        [key, rest @ ..] => selected((flags.prefix, flags.from_key), key, rest.first())?,
     };
     if keys_only && count_only {
         return Err(bad_arguments(
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
-    let consistency = arguments.get("consistency");
-    if !["l", "s"].contains(&consistency) {
-        return Err(unsupported(&format!("unknown consistency flag {consistency:?}")));
-    }
-    let order = match arguments.get("order").to_uppercase().as_str() {
-        "" => SortOrder::None,
-        "ASCEND" => SortOrder::Ascend,
-        "DESCEND" => SortOrder::Descend,
-        _ => return Err(unsupported(&format!("bad sort order {}", arguments.get("order")))),
-    };
-    let target = match arguments.get("sort-by").to_uppercase().as_str() {
-        "" | "KEY" => SortTarget::Key,
-        "CREATE" => SortTarget::Create,
-        "MODIFY" => SortTarget::Mod,
-        "VALUE" => SortTarget::Value,
-        "VERSION" => SortTarget::Version,
-        _ => return Err(unsupported(&format!("bad sort target {}", arguments.get("sort-by")))),
-    };
+    let order = flags.order.unwrap_or(SortOrder::None);
+    let target = flags.sort_by.unwrap_or(SortTarget::Key);
     // Keys are sorted anyway. With an order the server would read all before it applies the limit.
     let is_sorted = target == SortTarget::Key && order == SortOrder::Ascend;
     let order = if is_sorted { SortOrder::None } else { order };
-    let revision = |name: &str| arguments.int(name).map(|revision| revision.max(0));
-    let between = |least: &str, most: &str, names: [&str; 2]| {
-        let (least, most) = (revision(least)?, revision(most)?);
+    let between = |least: i64, most: i64, names: [&str; 2]| {
+        let (least, most) = (least.max(0), most.max(0));
         if most > 0 && least > most {
             let [least_name, most_name] = names;
             return Err(unsupported(&format!("{least_name}(={least}) > {most_name}(={most})")));
         }
         Ok((least, most))
     };
-    let (min_create_revision, max_create_revision) =
-        between("min-create-rev", "max-create-rev", ["getMinCreateRev", "getMaxCreateRev"])?;
+    let (min_create_revision, max_create_revision) = between(
+        flags.min_create_rev,
+        flags.max_create_rev,
+        ["getMinCreateRev", "getMaxCreateRev"],
+    )?;
     let (min_mod_revision, max_mod_revision) =
-        between("min-mod-rev", "max-mod-rev", ["getMinModRev", "getMaxModRev"])?;
+        between(flags.min_mod_rev, flags.max_mod_rev, ["getMinModRev", "getMaxModRev"])?;
     Ok(RangeRequest {
         key,
         range_end,
-        limit: arguments.int("limit")?,
-        revision: revision("rev")?,
+        limit: flags.limit,
+        revision: flags.rev.max(0),
         sort_order: order.into(),
         sort_target: target.into(),
-        serializable: consistency == "s",
+        serializable: !flags.consistency.is_linearizable(),
         keys_only,
         count_only,
         min_mod_revision,
@@ -200,11 +262,10 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<RangeRequest, Failure
 
 /// Returns the key and the range end that the arguments and `--prefix` or `--from-key` select.
 fn selected(
-    arguments: &Arguments,
+    (prefix, from_key): (bool, bool),
     key: &OsString,
     range_end: Option<&OsString>,
 ) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (arguments.is_set("prefix"), arguments.is_set("from-key"));
     if prefix && from_key {
         return Err(bad_arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -237,8 +298,8 @@ pub(super) fn bytes(argument: &OsString) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }
 
-fn put(call: &Call) -> Result<(), Failure> {
-    let request = put_request(&call.arguments, || {
+pub(super) fn put(call: &Call, flags: &Put) -> Result<(), Failure> {
+    let request = put_request(flags, &call.arguments, || {
         read_all(io::stdin().lock(), DATA_BYTES_MAX).map_err(|error| {
             bad_arguments(format!("cannot read the value from stdin: {error}; check the input"))
         })
@@ -249,12 +310,13 @@ fn put(call: &Call) -> Result<(), Failure> {
 
 /// Returns the request of a `put` with these arguments. `read` reads a value that is not among them.
 pub(super) fn put_request(
+    flags: &Put,
     arguments: &Arguments,
     read: impl FnOnce() -> Result<Vec<u8>, Failure>,
 ) -> Result<PutRequest, Failure> {
     let missing =
         || bad_arguments("put command needs 1 argument and input from stdin or 2 arguments");
-    let ignore_value = arguments.is_set("ignore-value");
+    let ignore_value = flags.ignore_value;
     let (key, value) = match arguments.positional.as_slice() {
         [] => return Err(missing()),
         [_, _, ..] if ignore_value => {
@@ -273,21 +335,18 @@ pub(super) fn put_request(
         [key, value, rest @ ..] if are_empty(rest) => (key, bytes(value)),
         _ => return Err(too_many("put")),
     };
-    let lease = int(arguments.get("lease"), 16);
-    let lease = lease
-        .map_err(|error| bad_arguments(format!("bad lease ID ({error}), expecting ID in Hex")))?;
     Ok(PutRequest {
         key: bytes(key),
         value,
-        lease,
-        prev_kv: arguments.is_set("prev-kv"),
+        lease: flags.lease,
+        prev_kv: flags.prev_kv,
         ignore_value,
-        ignore_lease: arguments.is_set("ignore-lease"),
+        ignore_lease: flags.ignore_lease,
     })
 }
 
-fn del(call: &Call) -> Result<(), Failure> {
-    let request = del_request(&call.arguments)?;
+pub(super) fn del(call: &Call, flags: &Del) -> Result<(), Failure> {
+    let request = del_request(flags, &call.arguments)?;
     let client = call.connect()?;
     let response: DeleteRangeResponse = client.call("/etcdserverpb.KV/DeleteRange", request)?;
     call.print(&response)
@@ -295,17 +354,20 @@ fn del(call: &Call) -> Result<(), Failure> {
 
 /// Returns the request of a `del` with these arguments. Waits if it deletes a range, so that the
 /// user can interrupt it.
-pub(super) fn del_request(arguments: &Arguments) -> Result<DeleteRangeRequest, Failure> {
+pub(super) fn del_request(
+    flags: &Del,
+    arguments: &Arguments,
+) -> Result<DeleteRangeRequest, Failure> {
     let (key, range_end) = match arguments.positional.as_slice() {
-        [key] => selected(arguments, key, None)?,
-        [key, range_end] => selected(arguments, key, Some(range_end))?,
+        [key] => selected((flags.prefix, flags.from_key), key, None)?,
+        [key, range_end] => selected((flags.prefix, flags.from_key), key, Some(range_end))?,
         _ => {
             return Err(bad_arguments(
                 "del command needs one argument as key and an optional argument as range_end",
             ));
         }
     };
-    if arguments.positional.len() == 2 && !arguments.is_set("range") {
+    if arguments.positional.len() == 2 && !flags.range {
         let _ = writeln!(
             io::stderr(),
             "Warning: Keys between {} and {} will be deleted. Please interrupt the command within \
@@ -315,15 +377,14 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<DeleteRangeRequest, F
         );
         sleep(DELETE_PAUSE);
     }
-    Ok(DeleteRangeRequest { key, range_end, prev_kv: arguments.is_set("prev-kv") })
+    Ok(DeleteRangeRequest { key, range_end, prev_kv: flags.prev_kv })
 }
 
-fn compaction(call: &Call) -> Result<(), Failure> {
+pub(super) fn compaction(call: &Call, physical: bool) -> Result<(), Failure> {
     let [revision] = call.arguments.positional.as_slice() else {
         return Err(bad_arguments("compaction command needs 1 argument"));
     };
     let revision = int(&revision.to_string_lossy(), 10).map_err(Failure::new)?;
-    let physical = call.arguments.is_set("physical");
     let request = CompactionRequest { revision, physical };
     let _: CompactionResponse = call.connect()?.call("/etcdserverpb.KV/Compact", request)?;
     write(format!("compacted revision {revision}\n"))

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use clap::Subcommand;
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -17,47 +18,46 @@ use super::json::{self, Json};
 use super::notation::{int, quote};
 use super::output::{Done, Format, Reply, write};
 use super::text::Text;
-use super::{Call, Client, Command, EXIT_BAD_CONNECTION, Failure, bad_arguments, fields};
+use super::{Call, Client, EXIT_BAD_CONNECTION, Failure, bad_arguments, fields};
 use crate::program::cli::EXIT_ERROR;
-use crate::program::cli::arguments::switch;
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "lease grant",
-        arguments: "<ttl>",
-        help: "Starts a lease that expires after a number of seconds",
-        flags: &[],
-        run: grant,
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Starts a lease that expires after a number of seconds
+    #[command(override_usage = "etcdctl lease grant <ttl>")]
+    Grant,
+    /// Renews a lease until the command is stopped
+    #[command(override_usage = "etcdctl lease keep-alive [options] <leaseID>")]
+    KeepAlive {
+        /// Renew the lease once and exit
+        #[arg(long)]
+        once: bool,
     },
-    Command {
-        words: "lease keep-alive",
-        arguments: "[options] <leaseID>",
-        help: "Renews a lease until the command is stopped",
-        flags: &[switch("once", "Renew the lease once and exit")],
-        run: keep_alive,
+    /// Prints the ID of each lease
+    List,
+    /// Ends a lease now and deletes its keys
+    #[command(override_usage = "etcdctl lease revoke <leaseID>")]
+    Revoke,
+    /// Prints how many seconds a lease has left
+    #[command(override_usage = "etcdctl lease timetolive <leaseID> [options]")]
+    Timetolive {
+        /// Also print the keys that expire with it
+        #[arg(long)]
+        keys: bool,
     },
-    Command {
-        words: "lease list",
-        arguments: "",
-        help: "Prints the ID of each lease",
-        flags: &[],
-        run: list,
-    },
-    Command {
-        words: "lease revoke",
-        arguments: "<leaseID>",
-        help: "Ends a lease now and deletes its keys",
-        flags: &[],
-        run: revoke,
-    },
-    Command {
-        words: "lease timetolive",
-        arguments: "<leaseID> [options]",
-        help: "Prints how many seconds a lease has left",
-        flags: &[switch("keys", "Also print the keys that expire with it")],
-        run: time_to_live,
-    },
-];
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Grant => grant(call),
+            Command::KeepAlive { once } => keep_alive(call, once),
+            Command::List => list(call),
+            Command::Revoke => revoke(call),
+            Command::Timetolive { keys } => time_to_live(call, keys),
+        }
+    }
+}
 
 /// Reads the ID of a lease.
 fn lease_id(text: &str) -> Result<i64, Failure> {
@@ -109,10 +109,9 @@ pub(super) async fn revoke_lease(client: &Client, id: i64) -> Result<LeaseRevoke
     client.send("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await
 }
 
-fn time_to_live(call: &Call) -> Result<(), Failure> {
+fn time_to_live(call: &Call, keys: bool) -> Result<(), Failure> {
     let [id] = call.exactly("lease timetolive command needs lease ID as argument")?;
-    let (id, keys) = (lease_id(id)?, call.arguments.is_set("keys"));
-    let request = LeaseTimeToLiveRequest { id, keys };
+    let request = LeaseTimeToLiveRequest { id: lease_id(id)?, keys };
     let response = call.connect()?.call("/etcdserverpb.Lease/LeaseTimeToLive", request);
     call.print(&TimeToLive { response: response.map_err(no_connection)?, keys })
 }
@@ -125,11 +124,11 @@ fn list(call: &Call) -> Result<(), Failure> {
     call.print(&response)
 }
 
-fn keep_alive(call: &Call) -> Result<(), Failure> {
+fn keep_alive(call: &Call, once: bool) -> Result<(), Failure> {
     let [id] = call.exactly("lease keep-alive command needs lease ID as argument")?;
     let id = lease_id(id)?;
     let client = call.connect()?;
-    if call.arguments.is_set("once") {
+    if once {
         return call.print(&client.block_on(renew_once(&client, id)).map_err(no_connection)?);
     }
     let renewals = client.block_on(renew_until_it_ends(call, &client, id))?;

@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Instant;
 
+use clap::Subcommand;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvorum::internal::remote::STATUS;
@@ -14,89 +15,79 @@ use kvorum::pb::etcdserverpb::{
 };
 use prost::Message as _;
 
-use super::endpoint::{CLUSTER, each, took};
+use super::endpoint::{Targets, each, took};
 use super::json::Json;
 use super::notation::uint;
 use super::output::{Done, Reply, write};
 use super::text::Text;
-use super::{Call, Client, Command, Failure, bad_arguments, fields, with_etcdctls_code};
+use super::{Call, Client, Failure, bad_arguments, fields, with_etcdctls_code};
 use crate::program::cli::progress::Progress;
 use crate::program::cli::{EXIT_ERROR, restore, save, status};
 
 const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "alarm disarm",
-        arguments: "",
-        help: "Clears the alarms of every member",
-        flags: &[],
-        run: alarm_disarm,
-    },
-    Command {
-        words: "alarm list",
-        arguments: "",
-        help: "Prints each raised alarm with its member",
-        flags: &[],
-        run: alarm_list,
-    },
-    Command {
-        words: "defrag",
-        arguments: "",
-        help: "Frees unused disk space, on one server after the other",
-        flags: &[CLUSTER],
-        run: |call| defragment_each(call, &call.connect()?),
-    },
-    Command {
-        words: "downgrade cancel",
-        arguments: "",
-        help: "Ends a downgrade, so that the cluster reports its own version again",
-        flags: &[],
-        run: |call| downgrade(call, DowngradeAction::Cancel),
-    },
-    Command {
-        words: "downgrade enable",
-        arguments: "<TARGET_VERSION>",
-        help: "Lowers the version that the cluster reports",
-        flags: &[],
-        run: |call| downgrade(call, DowngradeAction::Enable),
-    },
-    Command {
-        words: "downgrade validate",
-        arguments: "<TARGET_VERSION>",
-        help: "Checks that the cluster can go back to a version, and changes nothing",
-        flags: &[],
-        run: |call| downgrade(call, DowngradeAction::Validate),
-    },
-    Command {
-        words: "move-leader",
-        arguments: "<transferee-member-id>",
-        help: "Makes the member with this ID the leader",
-        flags: &[],
-        run: move_leader,
-    },
-    Command {
-        words: "snapshot save",
-        arguments: "<filename>",
-        help: "Downloads a backup from one server into a file",
-        flags: &[],
-        run: |call| write(save::run(&call.arguments).map_err(with_etcdctls_code)?),
-    },
-    Command {
-        words: "snapshot restore",
-        arguments: "<filename> [options]",
-        help: "Creates a data directory from a backup",
-        flags: restore::FLAGS,
-        run: |call| write(restore::run(&call.arguments).map_err(with_etcdctls_code)?),
-    },
-    Command {
-        words: "snapshot status",
-        arguments: "<filename>",
-        help: "Checks a backup, and prints its hash, revision, keys and size",
-        flags: &[],
-        run: |call| write(status::run(&call.arguments).map_err(with_etcdctls_code)?),
-    },
-];
+#[derive(Subcommand)]
+pub(super) enum Alarm {
+    /// Clears the alarms of every member
+    Disarm,
+    /// Prints each raised alarm with its member
+    List,
+}
+
+impl Alarm {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Alarm::Disarm => alarm_disarm(call),
+            Alarm::List => alarm_list(call),
+        }
+    }
+}
+
+#[derive(Subcommand)]
+pub(super) enum Downgrade {
+    /// Ends a downgrade, so that the cluster reports its own version again
+    Cancel,
+    /// Lowers the version that the cluster reports
+    #[command(override_usage = "etcdctl downgrade enable <TARGET_VERSION>")]
+    Enable,
+    /// Checks that the cluster can go back to a version, and changes nothing
+    #[command(override_usage = "etcdctl downgrade validate <TARGET_VERSION>")]
+    Validate,
+}
+
+impl Downgrade {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Downgrade::Cancel => downgrade(call, DowngradeAction::Cancel),
+            Downgrade::Enable => downgrade(call, DowngradeAction::Enable),
+            Downgrade::Validate => downgrade(call, DowngradeAction::Validate),
+        }
+    }
+}
+
+#[derive(Subcommand)]
+pub(super) enum Snapshot {
+    /// Downloads a backup from one server into a file
+    #[command(override_usage = "etcdctl snapshot save <filename>")]
+    Save,
+    /// Creates a data directory from a backup
+    #[command(override_usage = "etcdctl snapshot restore <filename> [options]")]
+    Restore(Box<restore::Flags>),
+    /// Checks a backup, and prints its hash, revision, keys and size
+    #[command(override_usage = "etcdctl snapshot status <filename>")]
+    Status,
+}
+
+impl Snapshot {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        let text = match self {
+            Snapshot::Save => save::run(&call.connection, &call.arguments),
+            Snapshot::Restore(flags) => restore::run(*flags, &call.arguments),
+            Snapshot::Status => status::run(call.output.format, &call.arguments),
+        };
+        write(text.map_err(with_etcdctls_code)?)
+    }
+}
 
 fn alarms(client: &Client) -> Result<AlarmResponse, Failure> {
     client.call(ALARM, AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() })
@@ -149,9 +140,13 @@ impl Reply for AlarmResponse {
 }
 
 /// Defragments one member after the other.
-pub(super) fn defragment_each(call: &Call, client: &Client) -> Result<(), Failure> {
+pub(super) fn defragment_each(
+    call: &Call,
+    client: &Client,
+    targets: Targets,
+) -> Result<(), Failure> {
     let mut has_failed = false;
-    for (endpoint, client) in each(call, client)? {
+    for (endpoint, client) in each(call, client, targets)? {
         let start = Instant::now();
         let method = "/etcdserverpb.Maintenance/Defragment";
         let progress = Progress::begin("defragmenting");
@@ -220,7 +215,7 @@ fn downgrade(call: &Call, action: DowngradeAction) -> Result<(), Failure> {
     }))
 }
 
-fn move_leader(call: &Call) -> Result<(), Failure> {
+pub(super) fn move_leader(call: &Call) -> Result<(), Failure> {
     let [id] = call.exactly("move-leader command needs 1 argument")?;
     let target_id = uint(id.trim(), 16).map_err(bad_arguments)?;
     let client = call.connect()?;

@@ -1,5 +1,6 @@
 //! `member add`, `list`, `promote`, `remove` and `update`.
 
+use clap::{Args, Subcommand};
 use kvorum::config::Url;
 use kvorum::internal::config::without_users;
 use kvorum::internal::remote::MEMBER_LIST;
@@ -11,62 +12,61 @@ use kvorum::pb::etcdserverpb::{
 use prost::Message;
 
 use super::json::{self, Json};
+use super::kv::Consistency;
 use super::notation::quote;
-use super::output::{Reply, unsupported};
+use super::output::Reply;
 use super::text::Text;
 use super::words::member_id;
-use super::{Call, Command, Failure, Flag, bad_arguments, fields};
-use crate::program::cli::arguments::{items, string, switch};
+use super::{Call, Failure, bad_arguments, fields};
+use crate::program::cli::arguments::{items, refuse_users};
 use crate::program::cli::table::table;
-
-const PEER_URLS: Flag =
-    string("peer-urls", "", "Where the other members reach it: URLs, separated by commas");
 
 const NO_ID: &str = "member ID is not provided";
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "member add",
-        arguments: "<memberName> [options]",
-        help: "Registers a new member and prints the settings to start it with",
-        flags: &[PEER_URLS, switch("learner", "Add it as a learner, which does not vote")],
-        run: add,
-    },
-    Command {
-        words: "member list",
-        arguments: "",
-        help: "Prints the ID, name and URLs of each member",
-        flags: &[string(
-            "consistency",
-            "l",
-            "l reads the latest state; s reads the member's copy, which may be older",
-        )],
-        run: list,
-    },
-    Command {
-        words: "member promote",
-        arguments: "<memberID>",
-        help: "Lets a learner vote",
-        flags: &[],
-        run: promote,
-    },
-    Command {
-        words: "member remove",
-        arguments: "<memberID>",
-        help: "Ends the membership of a server permanently",
-        flags: &[],
-        run: remove,
-    },
-    Command {
-        words: "member update",
-        arguments: "<memberID> [options]",
-        help: "Replaces the peer URLs of a member",
-        flags: &[PEER_URLS],
-        run: update,
-    },
-];
+#[derive(Args)]
+pub(super) struct Peer {
+    /// Where the other members reach it: URLs, separated by commas
+    #[arg(long, value_name = "URLS")]
+    peer_urls: Option<String>,
+}
 
-fn add(call: &Call) -> Result<(), Failure> {
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Registers a new member and prints the settings to start it with
+    #[command(override_usage = "etcdctl member add <memberName> [options]")]
+    Add {
+        #[command(flatten)]
+        peer: Peer,
+        /// Add it as a learner, which does not vote
+        #[arg(long)]
+        learner: bool,
+    },
+    /// Prints the ID, name and URLs of each member
+    List(Consistency),
+    /// Lets a learner vote
+    #[command(override_usage = "etcdctl member promote <memberID>")]
+    Promote,
+    /// Ends the membership of a server permanently
+    #[command(override_usage = "etcdctl member remove <memberID>")]
+    Remove,
+    /// Replaces the peer URLs of a member
+    #[command(override_usage = "etcdctl member update <memberID> [options]")]
+    Update(Peer),
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Add { peer, learner } => add(call, &peer, learner),
+            Command::List(consistency) => list(call, &consistency),
+            Command::Promote => promote(call),
+            Command::Remove => remove(call),
+            Command::Update(peer) => update(call, &peer),
+        }
+    }
+}
+
+fn add(call: &Call, peer: &Peer, is_learner: bool) -> Result<(), Failure> {
     let words = call.words()?;
     let name = match words.as_slice() {
         [] => return Err(bad_arguments("member name not provided")),
@@ -78,8 +78,8 @@ fn add(call: &Call) -> Result<(), Failure> {
             return Err(bad_arguments(format!("too many arguments{}", meant.collect::<String>())));
         }
     };
-    let peer_ur_ls = peer_urls(call)?;
-    let request = MemberAddRequest { peer_ur_ls, is_learner: call.arguments.is_set("learner") };
+    let peer_ur_ls = peer_urls(peer)?;
+    let request = MemberAddRequest { peer_ur_ls, is_learner };
     let response: MemberAddResponse =
         call.connect()?.call("/etcdserverpb.Cluster/MemberAdd", request)?;
     let added = response.member.clone().unwrap_or_default();
@@ -95,7 +95,7 @@ fn add(call: &Call) -> Result<(), Failure> {
         cluster(response.header),
         quote(name.as_bytes()),
         quote(members.collect::<Vec<_>>().join(",").as_bytes()),
-        quote(peer_urls(call)?.join(",").as_bytes()),
+        quote(peer_urls(peer)?.join(",").as_bytes()),
     );
     call.print(&Members {
         message: "MemberAddResponse",
@@ -108,8 +108,9 @@ fn add(call: &Call) -> Result<(), Failure> {
 }
 
 /// Reads `--peer-urls`.
-fn peer_urls(call: &Call) -> Result<Vec<String>, Failure> {
-    let written = call.arguments.get("peer-urls");
+fn peer_urls(peer: &Peer) -> Result<Vec<String>, Failure> {
+    let written = peer.peer_urls.as_deref().unwrap_or_default();
+    refuse_users("peer-urls", written)?;
     if items(written).next().is_none() {
         return Err(bad_arguments("member peer urls not provided"));
     }
@@ -124,15 +125,10 @@ fn cluster(header: Option<ResponseHeader>) -> u64 {
     header.unwrap_or_default().cluster_id
 }
 
-fn list(call: &Call) -> Result<(), Failure> {
+fn list(call: &Call, consistency: &Consistency) -> Result<(), Failure> {
     call.no_arguments()?;
-    let linearizable = match call.arguments.get("consistency") {
-        "l" => true,
-        "s" => false,
-        other => return Err(unsupported(&format!("unknown consistency flag {other:?}"))),
-    };
-    let request = MemberListRequest { linearizable };
-    let response: MemberListResponse = call.connect()?.call(MEMBER_LIST, request)?;
+    let request = MemberListRequest { linearizable: consistency.is_linearizable() };
+    let response: MemberListResponse = consistency.connect(call)?.call(MEMBER_LIST, request)?;
     call.print(&Members {
         message: "MemberListResponse",
         response: &response,
@@ -175,10 +171,10 @@ fn remove(call: &Call) -> Result<(), Failure> {
     })
 }
 
-fn update(call: &Call) -> Result<(), Failure> {
+fn update(call: &Call, peer: &Peer) -> Result<(), Failure> {
     let [id] = call.exactly(NO_ID)?;
     let id = member_id(id)?;
-    let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(call)? };
+    let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(peer)? };
     let response: MemberUpdateResponse =
         call.connect()?.call("/etcdserverpb.Cluster/MemberUpdate", request)?;
     let cluster = cluster(response.header);

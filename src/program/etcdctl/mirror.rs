@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::Args;
 use kvorum::client::prefix_range;
+use kvorum::config::parse_int;
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
@@ -13,39 +15,46 @@ use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
 
 use super::output::write;
-use super::{Call, Client, Command, Failure, Flag, bad_arguments, with_etcdctls_code};
-use crate::program::cli::arguments::{string, switch, uint};
+use super::{Call, Client, Connection, Failure, bad_arguments, with_etcdctls_code};
 use crate::program::cli::keys::{Changes, Found, Pages, revision_of};
 use crate::program::cli::progress::Progress;
 
-pub(super) const COMMANDS: &[Command] = &[Command {
-    words: "make-mirror",
-    arguments: "[options] <destination>",
-    help: "Copies keys to another cluster, and then their changes, until it is stopped",
-    flags: &[
-        string("prefix", "", "Copy only the keys that begin with this"),
-        string("rev", "0", "Copy only the changes from this revision on"),
-        uint(
-            "max-txn-ops",
-            "128",
-            "Writes in one transaction; at most the destination's --max-txn-ops",
-        ),
-        string("dest-prefix", "", "Replaces --prefix in the copied keys"),
-        switch("no-dest-prefix", "Remove --prefix from the copied keys"),
-        string("dest-cacert", "", "--cacert for the destination"),
-        string("dest-cert", "", "--cert for the destination"),
-        string("dest-key", "", "--key for the destination"),
-        string("dest-user", "", "--user for the destination"),
-        string("dest-password", "", "--password for the destination"),
-        Flag {
-            name: "dest-insecure-transport",
-            kind: "",
-            default: "true",
-            help: "--insecure-transport for the destination",
-        },
-    ],
-    run: mirror,
-}];
+#[derive(Args)]
+pub(super) struct Flags {
+    /// Copy only the keys that begin with this
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Copy only the changes from this revision on
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    rev: i64,
+    /// Writes in one transaction; at most the destination's --max-txn-ops
+    #[arg(long, value_name = "N", default_value = "128", value_parser = parse_int)]
+    max_txn_ops: i64,
+    /// Replaces --prefix in the copied keys
+    #[arg(long, value_name = "PREFIX")]
+    dest_prefix: Option<String>,
+    /// Remove --prefix from the copied keys
+    #[arg(long)]
+    no_dest_prefix: bool,
+    /// --cacert for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_cacert: Option<String>,
+    /// --cert for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_cert: Option<String>,
+    /// --key for the destination
+    #[arg(long, value_name = "FILE")]
+    dest_key: Option<String>,
+    /// --user for the destination
+    #[arg(long, value_name = "USER")]
+    dest_user: Option<String>,
+    /// --password for the destination
+    #[arg(long, value_name = "TEXT")]
+    dest_password: Option<String>,
+    /// --insecure-transport for the destination (default true)
+    #[arg(long, default_value_t = true)]
+    dest_insecure_transport: bool,
+}
 
 /// Time between two lines with the number of copied writes, as in etcdctl.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
@@ -61,10 +70,11 @@ struct Mirror<'a> {
     copied: Cell<usize>,
 }
 
-fn mirror(call: &Call) -> Result<(), Failure> {
+pub(super) fn mirror(call: &Call, flags: &Flags) -> Result<(), Failure> {
     let [endpoint] = call.exactly("make-mirror takes one destination argument")?;
-    let (arguments, prefix) = (&call.arguments, call.arguments.get("prefix"));
-    let new_prefix = match (arguments.get("dest-prefix"), arguments.is_set("no-dest-prefix")) {
+    let prefix = flags.prefix.as_deref().unwrap_or_default();
+    let new_prefix = match (flags.dest_prefix.as_deref().unwrap_or_default(), flags.no_dest_prefix)
+    {
         ("", false) => prefix,
         ("", true) => "",
         (new_prefix, false) => new_prefix,
@@ -75,15 +85,20 @@ fn mirror(call: &Call) -> Result<(), Failure> {
         }
     };
     // The destination must not get the credentials of the source.
-    let mut other = arguments.clone();
-    other.set("endpoints", Some(endpoint));
-    for name in ["cacert", "cert", "key", "user", "password", "insecure-transport"] {
-        other.set(name, arguments.given(&format!("dest-{name}")));
-    }
-    for name in ["auth-jwt-token", "discovery-srv", "insecure-skip-tls-verify"] {
-        other.set(name, None);
-    }
-    let txn_ops_max = usize::try_from(arguments.int("max-txn-ops")?).ok().filter(|ops| *ops > 0);
+    let other = Connection {
+        endpoints: vec![endpoint.to_owned()],
+        cacert: flags.dest_cacert.clone(),
+        cert: flags.dest_cert.clone(),
+        key: flags.dest_key.clone(),
+        user: flags.dest_user.clone(),
+        password: flags.dest_password.clone(),
+        insecure_transport: flags.dest_insecure_transport,
+        auth_jwt_token: None,
+        discovery_srv: None,
+        insecure_skip_tls_verify: false,
+        ..call.connection.clone()
+    };
+    let txn_ops_max = usize::try_from(flags.max_txn_ops).ok().filter(|ops| *ops > 0);
     let mut mirror = Mirror {
         source: call.connect()?,
         destination: Client::new(&other).map_err(with_etcdctls_code)?,
@@ -101,10 +116,9 @@ fn mirror(call: &Call) -> Result<(), Failure> {
             write(format!("{}\n", mirror.copied.get()))?;
         }
     };
-    let revision = arguments.int("rev")?;
     mirror.source.block_on(async {
         tokio::select! {
-            ended = mirror.run(revision) => ended,
+            ended = mirror.run(flags.rev) => ended,
             ended = report => ended,
         }
     })

@@ -1,9 +1,8 @@
 //! `etcdctl`: etcd's command-line client, with its commands, flags, output and exit codes.
 //!
 //! The kvorum program runs it if it is called by a name that begins with `etcdctl`, or as
-//! `kvorum etcdctl`. [`GROUPS`] lists all commands. Each one is a [`Command`] with its words, its
-//! flags and the function that runs it. The function gets a [`Call`], sends requests with
-//! [`Call::connect`] and prints responses with [`Call::print`].
+//! `kvorum etcdctl`. [`Command`] lists all commands. The function of each gets a [`Call`] and its flags, sends requests
+//! with [`Call::connect`] and prints responses with [`Call::print`].
 //!
 //! | exit code | |
 //! |---|---|
@@ -32,21 +31,22 @@ mod simple;
 mod text;
 mod txn;
 mod user;
-mod utility;
 mod watch;
 mod words;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 
-use kvorum::internal::config::wrapped;
+use clap::{CommandFactory as _, Parser, Subcommand};
+use kvorum::config::parse_int;
 
 pub(crate) use self::lock::job;
 use self::output::{Output, Reply};
-pub(crate) use self::utility::contexts;
-use super::cli::arguments::{self, Arguments, Flag, did_you_mean, flags_len, variable};
+use super::cli::arguments::{Arguments, flags_of};
 use super::cli::client::{self, Client};
-use super::cli::{EXIT_USAGE, Failure, connection, help};
+use super::cli::connection::{COMMAND_TIMEOUT, Common, Connection, DIAL_TIMEOUT};
+use super::cli::line::{Line, Request, Words};
+use super::cli::{EXIT_USAGE, Failure, completion, help};
 use super::failure::{EXIT_BAD_CONNECTION, bad_arguments};
 
 /// The input of `txn` or `watch -i` is invalid.
@@ -54,51 +54,160 @@ const EXIT_INVALID_INPUT: u8 = 3;
 /// The server ended the command.
 const EXIT_INTERRUPTED: u8 = 5;
 
-/// A command.
-struct Command {
-    /// The words that call it, such as `member list`.
-    words: &'static str,
-    /// Its arguments, for the help text.
-    arguments: &'static str,
-    /// A one-line description.
-    help: &'static str,
-    /// Its own flags. Every command also has [`connection::FLAGS`].
-    flags: &'static [Flag],
-    run: fn(&Call) -> Result<(), Failure>,
+/// Runs a command of etcdctl, such as put or get
+#[derive(Parser)]
+#[command(name = "etcdctl", mut_args = |flag| flag.global(true))]
+struct Etcdctl {
+    #[command(flatten)]
+    common: Common,
+    #[command(subcommand)]
+    command: Command,
 }
 
-/// All commands, in groups with titles for the help text.
-const GROUPS: &[(&str, &[Command])] = &[
-    ("Key-value commands", kv::COMMANDS),
-    ("Key-value commands", txn::COMMANDS),
-    ("Key-value commands", watch::COMMANDS),
-    ("Key-value commands", lease::COMMANDS),
-    ("Cluster maintenance commands", endpoint::COMMANDS),
-    ("Cluster maintenance commands", maintenance::COMMANDS),
-    ("Cluster maintenance commands", member::COMMANDS),
-    ("Concurrency commands", lock::COMMANDS),
-    ("Authentication commands", user::COMMANDS),
-    ("Authentication commands", role::COMMANDS),
-    ("Utility commands", check::COMMANDS),
-    ("Utility commands", mirror::COMMANDS),
-    ("Utility commands", utility::COMMANDS),
-];
+#[derive(Subcommand)]
+enum Command {
+    /// Prints keys with their values
+    #[command(override_usage = "etcdctl get [options] <key> [range_end]")]
+    Get(kv::Get),
+    /// Sets the value of a key; without one, reads it from standard input
+    #[command(override_usage = "etcdctl put [options] <key> [value]")]
+    Put(kv::Put),
+    /// Deletes keys and prints how many there were
+    #[command(override_usage = "etcdctl del [options] <key> [range_end]")]
+    Del(kv::Del),
+    /// Discards old values, so that earlier revisions cannot be read
+    #[command(override_usage = "etcdctl compaction [options] <revision>")]
+    Compaction {
+        /// Answer only when the server has finished the compaction
+        #[arg(long)]
+        physical: bool,
+    },
+    /// Reads conditions and requests from standard input, and runs them atomically
+    Txn {
+        /// Print what to enter next
+        #[arg(long, short)]
+        interactive: bool,
+    },
+    /// Prints each change of a key or range when it happens
+    #[command(override_usage = "etcdctl watch [options] [key] [range_end] [-- command]")]
+    Watch(watch::Flags),
+    /// Grants, renews, lists and revokes leases
+    #[command(subcommand)]
+    Lease(lease::Command),
+    /// Shows the health, status or checksum of each server
+    #[command(subcommand)]
+    Endpoint(endpoint::Command),
+    /// Lists and clears alarms
+    #[command(subcommand)]
+    Alarm(maintenance::Alarm),
+    /// Frees unused disk space, on one server after the other
+    Defrag(endpoint::Targets),
+    /// Changes the version that the cluster reports
+    #[command(subcommand)]
+    Downgrade(maintenance::Downgrade),
+    /// Makes the member with this ID the leader
+    #[command(override_usage = "etcdctl move-leader <transferee-member-id>")]
+    MoveLeader,
+    /// Saves, checks and restores backups
+    #[command(subcommand)]
+    Snapshot(maintenance::Snapshot),
+    /// Adds, lists, changes and removes members
+    #[command(subcommand)]
+    Member(member::Command),
+    /// Waits to become the leader of an election, or prints its leaders
+    #[command(override_usage = "etcdctl elect [options] <election-name> [proposal]")]
+    Elect {
+        /// Print each new leader and do not take part
+        #[arg(long, short)]
+        listen: bool,
+    },
+    /// Waits for a lock, and holds it while a program runs or until interrupted
+    #[command(override_usage = "etcdctl lock [options] <lockname> [exec-command arg1 arg2 ...]")]
+    Lock {
+        /// Seconds until the lock is released if this process dies
+        #[arg(long, value_name = "N", default_value = "10", value_parser = parse_int)]
+        ttl: i64,
+    },
+    /// Enables and disables authentication
+    #[command(subcommand)]
+    Auth(user::Auth),
+    /// Manages users, their passwords and their roles
+    #[command(subcommand)]
+    User(user::Command),
+    /// Manages roles and their permissions
+    #[command(subcommand)]
+    Role(role::Command),
+    /// Tests the speed or the memory use of a cluster
+    #[command(subcommand)]
+    Check(check::Command),
+    /// Copies keys to another cluster, and then their changes, until it is stopped
+    #[command(override_usage = "etcdctl make-mirror [options] <destination>")]
+    MakeMirror(Box<mirror::Flags>),
+    /// Shows which etcd release this client is compatible with
+    Version,
+    /// Lists the flags that all commands have
+    Options,
+    /// Prints a script for shell completion of commands and flags
+    #[command(override_usage = "etcdctl completion bash|fish|zsh")]
+    Completion,
+}
+
+impl Command {
+    fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Get(flags) => kv::get(call, &flags),
+            Command::Put(flags) => kv::put(call, &flags),
+            Command::Del(flags) => kv::del(call, &flags),
+            Command::Compaction { physical } => kv::compaction(call, physical),
+            Command::Txn { interactive } => txn::txn(call, interactive),
+            Command::Watch(flags) => watch::watch(call, &flags),
+            Command::Lease(command) => command.run(call),
+            Command::Endpoint(command) => command.run(call),
+            Command::Alarm(command) => command.run(call),
+            Command::Downgrade(command) => command.run(call),
+            Command::Snapshot(command) => command.run(call),
+            Command::Member(command) => command.run(call),
+            Command::Auth(command) => command.run(call),
+            Command::User(command) => command.run(call),
+            Command::Role(command) => command.run(call),
+            Command::Check(command) => command.run(call),
+            Command::Defrag(targets) => {
+                maintenance::defragment_each(call, &call.connect()?, targets)
+            }
+            Command::MoveLeader => maintenance::move_leader(call),
+            Command::Elect { listen } => lock::elect(call, listen),
+            Command::Lock { ttl } => lock::lock(call, ttl),
+            Command::MakeMirror(flags) => mirror::mirror(call, &flags),
+            Command::Version => output::write(help::version_of("etcdctl")),
+            Command::Options => output::write(help::narrow(&flags_of::<Common>())),
+            Command::Completion => {
+                let script = completion::script(
+                    "etcdctl",
+                    &call.arguments,
+                    &completion::contexts(&definition()),
+                );
+                output::write(script.map_err(with_etcdctls_code)?)
+            }
+        }
+    }
+}
 
 /// A command line.
 struct Call {
     arguments: Arguments,
+    connection: Connection,
     output: Output,
 }
 
 impl Call {
     /// Prepares requests to the servers of `--endpoints`. The first request connects.
     fn connect(&self) -> Result<Client, Failure> {
-        Client::new(&self.arguments).map_err(with_etcdctls_code)
+        Client::new(&self.connection).map_err(with_etcdctls_code)
     }
 
     /// See [`Client::with_own_thread`].
     fn connect_with_own_thread(&self) -> Result<Client, Failure> {
-        Client::with_own_thread(&self.arguments).map_err(with_etcdctls_code)
+        Client::with_own_thread(&self.connection).map_err(with_etcdctls_code)
     }
 
     /// Prints a response in the format of `--write-out`.
@@ -120,116 +229,47 @@ fn with_etcdctls_code(failure: Failure) -> Failure {
     }
 }
 
+/// The commands with their flags.
+pub(super) fn definition() -> clap::Command {
+    fn with_note(command: clap::Command) -> clap::Command {
+        let note = "`etcdctl --help` lists the flags of all commands.\nWrite -- before arguments that begin with a dash.";
+        command.after_help(note).mut_subcommands(with_note)
+    }
+    Etcdctl::command().mut_subcommands(with_note)
+}
+
 /// Runs the command that the arguments name.
-pub(super) fn answer(mut arguments: Vec<OsString>) -> Result<(), Failure> {
-    let words = take_words(&mut arguments);
-    let is_help = words.first().is_some_and(|word| word == "help");
-    let words = words.get(usize::from(is_help)..).unwrap_or_default().join(" ");
-    let Some(command) = commands().find(|command| command.words == words) else {
-        return help_of_group(&words, arguments);
-    };
-    let help = || help_of(command);
-    let flags = [(command.flags, ""), (connection::FLAGS, "ETCDCTL_")];
-    let parsed = arguments::parse(&flags, &help, arguments.into_iter(), &variable)?;
-    let Some(arguments) = parsed.filter(|_| !is_help) else {
-        return output::write(help());
-    };
-    if arguments.is_set("debug") {
-        let secret = |name| ["password", "user", "auth-jwt-token"].contains(&name);
-        for flag in connection::FLAGS.iter().filter(|flag| !secret(flag.name)) {
-            let name = arguments::variable_of("ETCDCTL_", flag);
-            let _ = writeln!(io::stderr(), "{name}={}", arguments.get(flag.name));
-        }
-    }
-    let output = Output::new(&arguments)?;
-    (command.run)(&Call { arguments, output })
-}
-
-fn commands() -> impl Iterator<Item = &'static Command> + Clone {
-    GROUPS.iter().flat_map(|(_, commands)| *commands)
-}
-
-/// The words of all commands, and what they do.
-pub(super) fn rows() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
-    commands().map(|command| (command.words, command.help))
-}
-
-#[cfg(test)]
-pub(super) fn help_texts() -> Vec<String> {
-    commands().map(help_of).chain([overview("", "etcdctl")]).collect()
-}
-
-/// Removes the words of the command from the arguments and returns them in full. A word may be
-/// shortened as long as it is unique, and flags may stand before it, as in etcdctl.
-fn take_words(arguments: &mut Vec<OsString>) -> Vec<String> {
-    let flags = || commands().flat_map(|command| command.flags).chain(connection::FLAGS);
-    let mut words: Vec<String> = Vec::new();
-    let mut at = 0;
-    loop {
-        at += flags_len(arguments.get(at..).unwrap_or_default(), &flags);
-        let Some(written) = arguments.get(at).and_then(|argument| argument.to_str()) else { break };
-        let written = written.trim_end_matches(['\r', '\n']);
-        let is_topic = words.first().is_some_and(|word| word == "help");
-        let above = words.get(usize::from(is_topic)..).unwrap_or_default();
-        let mut next: Vec<&str> = commands()
-            .filter_map(|command| {
-                let mut words = command.words.split(' ');
-                above
-                    .iter()
-                    .all(|word| words.next() == Some(word.as_str()))
-                    .then(|| words.next())?
-            })
-            .chain(words.is_empty().then_some("help"))
-            .filter(|word| word.starts_with(written) && !written.is_empty())
-            .collect();
-        next.sort_unstable();
-        next.dedup();
-        let exact = next.iter().find(|word| **word == written);
-        let Some(word) = exact.or(next.first().filter(|_| next.len() == 1)) else { break };
-        words.push((*word).to_owned());
-        arguments.remove(at);
-    }
-    words
-}
-
-/// Prints the help text for a word with several commands, such as `member`, or for all commands.
-fn help_of_group(words: &str, arguments: Vec<OsString>) -> Result<(), Failure> {
-    let path = format!("etcdctl {words}");
-    let path = path.trim_end();
-    let usage = || format!("\nRun '{path} --help' for usage.");
-    let flags = [(connection::FLAGS, "")];
-    let parsed = arguments::parse(&flags, &usage, arguments.into_iter(), &|_| None)?;
-    if let Some(unknown) = parsed.unwrap_or_default().positional.first() {
-        let unknown = unknown.to_string_lossy();
-        let last = |command: &'static Command| command.words.split(' ').next_back();
-        let meant = did_you_mean(&unknown, commands().filter_map(last));
-        return Err(Failure::new(format!(
-            "unknown command {unknown:?} for {path:?}{meant}\n{}",
-            usage()
-        )));
-    }
-    output::write(overview(words, path))
-}
-
-/// Lists the commands that begin with these words.
-fn overview(words: &str, path: &str) -> String {
-    let mut text = format!("Usage:\n  {path} [command]\n");
-    let mut last_title = "";
-    for (title, commands) in GROUPS {
-        for command in commands.iter().filter(|command| command.words.starts_with(words)) {
-            if last_title != *title {
-                text.push_str(&format!("\n{title}:\n"));
-                last_title = title;
+pub(super) fn answer(arguments: Vec<OsString>) -> Result<(), Failure> {
+    let request = Line::new(&definition(), arguments, Words::Abbreviated).parse();
+    match request.map_err(|mistake| with_etcdctls_code(mistake.into()))? {
+        Request::Help(text) => output::write(text),
+        Request::Run(Etcdctl { common, command }, arguments) => {
+            if common.debug {
+                show_flags(&common.connection, &arguments);
             }
-            text.push_str(&wrapped(&format!("  {:<24}", command.words), 26, command.help));
+            let output = Output {
+                format: common.format.write_out,
+                is_hex: common.hex,
+                is_value_only: false,
+            };
+            command.run(&Call { arguments, connection: common.connection, output })
         }
     }
-    text.push_str("\nFlags of all commands:\n");
-    text.push_str(&help::of_flags(connection::FLAGS.iter()));
-    text + &format!("\nUse \"{path} [command] --help\" for the flags of a command.\n")
 }
 
-fn help_of(Command { words, arguments, help, flags, .. }: &Command) -> String {
-    help::of_command(help, &format!("etcdctl {words} {arguments}"), flags.iter())
-        + "\nUse \"etcdctl --help\" for the flags of all commands.\nWrite -- before arguments that begin with a dash.\n"
+fn show_flags(connection: &Connection, arguments: &Arguments) {
+    for flag in flags_of::<Common>() {
+        let default = flag.get_default_values().first().and_then(|value| value.to_str());
+        let name = flag.get_long().unwrap_or_default();
+        let value = match (name, arguments.given(name)) {
+            ("password" | "user" | "auth-jwt-token", _) => continue,
+            ("endpoints", _) => connection.endpoints(),
+            ("discovery-srv", _) => connection.domain().unwrap_or_default(),
+            ("dial-timeout", None) => format!("{DIAL_TIMEOUT:?}"),
+            ("command-timeout", None) => format!("{COMMAND_TIMEOUT:?}"),
+            (_, None) if !flag.get_action().takes_values() => default.unwrap_or("false").to_owned(),
+            (_, given) => given.or(default).unwrap_or_default().to_owned(),
+        };
+        let _ = writeln!(io::stderr(), "ETCDCTL_{}={value}", flag.get_id().as_str().to_uppercase());
+    }
 }

@@ -5,27 +5,10 @@ use prost::Message;
 
 use super::json::Json;
 use super::text::Text;
-use super::{Arguments, Failure, fields};
+use super::{Failure, fields};
 use crate::program::cli::EXIT_BAD_FEATURE;
+pub(super) use crate::program::cli::arguments::Format;
 pub(super) use crate::program::stdout::{write, write_next};
-
-/// A value of `--write-out`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Format {
-    Simple,
-    Fields,
-    Json,
-    Protobuf,
-    Table,
-}
-
-const FORMATS: [(&str, Format); 5] = [
-    ("simple", Format::Simple),
-    ("fields", Format::Fields),
-    ("json", Format::Json),
-    ("protobuf", Format::Protobuf),
-    ("table", Format::Table),
-];
 
 /// A response that can be printed. etcdctl refuses some formats for some responses.
 pub(super) trait Reply {
@@ -76,23 +59,14 @@ impl<M: Message> Reply for Done<'_, M> {
 }
 
 /// The format of all that a command prints.
+#[derive(Clone, Copy)]
 pub(super) struct Output {
     pub(super) format: Format,
-    is_hex: bool,
-    is_value_only: bool,
+    pub(super) is_hex: bool,
+    pub(super) is_value_only: bool,
 }
 
 impl Output {
-    /// Reads `--write-out`, `--hex` and `--print-value-only`.
-    pub(super) fn new(arguments: &Arguments) -> Result<Output, Failure> {
-        let written = arguments.get("write-out");
-        let format = FORMATS.into_iter().find(|(name, _)| *name == written);
-        let (_, format) = format.ok_or_else(|| unsupported("unsupported output format"))?;
-        let is_hex = arguments.is_set("hex");
-        let is_value_only = arguments.is_set("print-value-only");
-        Ok(Output { format, is_hex, is_value_only })
-    }
-
     /// The text of a response.
     pub(super) fn render(&self, reply: &impl Reply) -> Result<Vec<u8>, Failure> {
         let Output { is_hex, is_value_only, .. } = *self;
@@ -110,7 +84,7 @@ impl Output {
             Format::Protobuf => reply.protobuf().map(|bytes| text.bytes = bytes),
             Format::Table => reply.table().map(|table| text.bytes = table.into_bytes()),
         };
-        let name = FORMATS.iter().find(|(_, format)| *format == self.format);
+        let name = Format::NAMES.iter().find(|(_, format)| *format == self.format);
         let name = name.map_or("", |(name, _)| name);
         shown.ok_or_else(|| unsupported(&format!("{name} not supported as output format")))?;
         Ok(text.bytes)

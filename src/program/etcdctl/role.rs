@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use bytes::Bytes;
+use clap::{Args, Subcommand};
 use kvorum::client::prefix_range;
 use kvorum::pb::authpb::Permission;
 use kvorum::pb::authpb::permission::Type;
@@ -20,8 +21,7 @@ use super::notation::quote;
 use super::output::{Done, Reply};
 use super::text::Text;
 use super::words::word;
-use super::{Arguments, Call, Client, Command, Failure, Flag, bad_arguments, fields};
-use crate::program::cli::arguments::switch;
+use super::{Call, Client, Failure, bad_arguments, fields};
 
 /// A range end that means no upper limit.
 const NO_END: &[u8] = b"\0";
@@ -29,55 +29,51 @@ const NO_END: &[u8] = b"\0";
 const GRANT_NEEDS: &str =
     "role grant command requires role name, permission type, and key [endkey] as its argument";
 
-const RANGE: &[Flag] = &[
-    switch("prefix", "Cover all keys that begin with <key>"),
-    switch("from-key", "Cover <key> and all keys that sort after it"),
-];
+#[derive(Args)]
+pub(super) struct Range {
+    /// Cover all keys that begin with the key
+    #[arg(long)]
+    prefix: bool,
+    /// Cover the key and all keys that sort after it
+    #[arg(long)]
+    from_key: bool,
+}
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "role add",
-        arguments: "<role name>",
-        help: "Creates a role, which has no permissions at first",
-        flags: &[],
-        run: add,
-    },
-    Command {
-        words: "role delete",
-        arguments: "<role name>",
-        help: "Removes a role, also from the users who have it",
-        flags: &[],
-        run: delete,
-    },
-    Command {
-        words: "role get",
-        arguments: "<role name>",
-        help: "Prints the keys that a role may read and write",
-        flags: &[],
-        run: get,
-    },
-    Command {
-        words: "role grant-permission",
-        arguments: "[options] <role name> <permission type> <key> [endkey]",
-        help: "Allows a role to read or write a key or range",
-        flags: RANGE,
-        run: grant_permission,
-    },
-    Command {
-        words: "role list",
-        arguments: "",
-        help: "Prints the name of each role",
-        flags: &[],
-        run: list,
-    },
-    Command {
-        words: "role revoke-permission",
-        arguments: "<role name> <key> [endkey]",
-        help: "Removes the permission that a role has for a key or range",
-        flags: RANGE,
-        run: revoke_permission,
-    },
-];
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Creates a role, which has no permissions at first
+    #[command(override_usage = "etcdctl role add <role name>")]
+    Add,
+    /// Removes a role, also from the users who have it
+    #[command(override_usage = "etcdctl role delete <role name>")]
+    Delete,
+    /// Prints the keys that a role may read and write
+    #[command(override_usage = "etcdctl role get <role name>")]
+    Get,
+    /// Allows a role to read or write a key or range
+    #[command(
+        override_usage = "etcdctl role grant-permission [options] <role> <type> <key> [endkey]"
+    )]
+    GrantPermission(Range),
+    /// Prints the name of each role
+    List,
+    /// Removes the permission that a role has for a key or range
+    #[command(override_usage = "etcdctl role revoke-permission <role name> <key> [endkey]")]
+    RevokePermission(Range),
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Add => add(call),
+            Command::Delete => delete(call),
+            Command::Get => get(call),
+            Command::GrantPermission(flags) => grant_permission(call, flags),
+            Command::List => list(call),
+            Command::RevokePermission(flags) => revoke_permission(call, flags),
+        }
+    }
+}
 
 fn add(call: &Call) -> Result<(), Failure> {
     let [role] = call.exactly("role add command requires role name as its argument")?;
@@ -118,7 +114,7 @@ fn list(call: &Call) -> Result<(), Failure> {
     call.print(&response)
 }
 
-fn grant_permission(call: &Call) -> Result<(), Failure> {
+fn grant_permission(call: &Call, flags: Range) -> Result<(), Failure> {
     let [role, kind, range @ ..] = call.arguments.positional.as_slice() else {
         return Err(bad_arguments(GRANT_NEEDS));
     };
@@ -126,7 +122,7 @@ fn grant_permission(call: &Call) -> Result<(), Failure> {
     let [key, range_end @ ..] = range else { return Err(bad_arguments(GRANT_NEEDS)) };
     let perm_type = Type::from_str_name(&kind.to_uppercase())
         .ok_or_else(|| bad_arguments(format!("invalid permission type: {kind}")))?;
-    let (key, range_end) = selected(&call.arguments, key, range_end)?;
+    let (key, range_end) = selected(flags, key, range_end)?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let request = AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
     let response: AuthRoleGrantPermissionResponse =
@@ -139,14 +135,14 @@ fn grant_permission(call: &Call) -> Result<(), Failure> {
     })
 }
 
-fn revoke_permission(call: &Call) -> Result<(), Failure> {
+fn revoke_permission(call: &Call, flags: Range) -> Result<(), Failure> {
     let [role, written, range_end @ ..] = call.arguments.positional.as_slice() else {
         return Err(bad_arguments(
             "role revoke-permission command requires role name and key [endkey] as its argument",
         ));
     };
     let role = word(role)?;
-    let (key, range_end) = selected(&call.arguments, written, range_end)?;
+    let (key, range_end) = selected(flags, written, range_end)?;
     let written = written.to_string_lossy();
     let what = match range_end.as_ref() {
         b"" => format!("key {written}"),
@@ -166,11 +162,10 @@ fn revoke_permission(call: &Call) -> Result<(), Failure> {
 
 /// Returns the key and the range end of a permission. An empty range end means only the key.
 fn selected(
-    arguments: &Arguments,
+    Range { prefix, from_key }: Range,
     key: &OsString,
     range_end: &[OsString],
 ) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (arguments.is_set("prefix"), arguments.is_set("from-key"));
     if prefix && from_key {
         return Err(bad_arguments("--from-key and --prefix flags are mutually exclusive"));
     }

@@ -20,19 +20,11 @@ use super::json::Json;
 use super::notation::{int, quote, split, unquote};
 use super::output::{Reply, write};
 use super::text::Text;
-use super::{Call, Command, EXIT_INVALID_INPUT, Failure, arguments, bad_arguments, fields, kv};
-use crate::program::cli::arguments::switch;
+use super::{Call, EXIT_INVALID_INPUT, Failure, bad_arguments, fields, kv};
+use crate::program::cli::line::{Mistake, parse_flags};
 
 /// Limit of the lines in each of the three parts. A server accepts 128 by default.
 const PART_LINES_MAX: usize = 250_000;
-
-pub(super) const COMMANDS: &[Command] = &[Command {
-    words: "txn",
-    arguments: "[options]",
-    help: "Reads conditions and requests from standard input, and runs them atomically",
-    flags: &[switch("interactive", "Print what to enter next; -i for short")],
-    run: txn,
-}];
 
 const FORM: &str = "Nothing was sent. Write the comparisons, an empty line, the requests for success, an \
                     empty line, and the requests for failure; each line needs its line end";
@@ -44,11 +36,10 @@ fn invalid(message: impl ToString) -> Failure {
     Failure::with_code(message, EXIT_INVALID_INPUT)
 }
 
-fn txn(call: &Call) -> Result<(), Failure> {
+pub(super) fn txn(call: &Call, is_interactive: bool) -> Result<(), Failure> {
     if !call.arguments.positional.is_empty() {
         return Err(bad_arguments("txn command does not accept argument"));
     }
-    let is_interactive = call.arguments.is_set("interactive");
     let ask = |what: &str| if is_interactive { write(format!("{what}\n")) } else { Ok(()) };
     let client = call.connect()?;
     let is_script = !io::stdin().is_terminal();
@@ -169,15 +160,24 @@ fn request(line: &str) -> Result<RequestOp, Failure> {
     if words.len() == 0 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }
-    let parse = |flags| {
-        let words = words.map(OsString::from_vec);
-        let parsed = arguments::parse(&[(flags, "")], &String::new, words, &|_| None);
-        parsed.ok().flatten().ok_or_else(unknown)
+    let words = words.map(OsString::from_vec).collect();
+    let refused = |mistake| match mistake {
+        Mistake::Value(_, failure) => *failure,
+        _ => unknown(),
     };
     let request = match name.as_slice() {
-        b"get" => Request::RequestRange(kv::get_request(&parse(kv::GET_FLAGS)?)?),
-        b"put" => Request::RequestPut(kv::put_request(&parse(kv::PUT_FLAGS)?, || Ok(Vec::new()))?),
-        b"del" => Request::RequestDeleteRange(kv::del_request(&parse(kv::DEL_FLAGS)?)?),
+        b"get" => {
+            let (flags, arguments) = parse_flags("get", words).map_err(refused)?;
+            Request::RequestRange(kv::get_request(&flags, &arguments)?)
+        }
+        b"put" => {
+            let (flags, arguments) = parse_flags("put", words).map_err(refused)?;
+            Request::RequestPut(kv::put_request(&flags, &arguments, || Ok(Vec::new()))?)
+        }
+        b"del" => {
+            let (flags, arguments) = parse_flags("del", words).map_err(refused)?;
+            Request::RequestDeleteRange(kv::del_request(&flags, &arguments)?)
+        }
         _ => return Err(unknown()),
     };
     Ok(RequestOp { request: Some(request) })

@@ -1,5 +1,6 @@
 //! `user add`, `delete`, `get`, `grant-role`, `list`, `passwd` and `revoke-role`, and `auth`.
 
+use clap::{Args, Subcommand};
 use kvorum::pb::authpb::UserAddOptions;
 use kvorum::pb::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -16,107 +17,102 @@ use super::json::Json;
 use super::output::{Done, Reply, write};
 use super::role::Role;
 use super::text::Text;
-use super::{Call, Command, Failure, Flag, bad_arguments, with_etcdctls_code};
-use crate::program::cli::arguments::{string, switch};
+use super::{Call, Failure, bad_arguments, with_etcdctls_code};
 use crate::program::cli::password;
 
 const GRANT_ROLE: &str = "/etcdserverpb.Auth/UserGrantRole";
 
-const INTERACTIVE: Flag = Flag {
-    name: "interactive",
-    kind: "",
-    default: "true",
-    help: "Ask for the password on the terminal; with =false it is read from standard input",
-};
+#[derive(Args)]
+pub(super) struct Prompt {
+    /// Ask for the password on the terminal; with =false it is read from standard input (default true)
+    #[arg(long, short, default_value_t = true)]
+    interactive: bool,
+}
 
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "auth disable",
-        arguments: "",
-        help: "Lets every client do everything without a login",
-        flags: &[],
-        run: auth_disable,
-    },
-    Command {
-        words: "auth enable",
-        arguments: "",
-        help: "Requires clients to log in; the user root must exist",
-        flags: &[],
-        run: auth_enable,
-    },
-    Command {
-        words: "auth status",
-        arguments: "",
-        help: "Shows whether clients must log in",
-        flags: &[],
-        run: auth_status,
-    },
-    Command {
-        words: "user add",
-        arguments: "<user name or user:password> [options]",
-        help: "Creates a user, who has no roles at first",
-        flags: &[
-            INTERACTIVE,
-            string("new-user-password", "", "Use this password and do not ask for one"),
-            switch("no-password", "Add a user without password, who needs a client certificate"),
-        ],
-        run: add,
-    },
-    Command {
-        words: "user delete",
-        arguments: "<user name>",
-        help: "Removes the user with this name",
-        flags: &[],
-        run: delete,
-    },
-    Command {
-        words: "user get",
-        arguments: "<user name> [options]",
-        help: "Prints the roles that a user has",
-        flags: &[switch("detail", "Also print what each role allows")],
-        run: get,
-    },
-    Command {
-        words: "user grant-role",
-        arguments: "<user name> <role name>",
-        help: "Lets a user do what a role allows",
-        flags: &[],
-        run: grant_role,
-    },
-    Command {
-        words: "user list",
-        arguments: "",
-        help: "Prints the name of each user",
-        flags: &[],
-        run: list,
-    },
-    Command {
-        words: "user passwd",
-        arguments: "<user name> [options]",
-        help: "Asks for a new password and sets it for a user",
-        flags: &[INTERACTIVE],
-        run: passwd,
-    },
-    Command {
-        words: "user revoke-role",
-        arguments: "<user name> <role name>",
-        help: "Removes one of the roles that a user has",
-        flags: &[],
-        run: revoke_role,
-    },
-];
+#[derive(Args)]
+pub(super) struct Add {
+    #[command(flatten)]
+    prompt: Prompt,
+    /// Use this password and do not ask for one
+    #[arg(long, value_name = "TEXT")]
+    new_user_password: Option<String>,
+    /// Add a user without password, who needs a client certificate
+    #[arg(long)]
+    no_password: bool,
+}
 
-fn add(call: &Call) -> Result<(), Failure> {
+#[derive(Subcommand)]
+pub(super) enum Auth {
+    /// Lets every client do everything without a login
+    Disable,
+    /// Requires clients to log in; the user root must exist
+    Enable,
+    /// Shows whether clients must log in
+    Status,
+}
+
+impl Auth {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Auth::Disable => auth_disable(call),
+            Auth::Enable => auth_enable(call),
+            Auth::Status => auth_status(call),
+        }
+    }
+}
+
+#[derive(Subcommand)]
+pub(super) enum Command {
+    /// Creates a user, who has no roles at first
+    #[command(override_usage = "etcdctl user add <user name or user:password> [options]")]
+    Add(Add),
+    /// Removes the user with this name
+    #[command(override_usage = "etcdctl user delete <user name>")]
+    Delete,
+    /// Prints the roles that a user has
+    #[command(override_usage = "etcdctl user get <user name> [options]")]
+    Get {
+        /// Also print what each role allows
+        #[arg(long)]
+        detail: bool,
+    },
+    /// Lets a user do what a role allows
+    #[command(override_usage = "etcdctl user grant-role <user name> <role name>")]
+    GrantRole,
+    /// Prints the name of each user
+    List,
+    /// Asks for a new password and sets it for a user
+    #[command(override_usage = "etcdctl user passwd <user name> [options]")]
+    Passwd(Prompt),
+    /// Removes one of the roles that a user has
+    #[command(override_usage = "etcdctl user revoke-role <user name> <role name>")]
+    RevokeRole,
+}
+
+impl Command {
+    pub(super) fn run(self, call: &Call) -> Result<(), Failure> {
+        match self {
+            Command::Add(flags) => add(call, flags),
+            Command::Delete => delete(call),
+            Command::Get { detail } => get(call, detail),
+            Command::GrantRole => grant_role(call),
+            Command::List => list(call),
+            Command::Passwd(prompt) => passwd(call, prompt),
+            Command::RevokeRole => revoke_role(call),
+        }
+    }
+}
+
+fn add(call: &Call, Add { prompt, new_user_password, no_password }: Add) -> Result<(), Failure> {
     let [written] = call.exactly("user add command requires user name as its argument")?;
-    let no_password = call.arguments.is_set("no-password");
-    let (user, password) = match (call.arguments.get("new-user-password"), written.split_once(':'))
-    {
-        _ if no_password => (written, String::new()),
-        ("", Some(("", _))) => return Err(bad_arguments("empty user name is not allowed")),
-        ("", Some((user, password))) => (user, password.to_owned()),
-        ("", None) => (written, new_password(call, written)?),
-        (password, _) => (written, password.to_owned()),
-    };
+    let (user, password) =
+        match (new_user_password.as_deref().unwrap_or_default(), written.split_once(':')) {
+            _ if no_password => (written, String::new()),
+            ("", Some(("", _))) => return Err(bad_arguments("empty user name is not allowed")),
+            ("", Some((user, password))) => (user, password.to_owned()),
+            ("", None) => (written, new_password(prompt, written)?),
+            (password, _) => (written, password.to_owned()),
+        };
     let request = AuthUserAddRequest {
         name: user.to_owned(),
         password,
@@ -134,9 +130,9 @@ fn add(call: &Call) -> Result<(), Failure> {
 }
 
 /// Reads the new password of a user.
-fn new_password(call: &Call, user: &str) -> Result<String, Failure> {
-    let asks = call.arguments.is_set("interactive");
-    let password = if asks { password::ask_twice(user) } else { password::piped_new() };
+fn new_password(prompt: Prompt, user: &str) -> Result<String, Failure> {
+    let password =
+        if prompt.interactive { password::ask_twice(user) } else { password::piped_new() };
     password.map_err(with_etcdctls_code)
 }
 
@@ -159,12 +155,12 @@ struct User<'a> {
     response: AuthUserGetResponse,
 }
 
-fn get(call: &Call) -> Result<(), Failure> {
+fn get(call: &Call, detail: bool) -> Result<(), Failure> {
     let [name] = call.exactly("user get command requires user name as its argument")?;
     let client = call.connect()?;
     let request = AuthUserGetRequest { name: name.to_owned() };
     let response: AuthUserGetResponse = client.call("/etcdserverpb.Auth/UserGet", request)?;
-    if !call.arguments.is_set("detail") {
+    if !detail {
         return call.print(&User { name, response });
     }
     write(format!("User: {name}\n"))?;
@@ -234,11 +230,11 @@ impl Reply for AuthUserListResponse {
     }
 }
 
-fn passwd(call: &Call) -> Result<(), Failure> {
+fn passwd(call: &Call, prompt: Prompt) -> Result<(), Failure> {
     let [user] = call.exactly("user passwd command requires user name as its argument")?;
     let request = AuthUserChangePasswordRequest {
         name: user.to_owned(),
-        password: new_password(call, user)?,
+        password: new_password(prompt, user)?,
         hashed_password: String::new(),
     };
     let response: AuthUserChangePasswordResponse =

@@ -11,9 +11,11 @@ use std::process::{Command as Process, Stdio};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum::Error;
 use kvorum::client::prefix_range;
+use kvorum::config::parse_int;
 use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_line};
 use kvorum::internal::servers::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
@@ -26,31 +28,34 @@ use super::notation::{quote, split};
 use super::output::{Reply, write};
 use super::text::Text;
 use super::{
-    Arguments, Call, Client, Command, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, Flag,
-    arguments, bad_arguments, fields, kv, simple,
+    Arguments, Call, Client, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failure, bad_arguments, fields,
+    kv, simple,
 };
-use crate::program::cli::arguments::{string, switch};
+use crate::program::cli::line::{Mistake, parse_flags};
 
 /// Lines of standard input that wait to be read.
 const LINES_MAX: usize = 16;
 
 const BAD_NUMBER: &str = "bad number of arguments";
 
-const FLAGS: &[Flag] = &[
-    switch("interactive", "Read watches from standard input; -i for short"),
-    switch("prefix", "Watch the keys that begin with the key"),
-    string("rev", "0", "Print past changes too, from this revision on; 0 means only new ones"),
-    switch("prev-kv", "Print the previous value too"),
-    switch("progress-notify", "Print the revision from time to time if there is no event"),
-];
-
-pub(super) const COMMANDS: &[Command] = &[Command {
-    words: "watch",
-    arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-    help: "Prints each change of a key or range when it happens",
-    flags: FLAGS,
-    run: watch,
-}];
+#[derive(Args)]
+pub(super) struct Flags {
+    /// Read watches from standard input
+    #[arg(long, short)]
+    interactive: bool,
+    /// Watch the keys that begin with the key
+    #[arg(long)]
+    prefix: bool,
+    /// Print past changes too, from this revision on; 0 means only new ones
+    #[arg(long, value_name = "N", default_value = "0", value_parser = parse_int)]
+    rev: i64,
+    /// Print the previous value too
+    #[arg(long)]
+    prev_kv: bool,
+    /// Print the revision from time to time if there is no event
+    #[arg(long)]
+    progress_notify: bool,
+}
 
 /// A watch that was asked for.
 struct Watch {
@@ -93,8 +98,8 @@ fn split_arguments<'a>(
     }
 }
 
-fn parse(arguments: &Arguments, (key, range_end, command): Split<'_>) -> Result<Watch, Failure> {
-    let (key, range_end) = match (range_end, arguments.is_set("prefix")) {
+fn parse(flags: &Flags, (key, range_end, command): Split<'_>) -> Result<Watch, Failure> {
+    let (key, range_end) = match (range_end, flags.prefix) {
         (None, true) => prefix_range(kv::bytes(key)),
         (Some(_), true) => {
             return Err(bad_arguments("`range_end` and `--prefix` are mutually exclusive"));
@@ -104,9 +109,9 @@ fn parse(arguments: &Arguments, (key, range_end, command): Split<'_>) -> Result<
     let request = WatchCreateRequest {
         key,
         range_end,
-        start_revision: arguments.int("rev")?,
-        progress_notify: arguments.is_set("progress-notify"),
-        prev_kv: arguments.is_set("prev-kv"),
+        start_revision: flags.rev,
+        progress_notify: flags.progress_notify,
+        prev_kv: flags.prev_kv,
         ..WatchCreateRequest::default()
     };
     Ok(Watch { request, command: command.to_vec() })
@@ -123,16 +128,17 @@ fn variables() -> Result<Vec<OsString>, Failure> {
     }
 }
 
-fn watch(call: &Call) -> Result<(), Failure> {
+pub(super) fn watch(call: &Call, flags: &Flags) -> Result<(), Failure> {
     let variables = variables()?;
-    let is_interactive = call.arguments.is_set("interactive");
+    let is_interactive = flags.interactive;
     let first = match is_interactive {
         true => None,
-        false => Some(parse(&call.arguments, split_arguments(&call.arguments, &variables)?)?),
+        false => Some(parse(flags, split_arguments(&call.arguments, &variables)?)?),
     };
     let client = call.connect_with_own_thread()?;
     let lines = is_interactive.then(read_lines);
-    let mut session = Session { call, client: &client, variables, watches: VecDeque::new(), lines };
+    let mut session =
+        Session { call, flags, client: &client, variables, watches: VecDeque::new(), lines };
     client.block_on(async {
         if let Some(watch) = first {
             session.start(watch).await?;
@@ -162,6 +168,7 @@ fn read_lines() -> mpsc::Receiver<io::Result<String>> {
 
 struct Session<'a> {
     call: &'a Call,
+    flags: &'a Flags,
     client: &'a Client,
     variables: Vec<OsString>,
     watches: VecDeque<Running>,
@@ -218,14 +225,17 @@ impl Session<'_> {
                 complain(format!(" {line} (command type or key is not provided)"));
             }
             Some((name, words)) if name == b"watch" => {
-                let words = words.iter().cloned().map(OsString::from_vec);
-                let parsed = arguments::parse(&[(FLAGS, "")], &String::new, words, &|_| None);
-                let parsed = parsed.map_err(|failure| bad_arguments(failure.message.trim_end()))?;
-                let parsed = parsed.unwrap_or_default();
-                match parse(&parsed, split_arguments(&parsed, &self.variables)?) {
+                let words = words.iter().cloned().map(OsString::from_vec).collect();
+                let watch = match parse_flags("watch", words) {
+                    Ok((flags, arguments)) => {
+                        parse(&flags, split_arguments(&arguments, &self.variables)?)
+                    }
+                    Err(Mistake::Value(_, failure)) => Err(*failure),
+                    Err(mistake) => return Err(bad_arguments(Failure::from(mistake))),
+                };
+                match watch {
                     Ok(mut watch) => {
-                        watch.request.progress_notify |=
-                            self.call.arguments.is_set("progress-notify");
+                        watch.request.progress_notify |= self.flags.progress_notify;
                         self.start(watch).await?;
                     }
                     Err(failure) => complain(format!(" {line} ({})", failure.message)),

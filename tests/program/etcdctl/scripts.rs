@@ -64,6 +64,9 @@ fn input_is_read_as_scripts_give_it() {
     for (script, text) in [
         (r#"ETCDCTL_ENDPOINTS="\"$ETCDCTL_ENDPOINTS\"" etcdctl put k v"#, "OK"),
         (r#"etcdctl --endpoints="['${ETCDCTL_ENDPOINTS^^}',]" put k v"#, "OK"),
+        ("ETCDCTL_COMMAND_TIMEOUT=30 etcdctl --command-timeout=30s put k v", "OK"),
+        ("! ETCDCTL_COMMAND_TIMEOUT=30 etcdctl put k v", "that of ETCDCTL_COMMAND_TIMEOUT"),
+        ("! printf 'watch --rev=x k\\nnothing\\n' | etcdctl watch -i", "nothing (only support"),
         ("ETCDCTL_DISCOVERY_SRV=none.invalid etcdctl --endpoints=$ETCDCTL_ENDPOINTS put k v", "OK"),
         (
             "ETCDCTL_ENDPOINT=other etcdctl put k v",

@@ -29,8 +29,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status, Streaming};
 
 use self::attempt::tell_waiting;
-use super::arguments::Arguments;
-use super::connection::{self, Settings};
+use super::connection::{self, Connection, Settings};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 
 /// The size limit for requests, as in etcdctl.
@@ -74,24 +73,24 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    pub(crate) fn new(arguments: &Arguments) -> Result<Client, Failure> {
-        Client::in_runtime(arguments, Builder::new_current_thread())
+    pub(crate) fn new(flags: &Connection) -> Result<Client, Failure> {
+        Client::in_runtime(flags, Builder::new_current_thread())
     }
 
     /// A client whose watches and connections go on while the command blocks, for example on a full pipe.
-    pub(crate) fn with_own_thread(arguments: &Arguments) -> Result<Client, Failure> {
+    pub(crate) fn with_own_thread(flags: &Connection) -> Result<Client, Failure> {
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1);
-        Client::in_runtime(arguments, builder)
+        Client::in_runtime(flags, builder)
     }
 
     /// Only the first client of a command uses its `builder`.
-    fn in_runtime(arguments: &Arguments, mut builder: Builder) -> Result<Client, Failure> {
+    fn in_runtime(flags: &Connection, mut builder: Builder) -> Result<Client, Failure> {
         let no_connection = |message: String| Failure::with_code(message, EXIT_BAD_CONNECTION);
         let runtime = match RUNTIME.with_borrow(Weak::upgrade) {
             Some(runtime) => runtime,
             None => {
-                connection::check_variables(arguments)?;
+                connection::check_variables(flags)?;
                 let new = builder.enable_all().build().map_err(|error| {
                     no_connection(format!("cannot start the async runtime: {error}"))
                 })?;
@@ -100,17 +99,14 @@ impl Client {
                 new
             }
         };
-        let mut settings = Settings::from(arguments)?;
-        if let Some(domain) = connection::domain(arguments) {
+        let mut settings = Settings::from(flags)?;
+        if let Some(domain) = flags.domain() {
             settings.endpoints =
-                runtime.block_on(discover(domain, arguments)).map_err(Failure::new)?;
+                runtime.block_on(discover(&domain, flags)).map_err(Failure::new)?;
         }
-        let bytes = |name: &str, default: usize| -> Result<usize, Failure> {
-            let bytes = usize::try_from(arguments.int(name)?).unwrap_or_default();
-            Ok(if bytes == 0 { default } else { bytes })
-        };
-        let (request_bytes_max, response_bytes_max) =
-            (bytes("max-request-bytes", REQUEST_BYTES_MAX)?, bytes("max-recv-bytes", usize::MAX)?);
+        let bytes = |given: i64| usize::try_from(given).ok().filter(|bytes| *bytes > 0);
+        let request_bytes_max = bytes(flags.max_request_bytes).unwrap_or(REQUEST_BYTES_MAX);
+        let response_bytes_max = bytes(flags.max_recv_bytes).unwrap_or(usize::MAX);
         Client::with(runtime, settings, MetadataMap::new(), request_bytes_max, response_bytes_max)
     }
 
@@ -321,12 +317,13 @@ pub(crate) fn failure(url: &str, status: &Status) -> Failure {
 
 /// Finds the endpoints of `--discovery-srv`. Without records, the original uses `--endpoints` or its default,
 /// and so can change another cluster.
-async fn discover(domain: &str, arguments: &Arguments) -> Result<Vec<String>, String> {
+async fn discover(domain: &str, flags: &Connection) -> Result<Vec<String>, String> {
     if domain.is_empty() {
         return Err("--discovery-srv is empty: give a domain, or use --endpoints".to_owned());
     }
-    let mut urls = client_urls(domain, arguments.get("discovery-srv-name")).await?;
-    if !arguments.is_set("insecure-discovery") {
+    let mut urls =
+        client_urls(domain, flags.discovery_srv_name.as_deref().unwrap_or_default()).await?;
+    if !flags.insecure_discovery {
         urls.retain(|url| {
             let is_secure = !url.starts_with("http://");
             if !is_secure {

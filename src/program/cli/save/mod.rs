@@ -17,6 +17,7 @@ use tonic::Streaming;
 
 use super::arguments::Arguments;
 use super::client::{Client, failure};
+use super::connection::Connection;
 use super::progress::Progress;
 use super::rescue::EXIT_INCOMPLETE;
 use super::{EXIT_ERROR, EXIT_SERVER, EXIT_USAGE, Failure};
@@ -30,17 +31,17 @@ const WITHOUT_LEADER: &str = "this member has no leader, so the snapshot can lac
     saves all that it has received";
 
 /// Runs the command. Blocks.
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(connection: &Connection, arguments: &Arguments) -> Result<String, Failure> {
     let file = Path::new(arguments.only("snapshot save expects one argument <filename>")?);
     let failed = |failure: Failure| Failure { exit_code: EXIT_SERVER, ..failure };
     // etcdctl finds invalid TLS settings and URLs only when it connects.
-    let mut client = Client::new(arguments).map_err(|failure| match failure.exit_code {
+    let mut client = Client::new(connection).map_err(|failure| match failure.exit_code {
         EXIT_ERROR | EXIT_USAGE => failure,
         _ => failed(failure),
     })?;
     let wait = client.settings.first_wait.take().unwrap_or(client.settings.command_timeout);
     // A snapshot takes longer than other commands, so it has no timeout unless one is set.
-    let limit = arguments.given("command-timeout").map(|_| client.settings.command_timeout);
+    let limit = connection.command_timeout;
     let answer_timeout = client.settings.command_timeout;
     client.settings.command_timeout = limit.unwrap_or(BEGIN_TIMEOUT);
     let saved = client.block_on(async {
@@ -115,23 +116,22 @@ mod tests {
     use kvorum::internal::transport::connector::Dial;
 
     use super::super::connection::Settings;
+    use super::super::line::parse_flags;
     use super::*;
 
-    fn parse(arguments: &str) -> Result<Arguments, Failure> {
-        let command = crate::program::commands::find("snapshot save").unwrap();
-        let variable = |name: &str| (name == "ETCDCTL_DIAL_TIMEOUT").then(|| "7s".to_owned());
-        Ok(command.parse(arguments.split_whitespace().map(Into::into), &variable)?.unwrap())
+    fn parse(arguments: &str) -> Result<(Connection, Arguments), Failure> {
+        Ok(parse_flags("save", arguments.split_whitespace().map(Into::into).collect())?)
     }
 
     #[test]
     fn flags_are_etcdctls() {
-        let settings = |line: &str| Settings::from(&parse(line).unwrap()).unwrap();
+        let settings = |line: &str| Settings::from(&parse(line).unwrap().0).unwrap();
         let url = |line: &str| settings(line).url(&settings(line).endpoints[0]);
         let line = "db --endpoints=https://a:1 --cacert ca --cert c --key k --user=u:p:w --command-timeout 1m";
         assert_eq!(url(line), "https://a:1");
         let login = Credentials::Password("u".to_owned(), "p:w".to_owned());
         assert_eq!(settings(line).credentials, login);
-        assert_eq!(settings(line).dial.timeout, Duration::from_secs(7));
+        assert_eq!(settings(line).dial.timeout, Duration::from_secs(2));
         assert_eq!(settings(line).command_timeout, Duration::from_secs(60));
         let pings = |line: &str| {
             let Dial { ping_interval, ping_timeout, .. } = settings(line).dial;
@@ -152,7 +152,7 @@ mod tests {
     fn mistakes_are_named() {
         let refused = |line: &str| {
             let Failure { message, exit_code, .. } =
-                parse(line).and_then(|line| run(&line)).unwrap_err();
+                parse(line).and_then(|(flags, arguments)| run(&flags, &arguments)).unwrap_err();
             (message.lines().next().unwrap_or_default().to_owned(), exit_code)
         };
         assert_eq!(refused(""), ("snapshot save expects one argument <filename>".to_owned(), 2));

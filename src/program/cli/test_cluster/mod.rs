@@ -1,40 +1,44 @@
 //! `kvorum test-cluster`: starts a cluster for tests, or applies an action to one that runs.
 
-mod help;
-mod runs;
+pub(crate) mod flags;
+pub(crate) mod help;
+pub(crate) mod runs;
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kvorum::config::{Config, LogLevel};
-use kvorum::internal::config::{decode_text, parse_duration};
+use clap::Arg;
+use kvorum::config::Config;
+use kvorum::internal::config::decode_text;
 use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
-
-use kvorum::testing::{Action, Builder, Error, MEMBERS_MAX, Schedule, Selector};
+use kvorum::testing::{Action, Builder, Schedule};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use self::help::{COMMANDS, CONTROL, OF_ACTION, OF_SCHEDULE, OF_START, OUTPUT};
-pub(crate) use self::help::{FLAGS, commands};
+use self::flags::{Cluster, Errors, OfAction, OfSchedule, Output, Shape, TestCluster};
 use super::Failure;
-use super::arguments::{self, Arguments, Flag, did_you_mean, flags_len, items};
+use super::arguments::{Arguments, filled, flags_of, items};
 use super::help::Rows;
-use crate::program::failure::EXIT_ERROR;
 use crate::program::test_cluster::refuse_web_pages;
 use crate::program::test_cluster::{self, Options, Report, request, supervisor};
 
-const LOG_LEVELS: [LogLevel; 4] =
-    [LogLevel::Debug, LogLevel::Info, LogLevel::Warn, LogLevel::Error];
-
 /// What follows the start of a cluster.
 #[derive(Clone, Copy, PartialEq)]
-enum Mode {
+pub(crate) enum Mode {
     Serve,
     Run,
     Explore,
     Failover,
 }
+
+/// The commands that test a program, and what they do.
+pub(crate) const COMMANDS: [(&str, &str); 3] = [
+    ("explore", "Finds bugs in a short test, one fault at a time"),
+    ("failover", "Tests a service for the loss of the leader"),
+    ("run", "Runs a long test or service with random faults"),
+];
+
+/// The default of `--members`.
+const MEMBERS: usize = 3;
 
 /// The members of `run` keep a short log and a small cache, because their files are in memory too.
 const RUN_LOG_ENTRIES: u64 = 1000;
@@ -43,167 +47,107 @@ const RUN_CACHE_BYTES: u64 = 16 << 20;
 /// The word that lists the actions.
 const ACTIONS: &str = "actions";
 
-/// The flags of the program to run look like unknown flags without `--`.
-pub(crate) fn explain(arguments: &[OsString], failure: Failure) -> Failure {
-    let is = |name: &str| arguments.first().is_some_and(|word| word == name);
-    let is_run = is("run") || is("explore") || is("failover");
-    let parse = || arguments::parse(FLAGS, &String::new, arguments.iter().cloned(), &|_| None);
-    match failure.message.lines().next() {
-        Some(first) if is_run && !arguments.contains(&"--".into()) && parse().is_err() => {
-            Failure::usage(format!("{first}; write -- before the command"))
-        }
-        Some(_) if is_run && parse().is_err() => Failure::usage(failure.message),
-        // 1 means that these have found something. Such a failure has no text.
-        Some(_) if (is("explore") || is("failover")) && failure.exit_code == EXIT_ERROR => {
-            Failure::usage(failure.message)
-        }
-        _ => failure,
-    }
-}
-
-/// Whether this word is a command that tests a program.
-pub(crate) fn is_command(word: &str) -> bool {
-    COMMANDS.iter().any(|(name, ..)| *name == word)
-}
-
-/// The commands that test a program, and what they do.
-pub(crate) fn test_commands() -> impl Iterator<Item = (&'static str, &'static str)> + Clone {
-    COMMANDS.into_iter().map(|(name, _, text)| (name, text))
-}
-
-/// The first argument that is neither a flag nor its value.
-fn first_word(arguments: &[OsString]) -> Option<&OsString> {
-    arguments.get(flags_len(arguments, &|| FLAGS.iter().flat_map(|(flags, _)| *flags)))
-}
-
-/// The command that tests a program, if these arguments name one.
-pub(crate) fn command_in(arguments: &[OsString]) -> Option<&'static str> {
-    let word = first_word(arguments)?;
-    COMMANDS.into_iter().map(|(name, ..)| name).find(|name| word.eq_ignore_ascii_case(name))
-}
-
-/// The words that name the command with these arguments, and its help text.
-pub(crate) fn help(arguments: &[OsString]) -> (String, String) {
-    let word = first_word(arguments);
-    match COMMANDS.into_iter().find(|(name, ..)| Some(*name) == command_in(arguments)) {
-        Some((name, mode, _)) => (name.to_owned(), help::of(mode)),
-        None if words()
-            .iter()
-            .any(|(name, _)| word.is_some_and(|word| word.eq_ignore_ascii_case(name))) =>
-        {
-            (format!("test-cluster {ACTIONS}"), help::of_actions())
-        }
-        None => ("test-cluster".to_owned(), help::of(Mode::Serve)),
-    }
-}
-
 /// The names of actions and questions with their help texts, for shell completion.
 pub(crate) fn words() -> Rows {
     let actions = Action::explanations()
         .map(|(syntax, what)| (syntax.split(' ').next().unwrap_or_default(), what));
-    request::QUESTIONS.into_iter().chain([(ACTIONS, "lists the actions")]).chain(actions).collect()
+    let words =
+        request::QUESTIONS.into_iter().chain([(ACTIONS, "lists the actions")]).chain(actions);
+    words.map(|(word, what)| (word.to_owned(), what.to_owned())).collect()
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
+pub(crate) fn run(flags: &TestCluster, arguments: &Arguments) -> Result<String, Failure> {
     let words = arguments.positional.iter().map(|word| word.to_string_lossy().trim().to_owned());
     let words: Vec<String> = words.collect();
     let variable = std::env::var(request::VARIABLE).unwrap_or_default();
-    let control =
-        arguments.given("control").filter(|control| !control.is_empty()).unwrap_or(&variable);
+    let control = filled(&flags.control.control).unwrap_or(&variable);
     let is = |name: &str| words.first().is_some_and(|word| word.eq_ignore_ascii_case(name));
-    // A schedule is for a new cluster only if no running one is meant.
-    let is_for_running = || {
-        let is_new = first_given(arguments, &[OF_START, OUTPUT]).is_some();
-        let has_schedule = arguments.given.contains("schedule");
-        let is_for_variable = has_schedule && !is_new && !control.is_empty();
-        arguments.given.contains("control") || is_for_variable
+    let of_start = [flags_of::<Shape>(), flags_of::<Cluster>(), flags_of::<Output>()].concat();
+    let (of_schedule, of_action) = (flags_of::<OfSchedule>(), flags_of::<OfAction>());
+    let first_given =
+        |flags: &[Arg]| given(arguments, flags).next().map(|(name, _)| name.to_owned());
+    // Other flags would be ignored.
+    let refuse = |flags: &[&[Arg]], purpose: &str| match first_given(&flags.concat()) {
+        Some(flag) => Err(Failure::usage(format!("--{flag} is not for {purpose}; remove it"))),
+        None => Ok(()),
     };
+    let OfSchedule { schedule: steps, report, max_unavailable } = &flags.schedule;
+    // A schedule is for a new cluster only if no running one is meant.
+    let is_for_variable =
+        steps.is_some() && first_given(&of_start).is_none() && !control.is_empty();
     if is(ACTIONS) {
         return Ok(help::of_actions());
     } else if is(supervisor::WORD) {
         supervisor::run(arguments.positional.get(1..).unwrap_or_default())?;
-    } else if let Some((name, mode, _)) = COMMANDS.into_iter().find(|(name, ..)| is(name)) {
-        only(arguments, &mode.flags(), &format!("`{name}`"))?;
-        start(arguments, mode)?;
-    } else if arguments.before_dashes == Some(0)
-        && only(arguments, &[OF_START, OUTPUT, OF_SCHEDULE, CONTROL, OF_ACTION], "").is_err()
-    {
-        return Err(Failure::usage(
-            "`run`, `explore` or `failover` is missing; write it in the place of `test-cluster`",
-        ));
     } else if is("report") && words.len() == 1 {
-        only(arguments, &[CONTROL, &[help::REPORT]], "a report")?;
-        let files = reports(arguments)?;
+        let others =
+            Vec::from_iter(of_schedule.into_iter().filter(|flag| flag.get_id() != "report"));
+        refuse(&[&of_start, &others, &of_action], "a report")?;
+        let files = reports(report)?;
         for file in files.iter().map(Some).chain(files.is_empty().then_some(None)) {
             request::report(control, None, file, None).map_err(Failure::new)?;
         }
     } else if !words.is_empty() {
-        let options = Selector::OPTIONS.map(|(name, _)| name);
         let mut text = words.join(" ");
-        if let Some(flag) = first_given(arguments, &[OF_START, OUTPUT, OF_SCHEDULE]) {
+        if let Some(flag) = first_given(&[of_start, of_schedule].concat()) {
             return Err(Failure::usage(format!(
                 "--{flag} is for the start of a cluster, and {text:?} is for one that runs; remove one of them",
             )));
         }
-        only(arguments, &[CONTROL, OF_ACTION], "an action")?;
-        for (name, value) in options.iter().filter_map(|name| Some((name, arguments.given(name)?)))
-        {
+        for (name, value) in given(arguments, &of_action) {
             // The comma of a probability is a decimal one.
-            let is_list = value.contains(',') && *name != "probability";
+            let is_list = value.contains(',') && name != "probability";
             for value in if is_list { items(value).collect() } else { vec![value] } {
                 text.push_str(&format!(" {name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)));
             }
         }
         return request::send(control, &text).map_err(Failure::new);
-    } else if is_for_running() {
-        only(arguments, &[CONTROL, OF_SCHEDULE], "the running cluster of --control")?;
+    } else if flags.control.control.is_some() || is_for_variable {
+        refuse(&[&of_start, &of_action], "the running cluster of --control")?;
         let missing =
             || Failure::usage("--control is for a cluster that runs; add an action or --schedule");
-        let schedule = schedule(arguments.given("schedule").ok_or_else(missing)?, None)?;
-        let (files, limit) = (reports(arguments)?, time(arguments, "max-unavailable")?);
+        let (schedule, files) =
+            (schedule(steps.as_ref().ok_or_else(missing)?, None)?, reports(report)?);
         if files.len() > 1 {
             return Err(Failure::usage(
                 "a schedule on a running cluster has one report; give --report one file",
             ));
         }
-        request::report(control, Some(&schedule.to_string()), files.first(), limit)
+        request::report(control, Some(&schedule.to_string()), files.first(), *max_unavailable)
             .map_err(Failure::new)?;
     } else {
-        only(arguments, &Mode::Serve.flags(), "the start of a cluster without `run`")?;
-        if let Some(flag) = names(&[OF_SCHEDULE]).find(|flag| !arguments.get(flag).is_empty())
-            && !arguments.given.contains("schedule")
+        refuse(&[&of_action], "the start of a cluster without `run`")?;
+        if let Some((flag, _)) =
+            given(arguments, &of_schedule).find(|(_, value)| steps.is_none() && !value.is_empty())
         {
             return Err(Failure::usage(format!("--{flag} needs a --schedule")));
         }
-        start(arguments, Mode::Serve)?;
+        remove_reports(report, Mode::Serve);
+        let members = flags.shape.members.unwrap_or(MEMBERS);
+        let options = options(&flags.cluster, members, flags.shape.errors, Mode::Serve, arguments)?;
+        test_cluster::run(&Options {
+            builder: options.builder.client_ports(ports(&flags.cluster, members)?),
+            output: filled(&flags.output.output).map(PathBuf::from),
+            schedule: steps.as_ref().map(|steps| schedule(steps, Some(members))).transpose()?,
+            reports: reports(report)?,
+            max_unavailable: *max_unavailable,
+            ..options
+        })?;
     }
     Ok(String::new())
 }
 
-fn names<'a>(groups: &'a [&[Flag]]) -> impl Iterator<Item = &'static str> + 'a {
-    groups.iter().copied().flatten().map(|flag| flag.name)
+/// Those of these flags that are set, with their values as they were written.
+fn given<'a>(
+    arguments: &'a Arguments,
+    flags: &'a [Arg],
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    flags.iter().filter_map(|flag| Some((flag.get_long()?, arguments.given(flag.get_long()?)?)))
 }
 
-fn first_given(arguments: &Arguments, groups: &[&[Flag]]) -> Option<&'static str> {
-    names(groups).find(|name| arguments.given.contains(name))
-}
-
-/// Refuses the flags that are not in these groups, because they would be ignored.
-fn only(arguments: &Arguments, groups: &[&[Flag]], purpose: &str) -> Result<(), Failure> {
-    let has = |flag: &str| names(groups).any(|name| name == flag);
-    match arguments.given.iter().find(|flag| !has(flag)) {
-        Some(&"client") if has("clients") => {
-            Err(Failure::usage("--client is for an action; did you mean --clients?"))
-        }
-        Some(flag) => Err(Failure::usage(format!("--{flag} is not for {purpose}; remove it"))),
-        None => Ok(()),
-    }
-}
-
-/// Starts a cluster, and waits for its end.
-fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
-    // First of all, so that no earlier report survives a failed start.
-    for file in files(arguments) {
+/// Removes the files of `--report`. Call it first, so that no earlier report survives a failed start.
+pub(crate) fn remove_reports(names: &[String], mode: Mode) {
+    for file in files(names) {
         match mode {
             Mode::Serve | Mode::Run => Report::new(file).iter().for_each(Report::remove),
             // Both have the same extensions.
@@ -212,64 +156,43 @@ fn start(arguments: &Arguments, mode: Mode) -> Result<(), Failure> {
             }
         }
     }
-    let (has_command, is_explored) = (mode != Mode::Serve, mode == Mode::Explore);
-    let members = members(if is_explored {
-        arguments.given("members").unwrap_or("1")
-    } else {
-        arguments.get("members")
-    })?;
-    let level = choice(arguments, "log-level", &LOG_LEVELS.map(LogLevel::as_str))?;
-    let log_level = LOG_LEVELS.into_iter().find(|known| Some(known.as_str()) == level);
-    // With a command, the exit code 1 says that the command has failed.
-    let wrong_flag =
-        |failure: Failure| if has_command { Failure::usage(failure.message) } else { failure };
-    let schedule = arguments.given("schedule").map(|given| schedule(given, Some(members)));
-    let schedule = schedule.transpose().map_err(wrong_flag)?;
-    let root_password = arguments.given("root-password").map(str::to_owned);
-    let ports = ports(arguments, members)?;
-    // The command of `run` reaches the members through the endpoints of its client.
-    let builder = builder(arguments, members, mode)?
-        .client_ports(ports.clone().into_iter().filter(|_| !has_command));
-    test_cluster::run(&Options {
-        builder: builder.clone(),
-        root_password,
-        saves_traces: path(arguments, "save-traces").is_some(),
-        output: path(arguments, "output"),
-        runs: has_command
-            .then(|| runs::read(arguments, schedule.as_ref(), ports, mode, &builder))
-            .transpose()?,
-        schedule,
-        reports: if is_explored || mode == Mode::Failover {
-            Vec::new()
-        } else {
-            reports(arguments).map_err(wrong_flag)?
-        },
-        max_unavailable: time(arguments, "max-unavailable")?,
-        log_level: log_level.unwrap_or(LogLevel::Error),
+}
+
+/// The options of a cluster without a schedule and a command.
+fn options(
+    cluster: &Cluster,
+    members: usize,
+    errors: Option<Errors>,
+    mode: Mode,
+    arguments: &Arguments,
+) -> Result<Options, Failure> {
+    Ok(Options {
+        builder: builder(cluster, errors, mode, arguments)?.members(members),
+        root_password: cluster.root_password.clone(),
+        saves_traces: filled(&cluster.save_traces).is_some(),
+        output: None,
+        schedule: None,
+        reports: Vec::new(),
+        max_unavailable: None,
+        log_level: cluster.log_level,
+        runs: None,
     })
 }
 
-/// Reads `--members`.
-pub(super) fn members(text: &str) -> Result<usize, Failure> {
-    let members = text.trim();
-    let members = members.parse().map_err(|_| {
-        Failure::usage(format!("--members={members}: give the number of members, such as 1 or 3"))
-    })?;
-    if !(1..=MEMBERS_MAX).contains(&members) {
-        return Err(Failure::usage(Error::Members { members, most: MEMBERS_MAX }));
-    }
-    Ok(members)
-}
-
-fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder, Failure> {
-    let flags = flag_words(arguments.get("member-flags"));
-    let mut builder = test_cluster::builder().members(members);
-    let program = arguments.get("program").trim().trim_matches(['"', '\'']);
+fn builder(
+    cluster: &Cluster,
+    errors: Option<Errors>,
+    mode: Mode,
+    arguments: &Arguments,
+) -> Result<Builder, Failure> {
+    let flags = flag_words(&cluster.member_flags.join(","));
+    let mut builder = test_cluster::builder();
+    let program = filled(&cluster.program).unwrap_or_default().trim().trim_matches(['"', '\'']);
     if !program.is_empty() {
-        match choice(arguments, "errors", &["etcd", "kvorum"])? {
+        match errors {
             // A test that asks for etcd's errors can run on etcd unchanged.
-            Some("etcd") => builder = builder.refuse_kvorum(),
-            Some(_) => {
+            Some(Errors::Etcd) => builder = builder.refuse_kvorum(),
+            Some(Errors::Kvorum) => {
                 return Err(Failure::usage(
                     "with --program, the errors are that program's; remove --errors",
                 ));
@@ -305,16 +228,16 @@ fn builder(arguments: &Arguments, members: usize, mode: Mode) -> Result<Builder,
         });
     }
     builder = builder.flags(flags);
-    if choice(arguments, "errors", &["etcd", "kvorum"])? == Some("kvorum") {
+    if errors == Some(Errors::Kvorum) {
         builder = builder.kvorum_errors();
     }
-    if let Some(directory) = path(arguments, "save-traces") {
+    if let Some(directory) = filled(&cluster.save_traces) {
         builder = builder.save_traces(directory);
     }
-    if arguments.is_set("tls") {
+    if cluster.tls {
         builder = builder.tls();
     }
-    match arguments.given("root-password") {
+    match cluster.root_password.as_deref() {
         Some("") => {
             Err(Failure::usage("--root-password is empty, perhaps because a variable is not set"))
         }
@@ -345,8 +268,8 @@ pub(super) fn flag_words(text: &str) -> Vec<String> {
     words
 }
 
-fn ports(arguments: &Arguments, members: usize) -> Result<Vec<u16>, Failure> {
-    let text = arguments.get("client-ports");
+fn ports(cluster: &Cluster, members: usize) -> Result<Vec<u16>, Failure> {
+    let text = &cluster.client_ports.join(",");
     let ports = items(text)
         .map(|port| port.parse().ok().filter(|port| *port != 0))
         .collect::<Option<Vec<u16>>>();
@@ -360,51 +283,21 @@ fn ports(arguments: &Arguments, members: usize) -> Result<Vec<u16>, Failure> {
     })
 }
 
-/// The value of a flag that has one of these; `None` if it has no default and is not given.
-fn choice(
-    arguments: &Arguments,
-    name: &str,
-    known: &[&'static str],
-) -> Result<Option<&'static str>, Failure> {
-    let value = arguments.get(name).trim().to_ascii_lowercase();
-    let found = known.iter().copied().find(|known| *known == value);
-    if found.is_none() && arguments.given.contains(name) {
-        let meant = did_you_mean(&value, known.iter().copied());
-        return Err(Failure::usage(format!(
-            "--{name}={value}: use one of {}{meant}",
-            known.join(", ")
-        )));
-    }
-    Ok(found)
-}
-
-fn path(arguments: &Arguments, name: &str) -> Option<PathBuf> {
-    Some(arguments.get(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
-}
-
 /// The files of `--report`. A comma is a part of a name unless it follows an extension.
-fn files(arguments: &Arguments) -> Vec<PathBuf> {
-    let text = arguments.get("report");
+fn files(names: &[String]) -> Vec<PathBuf> {
+    let text = &names.join(",");
     match items(text).all(|name| Path::new(name).extension().is_some()) {
         true => items(text).map(PathBuf::from).collect(),
         false => vec![text.into()],
     }
 }
 
-fn reports(arguments: &Arguments) -> Result<Vec<Report>, Failure> {
+fn reports(names: &[String]) -> Result<Vec<Report>, Failure> {
     let report = |path| {
         let report = Report::new(path).map_err(Failure::usage)?;
         report.check().map(|()| report).map_err(Failure::new)
     };
-    files(arguments).into_iter().map(report).collect()
-}
-
-/// The value of a flag with a duration, unless it has none.
-fn time(arguments: &Arguments, name: &str) -> Result<Option<Duration>, Failure> {
-    let wrong = |error| Failure::usage(format!("--{name}: {error}; write it like 500ms or 2s"));
-    let text =
-        Some(arguments.get(name)).filter(|text| !text.is_empty() || arguments.given.contains(name));
-    text.map(|text| parse_duration(&text.trim().to_lowercase()).map_err(wrong)).transpose()
+    files(names).into_iter().map(report).collect()
 }
 
 /// Reads `--schedule`: a file or a pipe with this name, `-` for standard input, or the text itself. A running cluster checks the members.

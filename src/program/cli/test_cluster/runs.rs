@@ -1,28 +1,31 @@
 //! Reads the flags of `kvorum run`, `explore` and `failover`.
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
 use kvorum::internal::failover::{Failover, Scenario, Summary};
 use kvorum::testing::schedule::Faults;
-use kvorum::testing::{Builder, Exploration, Explorer, Schedule};
+use kvorum::testing::{Exploration, Explorer, Schedule};
 
 use super::super::Failure;
-use super::super::arguments::{Arguments, items};
-use super::{Mode, OF_START, choice, time};
+use super::super::arguments::{Arguments, flags_of, items};
+use super::flags::{self, Cluster, Instances, Shape, Start};
+use super::{MEMBERS, Mode, given, options, ports, remove_reports};
 use crate::program::terminal::tell;
-use crate::program::test_cluster::{Explore, Report, Runs, Scenarios};
+use crate::program::test_cluster::{self, Explore, Options, Report, Runs, Scenarios};
 
 /// A random seed is below this, so that it is short.
 const SEEDS: u32 = 1_000_000;
-/// The most runs at a time. Each has a cluster.
-const PARALLEL_MAX: u64 = 256;
 
 /// The limits of `--within`. The upper one is also that of `--timeout` for `failover`.
 const WITHIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// The default of `--timeout` for `failover`.
 const START_MAX: Duration = Duration::from_secs(120);
+
+/// The quiet end of the commands that have no `--quiet-time`.
+const QUIET_TIME: Duration = Duration::from_secs(15);
 
 /// The default of `--known`.
 const KNOWN: &str = "kvorum-explore.txt";
@@ -31,228 +34,230 @@ const KNOWN: &str = "kvorum-explore.txt";
 pub(super) const OF_EXPLORATION: [fn(&Exploration) -> String; 3] =
     [Exploration::to_json, Exploration::to_html, Exploration::to_junit];
 
-/// Flags that exclude each other, and why.
-const EXCLUSIVE: [(&str, &str, &str); 2] = [
-    ("faults", "schedule", "selects kinds of faults"),
-    ("ready", "start", "says when faults begin"),
-];
+/// `kvorum run`.
+pub(crate) fn run(flags: flags::Run, arguments: &Arguments) -> Result<(), Failure> {
+    remove_reports(&flags.schedule.report, Mode::Run);
+    let members = flags.shape.members.unwrap_or(MEMBERS);
+    let schedule = schedule(flags.schedule.schedule.as_deref(), &flags.faults, members)?;
+    let options = options(&flags.cluster, members, flags.shape.errors, Mode::Run, arguments)?;
+    let ports = ports(&flags.cluster, members)?;
+    let base = runs(arguments, "run -- go test ./...", &flags.instances, ports, flags.parallel)?;
+    if flags.ready.is_some() && flags.start.is_some() {
+        return Err(excluded("ready", "says when faults begin", "start"));
+    }
+    let faults = faults(&flags.faults).map(|list| list.parse()).transpose();
+    let runs = Runs {
+        count: flags.runs,
+        seed: flags.seed.or(schedule.as_ref().map(Schedule::seed)).unwrap_or(base.seed),
+        faults: faults.map_err(wrong_faults)?.unwrap_or_default(),
+        waits_for_start: flags.start == Some(Start::Request),
+        ready: flags.ready,
+        check: flags.check,
+        duration: flags.duration,
+        quiet_time: flags.quiet_time,
+        timeout: flags.timeout,
+        shrinks: flags.shrink,
+        ..base
+    };
+    test_cluster::run(&Options {
+        schedule,
+        reports: super::reports(&flags.schedule.report).map_err(wrong_flag)?,
+        max_unavailable: flags.schedule.max_unavailable,
+        runs: Some(runs),
+        ..options
+    })
+}
 
-pub(super) fn read(
+/// `kvorum explore`.
+pub(crate) fn explore(flags: flags::Explore, arguments: &Arguments) -> Result<(), Failure> {
+    remove_reports(&flags.report, Mode::Explore);
+    let members = flags.shape.members.unwrap_or(1);
+    let schedule = schedule(flags.schedule.as_deref(), &flags.faults, members)?;
+    let options = options(&flags.cluster, members, flags.shape.errors, Mode::Explore, arguments)?;
+    let (ports, parallel) = (ports(&flags.cluster, members)?, flags.parallel.unwrap_or(1));
+    let base = runs(arguments, "explore -- go test ./...", &flags.instances, ports, parallel)?;
+    let mut explorer = Explorer::default().budget(flags.budget);
+    if let Some(list) = faults(&flags.faults) {
+        explorer = explorer.faults(&list).map_err(wrong_faults)?;
+    }
+    if let Some(schedule) = &schedule {
+        explorer = explorer
+            .schedule(&schedule.to_string())
+            .map_err(|error| Failure::usage(format!("--schedule: {error}")))?;
+    }
+    if flags.strict {
+        explorer = explorer.strict();
+    }
+    if flags.parallel.is_some() || !base.ports.is_empty() {
+        explorer = explorer.parallel(base.parallel);
+    }
+    if let Some(timeout) = flags.timeout {
+        explorer = explorer.timeout(timeout);
+    }
+    let known = flags.known.as_deref().or(Path::new(KNOWN).exists().then_some(KNOWN));
+    if let Some(file) = known.filter(|file| !file.is_empty()) {
+        explorer = explorer.known(file);
+    }
+    let same = ["check", "known", "parallel", "start", "strict", "test-name", "timeout"];
+    let explore = Explore {
+        explorer: explorer.test_name(flags.test_name.as_deref().unwrap_or_default()),
+        reports: reports(&flags.report, OF_EXPLORATION)?,
+        repeat: repeat("explore", arguments, &same),
+    };
+    let runs = Runs {
+        seed: schedule.as_ref().map_or(base.seed, Schedule::seed),
+        waits_for_start: flags.start == Some(Start::Request),
+        check: flags.check,
+        timeout: flags.timeout,
+        explore: Some(explore),
+        ..base
+    };
+    test_cluster::run(&Options { schedule, runs: Some(runs), ..options })
+}
+
+/// `kvorum failover`.
+pub(crate) fn failover(flags: flags::Failover, arguments: &Arguments) -> Result<(), Failure> {
+    remove_reports(&flags.report, Mode::Failover);
+    let options = options(&flags.cluster, MEMBERS, None, Mode::Failover, arguments)?;
+    let ports = ports(&flags.cluster, MEMBERS)?;
+    let base =
+        runs(arguments, "failover -- ./my-service", &flags.instances, ports, flags.parallel)?;
+    let scenarios = Scenario::select(faults(&flags.faults).as_deref().unwrap_or(Scenario::DEFAULT));
+    let start_max = flags.timeout.unwrap_or(START_MAX);
+    if start_max > WITHIN.1 {
+        return Err(Failure::usage("--timeout: give a time of at most 1h, such as 2m"));
+    } else if !(WITHIN.0..=WITHIN.1).contains(&flags.within) {
+        return Err(Failure::usage("--within: give a time from 1s to 1h, such as 30s"));
+    } else if flags.setup.is_some() && base.starts_kubernetes {
+        return Err(Failure::usage(
+            "--setup runs before there is a control plane; use --apply of `kvorum kubernetes` instead",
+        ));
+    }
+    let same = ["setup", "ready", "probe", "invariant", "within", "supervised", "timeout"];
+    let scenarios = Scenarios {
+        failover: Failover {
+            builder: options.builder.clone(),
+            scenarios: scenarios.map_err(wrong_faults)?,
+            parallel: base.parallel,
+            within: flags.within,
+            start_max,
+            is_supervised: flags.supervised,
+            setup: flags.setup,
+            ready: flags.ready.clone(),
+            probe: flags.probe,
+            invariant: flags.invariant,
+            say: tell,
+        },
+        reports: reports(&flags.report, [Summary::to_json, Summary::to_html, Summary::to_junit])?,
+        repeat: repeat("failover", arguments, &same),
+    };
+    let runs =
+        Runs { ready: flags.ready, timeout: flags.timeout, failover: Some(scenarios), ..base };
+    test_cluster::run(&Options { runs: Some(runs), ..options })
+}
+
+/// One run with a random seed. `example` is a call with a command.
+fn runs(
     arguments: &Arguments,
-    schedule: Option<&Schedule>,
+    example: &str,
+    instances: &Instances,
     ports: Vec<u16>,
-    mode: Mode,
-    builder: &Builder,
+    parallel: u64,
 ) -> Result<Runs, Failure> {
-    let command = arguments.positional.get(1..).filter(|words| !words.is_empty());
-    let command = command.ok_or_else(|| {
-        let word = match mode {
-            Mode::Failover => "failover -- ./my-service",
-            Mode::Explore => "explore -- go test ./...",
-            _ => "run -- go test ./...",
-        };
-        Failure::usage(format!("the command is missing; write `kvorum {word}`"))
-    })?;
-    let first = command.first().map(|word| word.to_string_lossy()).unwrap_or_default();
-    if arguments.before_dashes.is_some_and(|before| before > 1)
+    let command = &arguments.positional;
+    let missing = || Failure::usage(format!("the command is missing; write `kvorum {example}`"));
+    let first = command.first().ok_or_else(missing)?.to_string_lossy();
+    if arguments.before_dashes.is_some_and(|before| before > 0)
         && (first.parse::<Faults>().is_ok() || first.parse::<u64>().is_ok())
     {
         return Err(Failure::usage(format!(
             "{first:?} before -- belongs to no flag; write lists with commas and without spaces"
         )));
     }
-    let is_given = |name: &str| arguments.given.contains(name);
-    if let Some((one, other, why)) =
-        EXCLUSIVE.into_iter().find(|(one, other, _)| is_given(one) && is_given(other))
-    {
-        return Err(Failure::usage(format!(
-            "--{one} {why}, so it cannot be used with --{other}; remove one of them"
-        )));
-    }
-    let number = |name: &str, least: u64, most: u64| {
-        let text = arguments.get(name);
-        let limit = if most == u64::MAX { String::new() } else { format!(" to {most}") };
-        let wrong =
-            || Failure::usage(format!("--{name}={text}: give a whole number from {least}{limit}"));
-        text.trim().parse().ok().filter(|number| (least..=most).contains(number)).ok_or_else(wrong)
-    };
-    let seed = match schedule {
-        _ if is_given("seed") => number("seed", 0, u64::MAX)?,
-        Some(schedule) => schedule.seed(),
-        None => (getrandom::u32().unwrap_or_default() % SEEDS).into(),
-    };
-    let parallel = number("parallel", 1, PARALLEL_MAX)? as usize;
     if parallel > 1 && !ports.is_empty() {
         return Err(Failure::usage(
             "runs at the same time cannot share --client-ports; remove --parallel",
         ));
     }
-    let script = |name: &str| match arguments.given(name) {
-        Some(script) if script.trim().is_empty() => {
-            Err(Failure::usage(format!("--{name} is empty, perhaps because a variable is not set")))
-        }
-        script => Ok(script.map(str::to_owned)),
-    };
-    let variable = arguments
-        .get("endpoints-variable")
-        .trim()
-        .trim_matches(['"', '\''])
-        .trim_start_matches('$');
+    let variable =
+        instances.endpoints_variable.trim().trim_matches(['"', '\'']).trim_start_matches('$');
     if !variable.chars().all(|char| char.is_ascii_alphanumeric() || char == '_') {
         return Err(Failure::usage(
             "--endpoints-variable: give a name such as ETCD_ENDPOINTS, or nothing",
         ));
     }
-    let faults =
-        arguments.given("faults").filter(|_| mode == Mode::Run).map(str::parse).transpose();
-    let fixed = (is_given("parallel") || !ports.is_empty()).then_some(parallel);
     Ok(Runs {
-        command: command.to_vec(),
+        command: command.clone(),
         starts_kubernetes: starts_kubernetes(command),
-        clients: clients(arguments.get("clients"))?,
+        clients: clients(&instances.clients.join(","))?,
         ports,
         variable: variable.to_owned(),
-        count: number("runs", 1, u64::MAX)?,
-        parallel,
-        seed,
-        faults: faults
-            .map_err(|error| Failure::usage(format!("--faults: {error}")))?
-            .unwrap_or_default(),
-        waits_for_start: choice(arguments, "start", &["first-request", "request"])?
-            == Some("request"),
-        ready: script("ready")?,
-        check: script("check")?,
-        duration: time(arguments, "duration")?,
-        quiet_time: time(arguments, "quiet-time")?.unwrap_or_default(),
-        timeout: time(arguments, "timeout")?,
-        shrinks: arguments.is_set("shrink"),
-        explore: (mode == Mode::Explore)
-            .then(|| explore(arguments, schedule, fixed))
-            .transpose()?,
-        failover: (mode == Mode::Failover)
-            .then(|| {
-                failover(
-                    arguments,
-                    builder,
-                    parallel,
-                    [script("setup")?, script("ready")?, script("probe")?, script("invariant")?],
-                )
-            })
-            .transpose()?,
+        count: 1,
+        parallel: parallel as usize,
+        seed: (getrandom::u32().unwrap_or_default() % SEEDS).into(),
+        faults: Faults::default(),
+        waits_for_start: false,
+        ready: None,
+        check: None,
+        duration: None,
+        quiet_time: QUIET_TIME,
+        timeout: None,
+        shrinks: false,
+        explore: None,
+        failover: None,
     })
 }
 
-fn explore(
-    arguments: &Arguments,
-    schedule: Option<&Schedule>,
-    parallel: Option<usize>,
-) -> Result<Explore, Failure> {
-    let mut explorer = Explorer::default().budget(time(arguments, "budget")?.unwrap_or_default());
-    if let Some(list) = arguments.given("faults") {
-        explorer =
-            explorer.faults(list).map_err(|error| Failure::usage(format!("--faults: {error}")))?;
+fn schedule(
+    given: Option<&str>,
+    faults: &[String],
+    members: usize,
+) -> Result<Option<Schedule>, Failure> {
+    if given.is_some() && !faults.is_empty() {
+        return Err(excluded("faults", "selects kinds of faults", "schedule"));
     }
-    if let Some(schedule) = schedule {
-        explorer = explorer
-            .schedule(&schedule.to_string())
-            .map_err(|error| Failure::usage(format!("--schedule: {error}")))?;
-    }
-    if arguments.is_set("strict") {
-        explorer = explorer.strict();
-    }
-    if let Some(runs) = parallel {
-        explorer = explorer.parallel(runs);
-    }
-    if let Some(timeout) = time(arguments, "timeout")? {
-        explorer = explorer.timeout(timeout);
-    }
-    let known = arguments.given("known").or(Path::new(KNOWN).exists().then_some(KNOWN));
-    if let Some(file) = known.filter(|file| !file.is_empty()) {
-        explorer = explorer.known(file);
-    }
-    explorer = explorer.test_name(arguments.get("test-name"));
-    let reports = reports(arguments, OF_EXPLORATION)?;
-    let flags = same_flags(
-        arguments,
-        &["check", "known", "parallel", "start", "strict", "test-name", "timeout"],
-    );
-    let repeat = ["kvorum", "explore"].map(str::to_owned).into_iter().chain(flags).collect();
-    Ok(Explore { explorer, reports, repeat })
+    given.map(|given| super::schedule(given, Some(members))).transpose().map_err(wrong_flag)
 }
 
-fn failover(
-    arguments: &Arguments,
-    builder: &Builder,
-    parallel: usize,
-    [setup, ready, probe, invariant]: [Option<String>; 4],
-) -> Result<Scenarios, Failure> {
-    let scenarios = Scenario::select(arguments.given("faults").unwrap_or(Scenario::DEFAULT));
-    let within = time(arguments, "within")?.filter(|within| (WITHIN.0..=WITHIN.1).contains(within));
-    let start_max = time(arguments, "timeout")?.unwrap_or(START_MAX);
-    if start_max > WITHIN.1 {
-        return Err(Failure::usage("--timeout: give a time of at most 1h, such as 2m"));
-    }
-    if setup.is_some() && starts_kubernetes(&arguments.positional) {
-        return Err(Failure::usage(
-            "--setup runs before there is a control plane; use --apply of `kvorum kubernetes` instead",
-        ));
-    }
-    let failover = Failover {
-        builder: builder.clone(),
-        scenarios: scenarios.map_err(|error| Failure::usage(format!("--faults: {error}")))?,
-        parallel,
-        within: within
-            .ok_or_else(|| Failure::usage("--within: give a time from 1s to 1h, such as 30s"))?,
-        start_max,
-        is_supervised: arguments.is_set("supervised"),
-        setup,
-        ready,
-        probe,
-        invariant,
-        say: tell,
-    };
-    let flags = same_flags(
-        arguments,
-        &["setup", "ready", "probe", "invariant", "within", "supervised", "timeout"],
-    );
-    Ok(Scenarios {
-        failover,
-        reports: reports(arguments, [Summary::to_json, Summary::to_html, Summary::to_junit])?,
-        repeat: ["kvorum", "failover"].map(str::to_owned).into_iter().chain(flags).collect(),
-    })
+/// The value of `--faults`, if it is set.
+fn faults(lists: &[String]) -> Option<String> {
+    (!lists.is_empty()).then(|| lists.join(","))
+}
+
+fn wrong_faults(error: impl Display) -> Failure {
+    Failure::usage(format!("--faults: {error}"))
+}
+
+/// The exit code 1 would say that the command has failed.
+fn wrong_flag(failure: Failure) -> Failure {
+    Failure::usage(failure.message)
+}
+
+fn excluded(one: &str, why: &str, other: &str) -> Failure {
+    Failure::usage(format!(
+        "--{one} {why}, so it cannot be used with --{other}; remove one of them"
+    ))
 }
 
 /// Reads `--report` for a result that has these functions for JSON, HTML and JUnit.
 fn reports<T: ToString>(
-    arguments: &Arguments,
+    names: &[String],
     formats: [fn(&T) -> String; 3],
 ) -> Result<Vec<Report<T>>, Failure> {
     let report =
         |path| Report::of(path, formats).and_then(|report| report.check().map(|()| report));
-    super::files(arguments)
-        .into_iter()
-        .map(report)
-        .collect::<Result<_, _>>()
-        .map_err(Failure::usage)
+    super::files(names).into_iter().map(report).collect::<Result<_, _>>().map_err(Failure::usage)
 }
 
-/// The given flags of the cluster and its clients, and those of `more`, for a command that repeats a failure.
-fn same_flags(arguments: &Arguments, more: &[&str]) -> Vec<String> {
-    let flags = OF_START
-        .iter()
-        .map(|flag| &flag.name)
-        .chain(&["clients", "endpoints-variable"])
-        .chain(more)
-        .filter_map(|name| {
-            // Reports are often public.
-            let value = if *name == "root-password" {
-                arguments.given(name).and(Some("PASSWORD"))
-            } else {
-                arguments.given(name)
-            };
-            Some(format!("--{name}={}", value?))
-        });
-    flags.collect()
+/// The command that repeats a failure: it has the given flags of the cluster and its clients, and those of `more`.
+fn repeat(command: &str, arguments: &Arguments, more: &[&str]) -> Vec<String> {
+    let common = [flags_of::<Shape>(), flags_of::<Cluster>(), flags_of::<Instances>()].concat();
+    let more = more.iter().filter_map(|name| Some((*name, arguments.given(name)?)));
+    let flags = given(arguments, &common).chain(more).map(|(name, value)| {
+        // Reports are often public.
+        format!("--{name}={}", if name == "root-password" { "PASSWORD" } else { value })
+    });
+    ["kvorum", command].map(str::to_owned).into_iter().chain(flags).collect()
 }
 
 fn clients(text: &str) -> Result<Vec<String>, Failure> {

@@ -10,8 +10,11 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use clap::Args;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
+use kvorum::config::parse_int;
+use kvorum::internal::config::parse_duration;
 use kvorum::internal::kvorumpb::{UsageRequest, UsageResponse};
 use kvorum::internal::remote::{MEMBER_LIST, STATUS};
 use kvorum::internal::tally::{INTERVAL_MAX, ROWS_MAX};
@@ -24,19 +27,34 @@ use tokio::time::timeout;
 use self::raw::Raw;
 use self::report::{Report, Seen};
 use super::Failure;
-use super::arguments::{Arguments, Flag, TEXT_OR_JSON, duration, string, switch, uint};
+use super::arguments::{Arguments, TextOrJson};
 use super::client::Client;
+use super::connection::Connection;
 use crate::program::signals::{INTERRUPT, Signals};
 use crate::program::stdout;
 
-pub(crate) const FLAGS: &[Flag] = &[
-    string("prefix", "", "Count only the keys that begin with this"),
-    uint("limit", "10", "Rows in each list; on a terminal, as many as fit"),
-    duration("interval", "1s", "How long writes and clients are counted, up to 1m"),
-    switch("once", "Print once, also on a terminal"),
-    TEXT_OR_JSON,
-];
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Count only the keys that begin with this
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Rows in each list (default 10; on a terminal, as many as fit)
+    #[arg(long, value_name = "N", value_parser = parse_int)]
+    limit: Option<i64>,
+    /// How long writes and clients are counted, up to 1m
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
+    interval: Duration,
+    /// Print once, also on a terminal
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    format: TextOrJson,
+    #[command(flatten)]
+    connection: Connection,
+}
 
+/// The default of `--limit`.
+const ROWS: i64 = 10;
 /// Time for a member's answer. A member that hangs must not delay the others for long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
@@ -57,8 +75,8 @@ struct Top {
     limit: usize,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
-    let (limit, interval) = (arguments.int("limit")?, arguments.duration("interval")?);
+pub(crate) fn run(flags: Flags, arguments: &Arguments) -> Result<String, Failure> {
+    let (limit, interval) = (flags.limit.unwrap_or(ROWS), flags.interval);
     let limit = usize::try_from(limit).ok().filter(|limit| (1..=ROWS_MAX).contains(limit));
     let limit = limit.ok_or_else(|| Failure::usage(format!("--limit must be 1 to {ROWS_MAX}")))?;
     if !(Duration::from_millis(100)..=INTERVAL_MAX).contains(&interval) {
@@ -66,13 +84,13 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
     } else if !arguments.positional.is_empty() {
         return Err(Failure::usage("top has no arguments: use --endpoints or --prefix"));
     }
-    let is_json = arguments.wants_json()?;
-    let mut client = Client::new(arguments)?;
+    let is_json = flags.format.is_json();
+    let mut client = Client::new(&flags.connection)?;
     // It must also work while the majority is lost.
     client.settings.needs_leader = false;
-    let range = prefix_range(Bytes::from(arguments.get("prefix").to_owned()));
+    let range = prefix_range(Bytes::from(flags.prefix.unwrap_or_default()));
     let mut top = Top { client, members: Vec::new(), range, interval, limit };
-    if is_json || arguments.is_set("once") || !io::stdout().is_terminal() {
+    if is_json || flags.once || !io::stdout().is_terminal() {
         return top.measure().map(|report| {
             if is_json {
                 format!("{}\n", report.json())
@@ -92,7 +110,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<String, Failure> {
             tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 0 && size.ws_col > 0);
         let (columns, lines) =
             size.map_or((usize::MAX, usize::MAX), |size| (size.ws_col.into(), size.ws_row.into()));
-        if size.is_some() && arguments.given("limit").is_none() {
+        if size.is_some() && flags.limit.is_none() {
             top.limit = lines.min(ROWS_MAX);
         }
         let screen = match top.measure() {

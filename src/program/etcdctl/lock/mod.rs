@@ -27,8 +27,7 @@ use tokio::time::timeout;
 use super::client::failure;
 use super::kv::bytes;
 use super::lease::{grant_lease, revoke_lease};
-use super::{Call, Client, Command, Failure, bad_arguments};
-use crate::program::cli::arguments::{string, switch};
+use super::{Call, Client, Failure, bad_arguments};
 use crate::program::signals::{INTERRUPT, Signals};
 
 /// The time for revoking a lease that is lost. It expires soon anyway, and a script must learn of the loss.
@@ -38,23 +37,6 @@ const REVOKE_TIME_IF_LOST: Duration = Duration::from_millis(300);
 const GRACE_PART: u32 = 20;
 /// The TTL of a candidate's lease, as in etcdctl.
 const DEFAULT_TTL_SECS: i64 = 60;
-
-pub(super) const COMMANDS: &[Command] = &[
-    Command {
-        words: "elect",
-        arguments: "<election-name> [proposal]",
-        help: "Waits to become the leader of an election, or prints its leaders",
-        flags: &[switch("listen", "Print each new leader and do not take part; -l for short")],
-        run: elect,
-    },
-    Command {
-        words: "lock",
-        arguments: "<lockname> [exec-command arg1 arg2 ...]",
-        help: "Waits for a lock, and holds it while a program runs or until interrupted",
-        flags: &[string("ttl", "10", "Seconds until the lock is released if this process dies")],
-        run: lock,
-    },
-];
 
 /// A command that takes part in a lock or an election, with a lease of its own.
 struct Contender {
@@ -169,13 +151,12 @@ pub(super) fn signals() -> Result<Signals, Failure> {
     Signals::listen().map_err(|error| Failure::new(format!("cannot receive signals: {error}")))
 }
 
-fn lock(call: &Call) -> Result<(), Failure> {
+pub(super) fn lock(call: &Call, ttl_secs: i64) -> Result<(), Failure> {
     let [name, command @ ..] = call.arguments.positional.as_slice() else {
         let message = "lock takes a lock name argument and an optional command to execute";
         return Err(bad_arguments(message));
     };
-    let contender =
-        Contender::begin(call, call.arguments.int("ttl")?, "mutex: session is expired")?;
+    let contender = Contender::begin(call, ttl_secs, "mutex: session is expired")?;
     contender.client.block_on(async {
         let mut signals = signals()?;
         let held = async {
@@ -272,8 +253,8 @@ fn outcome(status: ExitStatus) -> Result<(), Failure> {
     Err(Failure::with_code(message, exit_code))
 }
 
-fn elect(call: &Call) -> Result<(), Failure> {
-    match (call.arguments.positional.as_slice(), call.arguments.is_set("listen")) {
+pub(super) fn elect(call: &Call, listens: bool) -> Result<(), Failure> {
+    match (call.arguments.positional.as_slice(), listens) {
         ([_], false) => Err(bad_arguments("no proposal argument but -l not set")),
         ([_, _], true) => Err(bad_arguments("proposal given but -l is set")),
         ([name], true) => observe(call, bytes(name)),
