@@ -28,6 +28,7 @@ END
     {
         echo test-cluster actions
         "$1" help | sed -n '/^Commands:/,/^$/s/^  \([a-z-]*\( [a-z]*\)\{0,1\}\)  .*/\1/p'
+        printf 'etcdutl %s\n' defrag hashkv
     } | while read -r command; do
         printf '\nkvorum %s\n\n' "$command"
         # shellcheck disable=SC2086 # A command can have two words.
