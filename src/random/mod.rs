@@ -23,7 +23,10 @@ impl Rng {
     }
 
     /// The next 64 bits.
-    #[expect(clippy::should_implement_trait, reason = "the sequence has no end")]
+    #[cfg_attr(
+        feature = "program",
+        expect(clippy::should_implement_trait, reason = "the sequence has no end")
+    )]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         scramble(self.0)
