@@ -17,9 +17,11 @@ pub(super) struct Replacements(VecDeque<String>);
 impl Replacements {
     /// Records a membership change. Returns the names of the members that have just replaced a removed member.
     pub(super) fn note(&mut self, before: &[MemberRecord], now: &[MemberRecord]) -> Vec<String> {
-        // The names of the members that this change has removed are remembered.
+        // The names of the members that this change has removed are remembered. An initial member has its name before
+        // it runs. If its node is late and joins instead, no data was lost.
         for old in before {
-            if !old.name.is_empty() && now.iter().all(|member| member.id != old.id) {
+            let has_run = !old.client_urls.is_empty();
+            if has_run && now.iter().all(|member| member.id != old.id) {
                 self.0.push_back(old.name.clone());
             }
         }
@@ -46,8 +48,9 @@ mod tests {
 
     #[test]
     fn a_member_is_replaced_when_a_new_one_publishes_its_name() {
+        const NEVER_RAN: u64 = 6;
         type Members<'a> = &'a [(u64, &'a str)];
-        let steps: [(Members<'_>, &[&str]); 7] = [
+        let steps: [(Members<'_>, &[&str]); 8] = [
             (&[(1, "a"), (2, "b"), (3, "a")], &[]),
             (&[(1, "a"), (3, "a")], &[]),
             (&[(1, "a"), (3, "a"), (4, "")], &[]),
@@ -56,13 +59,17 @@ mod tests {
             (&[(1, "a"), (3, "a"), (5, "b")], &["b"]),
             // The member with the same name is not new.
             (&[(1, "a"), (5, "b")], &[]),
-            (&[(1, "a"), (5, "b"), (6, "c")], &[]),
+            (&[(1, "a"), (5, "b"), (NEVER_RAN, "c")], &[]),
+            (&[(1, "a"), (5, "b"), (7, "c")], &[]),
         ];
         let (mut replacements, mut before) = (Replacements::default(), Vec::new());
         for (members, expected) in steps {
             let record = |&(id, name): &(u64, &str)| MemberRecord {
                 id,
                 name: name.into(),
+                client_urls: Vec::from_iter(
+                    (!name.is_empty() && id != NEVER_RAN).then(String::new),
+                ),
                 ..Default::default()
             };
             let now: Vec<MemberRecord> = members.iter().map(record).collect();
