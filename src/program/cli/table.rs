@@ -1,6 +1,6 @@
 //! Tables with borders, and sizes for people, as etcd's tools print them.
 
-use comfy_table::{Cell, CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle};
+use comfy_table::{CellAlignment, ContentLineStyle, LineStyle, Table, TableStyle};
 
 const BORDERS: TableStyle = TableStyle::new()
     .top_border(LineStyle::new('┌', '─', '┬', '┐'))
@@ -11,9 +11,11 @@ const BORDERS: TableStyle = TableStyle::new()
 
 /// Draws a table. Titles are centred, and values are at the right.
 pub(crate) fn table(titles: &[&str], rows: &[Vec<String>]) -> String {
-    let titles = titles.iter().map(|title| Cell::new(title).set_alignment(CellAlignment::Center));
     let mut table = Table::new();
     table.load_style(BORDERS).set_header(titles).add_rows(rows);
+    // comfy-table puts an odd space before a centred text, and etcd after it.
+    let widths = table.column_max_content_widths().into_iter().map(usize::from);
+    table.set_header(titles.iter().zip(widths).map(|(title, width)| format!("{title:^width$}")));
     table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     format!("{table}\n")
 }
@@ -43,14 +45,14 @@ mod tests {
 
     #[test]
     fn a_wide_character_takes_two_columns() {
-        let rows = [["1", "東京一"], ["22", "b"]].map(|row| row.map(str::to_owned).to_vec());
+        let rows = [["1", "東京一"], ["222", "b"]].map(|row| row.map(str::to_owned).to_vec());
         let expected = [
-            "┌────┬────────┐",
-            "│ ID │  NAME  │",
-            "├────┼────────┤",
-            "│  1 │ 東京一 │",
-            "│ 22 │      b │",
-            "└────┴────────┘\n",
+            "┌─────┬────────┐",
+            "│ ID  │  NAME  │",
+            "├─────┼────────┤",
+            "│   1 │ 東京一 │",
+            "│ 222 │      b │",
+            "└─────┴────────┘\n",
         ];
         assert_eq!(table(&["ID", "NAME"], &rows), expected.join("\n"));
     }
