@@ -39,13 +39,14 @@ const ETCDUTL: &str = "etcdutl";
 #[derive(Parser)]
 #[command(name = "kvorum")]
 enum Command {
-    #[command(about = COMMANDS[0].1)]
+    #[command(about = COMMANDS[0].1, override_usage = "kvorum explore [flags] -- COMMAND")]
     Explore(flags::Explore),
-    #[command(about = COMMANDS[1].1)]
+    #[command(about = COMMANDS[1].1, override_usage = "kvorum failover [flags] -- COMMAND")]
     Failover(flags::Failover),
-    #[command(about = COMMANDS[2].1)]
+    #[command(about = COMMANDS[2].1, override_usage = "kvorum run [flags] -- COMMAND")]
     Run(flags::Run),
     /// Starts a cluster with faults on demand, or causes a fault
+    #[command(override_usage = "kvorum test-cluster [flags] [ACTION]")]
     TestCluster(flags::TestCluster),
     /// Starts a Kubernetes control plane for tests
     #[command(

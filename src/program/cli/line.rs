@@ -220,7 +220,9 @@ impl<'a> Line<'a> {
             }
             (kind, ..) => format!("{kind}: {flag}"),
         };
-        Failure::new(format!("{text}\n`{} --help` lists the flags.", self.name()))
+        let name = self.name();
+        let usage = self.command().clone().bin_name(&name).render_usage();
+        Failure::new(format!("{text}\n{usage}\n`{name} --help` lists the flags."))
     }
 }
 
