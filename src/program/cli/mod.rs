@@ -12,6 +12,7 @@ pub(crate) mod line;
 pub(crate) mod offline;
 pub(crate) mod password;
 pub(crate) mod progress;
+mod raw;
 pub(crate) mod rescue;
 pub(crate) mod restore;
 pub(crate) mod save;

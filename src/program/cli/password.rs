@@ -1,10 +1,20 @@
 //! Asks for a password on the terminal, without showing it, like etcdctl.
+//!
+//! The terminal passes each key on, also Ctrl-C, so that this module can restore the terminal before
+//! the command ends. rpassword is not used, because it drops a tab from a password without a word.
 
-use std::io::{self, BufRead, IsTerminal as _};
+use std::io::{self, BufRead, IsTerminal as _, Write as _};
 
 use kvorum::internal::os::input;
+use rustix::termios::LocalModes;
 
 use super::Failure;
+use super::raw::Raw;
+
+const CTRL_C: u8 = 3;
+const CTRL_D: u8 = 4;
+const CTRL_U: u8 = 21;
+const BACKSPACE: [u8; 2] = [8, 127];
 
 /// Asks for the password of `--user`. Without a terminal, it is the first line of standard input.
 pub(super) fn ask() -> Result<String, Failure> {
@@ -38,12 +48,16 @@ pub(crate) fn ask_twice(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
+/// Asks on standard error, and reads a line from the terminal.
 fn answer_to(question: &str) -> Result<String, Failure> {
-    rpassword::prompt_password(question).map_err(|error| {
-        Failure::new(format!(
-            "cannot read the password from the terminal: {error}; write it to standard input"
-        ))
-    })
+    let unreadable = |error| Failure::new(format!("cannot read the password: {error}"));
+    let raw = Raw::begin(LocalModes::ISIG).map_err(unreadable)?;
+    // Without the question, the terminal still waits for the password.
+    let _ = write!(io::stderr(), "{question}");
+    let read = read_line(io::stdin().lock());
+    drop(raw);
+    let _ = writeln!(io::stderr());
+    read.map_err(unreadable)
 }
 
 /// Reads a new password from standard input. An empty one may come from a failed command before a pipe.
@@ -67,6 +81,29 @@ fn first_line(lines: impl BufRead) -> io::Result<Option<String>> {
     Ok((!line.is_empty()).then(|| line.to_owned()))
 }
 
+/// Reads the keys up to Enter.
+fn read_line(keys: impl BufRead) -> io::Result<String> {
+    let mut line = Vec::new();
+    for key in keys.bytes() {
+        match key? {
+            b'\r' | b'\n' => {
+                return String::from_utf8(line).map_err(|_| {
+                    io::Error::new(io::ErrorKind::InvalidData, "it is not valid UTF-8")
+                });
+            }
+            CTRL_C => return Err(io::Error::new(io::ErrorKind::Interrupted, "interrupted")),
+            CTRL_D => break,
+            CTRL_U => line.clear(),
+            key if BACKSPACE.contains(&key) => {
+                // Removes a whole character.
+                while line.pop().is_some_and(|byte| (0x80..0xc0).contains(&byte)) {}
+            }
+            key => line.push(key),
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the input ended before Enter"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,5 +115,26 @@ mod tests {
         assert_eq!(first("secret").unwrap(), "secret");
         assert_eq!((first(""), first("\n")), (None, None));
         assert_eq!(first_line(&b"\xff\n"[..]).unwrap_err().kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[test]
+    fn keys_edit_the_password() {
+        for (keys, password) in [
+            ("secret\n", "secret"),
+            ("\r", ""),
+            ("a\tb\r", "a\tb"),
+            ("wrong\u{15}right\r", "right"),
+            ("pässé\u{7f}\u{8}\u{8}x\n", "päx"),
+            ("\u{7f}a\n", "a"),
+        ] {
+            assert_eq!(read_line(keys.as_bytes()).unwrap(), password);
+        }
+        for (keys, error) in [
+            ("sec\u{3}ret\n", io::ErrorKind::Interrupted),
+            ("sec\u{4}", io::ErrorKind::UnexpectedEof),
+            ("sec", io::ErrorKind::UnexpectedEof),
+        ] {
+            assert_eq!(read_line(keys.as_bytes()).unwrap_err().kind(), error);
+        }
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! kvorum measures that itself, for root. Otherwise [`scan`] finds what etcd's API allows.
 
-mod raw;
 mod report;
 mod scan;
 
@@ -21,15 +20,15 @@ use kvorum::internal::tally::{INTERVAL_MAX, ROWS_MAX};
 use kvorum::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
-use rustix::termios::{tcgetpgrp, tcgetwinsize};
+use rustix::termios::{LocalModes, tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
 
-use self::raw::Raw;
 use self::report::{Report, Seen};
 use super::Failure;
 use super::arguments::{Arguments, TextOrJson};
 use super::client::Client;
 use super::connection::Connection;
+use super::raw::Raw;
 use crate::program::signals::{INTERRUPT, Signals};
 use crate::program::stdout;
 
@@ -131,7 +130,7 @@ pub(crate) fn run(flags: Flags, arguments: &Arguments) -> Result<String, Failure
 fn end_at_q() -> Option<Raw> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let mut signals = runtime.block_on(async { Signals::listen() }).ok()?;
-    let raw = Raw::begin().ok()?;
+    let raw = Raw::begin(LocalModes::empty()).ok()?;
     let restore = raw.clone();
     std::thread::spawn(move || {
         let is_q = |key: io::Result<u8>| key.ok().is_none_or(|key| key.eq_ignore_ascii_case(&b'q'));

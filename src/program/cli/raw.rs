@@ -1,4 +1,4 @@
-//! The mode of the terminal in which `top` reads single keys.
+//! Reads single keys from the terminal.
 
 use std::io;
 
@@ -12,10 +12,11 @@ pub(super) struct Raw {
 }
 
 impl Raw {
-    pub(super) fn begin() -> io::Result<Raw> {
+    /// Also switches off the modes `off`.
+    pub(super) fn begin(off: LocalModes) -> io::Result<Raw> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
-        raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
+        raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | off);
         tcsetattr(io::stdin(), OptionalActions::Flush, &raw)?;
         Ok(Raw { before, raw })
     }
