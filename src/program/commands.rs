@@ -307,7 +307,7 @@ fn without_line_end(argument: &OsString) -> Result<OsString, Failure> {
 #[cfg(test)]
 mod tests {
     use super::super::cli::help as layout;
-    use super::super::failure::EXIT_USAGE;
+    use super::super::failure::{EXIT_BAD_FEATURE, EXIT_USAGE};
     use super::*;
 
     #[test]
@@ -352,6 +352,7 @@ mod tests {
             ("snapshot stats x", "Did you mean this?\n\tstatus", EXIT_ERROR),
             ("snapshot restore x --data_dir=d", "Did you mean this?\n\tdata-dir", EXIT_ERROR),
             ("snapshot status", "requires exactly one argument", EXIT_USAGE),
+            ("etcdutl snap stat x -w yaml", "set -w to fields", EXIT_BAD_FEATURE),
             ("snapshot status \r", "Windows line endings", EXIT_USAGE),
             ("snapshot status /no/such/file\r", "/no/such/file", EXIT_ERROR),
         ] {

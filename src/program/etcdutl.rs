@@ -56,10 +56,11 @@ pub(super) fn definition() -> clap::Command {
 
 /// Runs the command that the arguments name, and returns its output.
 pub(super) fn answer(arguments: Vec<OsString>) -> Result<String, Failure> {
-    let (command, arguments) = match Line::new(&definition(), arguments, Words::Whole).parse()? {
-        Request::Help(text) => return Ok(text),
-        Request::Run(command, arguments) => (command, arguments),
-    };
+    let (command, arguments) =
+        match Line::new(&definition(), arguments, Words::Abbreviated).parse()? {
+            Request::Help(text) => return Ok(text),
+            Request::Run(command, arguments) => (command, arguments),
+        };
     match command {
         Command::Defrag { data_dir, .. } => {
             offline::defrag(&data_dir.unwrap_or_default(), &arguments)

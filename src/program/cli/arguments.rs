@@ -78,20 +78,26 @@ impl Format {
     ];
 }
 
-/// The output format of etcd's tools.
+/// The output format of etcdutl.
 #[derive(Args, Clone)]
 pub(crate) struct WriteOut {
     /// Format of the results
     #[arg(long, short, value_name = "FORMAT", default_value = "simple")]
-    #[arg(value_parser = Choice(&["fields", "json", "simple", "table"], format))]
+    #[arg(value_parser = Choice(&["fields", "json", "simple", "table"], |name| format(name).map_err(|_| unsupported_format())))]
     pub(crate) write_out: Format,
 }
 
-fn format(written: &str) -> Result<Format, Failure> {
+/// Reads the `--write-out` of etcdctl, with its error.
+pub(super) fn format(written: &str) -> Result<Format, Failure> {
     let found = Format::NAMES.into_iter().find(|(name, _)| *name == written);
     found
         .map(|(_, format)| format)
         .ok_or_else(|| Failure::with_code("unsupported output format", EXIT_BAD_FEATURE))
+}
+
+pub(super) fn unsupported_format() -> Failure {
+    let message = "unsupported output format: set -w to fields, json, simple or table";
+    Failure::with_code(message, EXIT_BAD_FEATURE)
 }
 
 /// The output format of kvorum's own commands.

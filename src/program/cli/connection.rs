@@ -18,7 +18,7 @@ use kvorum::internal::tls::client::ClientTls;
 use kvorum::internal::tls::{Side, TlsSettings};
 use kvorum::internal::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
-use super::arguments::{WriteOut, filled, flags_of, items, variable};
+use super::arguments::{Choice, Format, filled, flags_of, format, items, variable};
 use super::{Failure, password};
 
 /// The defaults of `--endpoints`, `--dial-timeout` and `--command-timeout`, which have more effects if they are set.
@@ -107,12 +107,13 @@ pub(crate) struct Connection {
 
 /// The flags that all commands of etcdctl have.
 #[derive(Args)]
-#[command(mut_arg("write_out", |flag| flag.env("ETCDCTL_WRITE_OUT")))]
 pub(crate) struct Common {
     #[command(flatten)]
     pub(crate) connection: Connection,
-    #[command(flatten)]
-    pub(crate) format: WriteOut,
+    /// Format of the results
+    #[arg(long, short, env = "ETCDCTL_WRITE_OUT", value_name = "FORMAT", default_value = "simple")]
+    #[arg(value_parser = Choice(&["fields", "json", "protobuf", "simple", "table"], format))]
+    pub(crate) write_out: Format,
     /// Print keys, values and IDs in hexadecimal
     #[arg(long, env = "ETCDCTL_HEX")]
     pub(crate) hex: bool,

@@ -233,9 +233,7 @@ pub(crate) fn parse_flags<T: Args>(
 ) -> Result<(T, Arguments), Mistake> {
     match Line::new(&T::augment_args(Command::new(name)), words, Words::Whole).parse()? {
         Request::Run(flags, arguments) => Ok((flags, arguments)),
-        Request::Help(text) => {
-            Err(Mistake::Value(Arguments::default(), Failure::usage(text).into()))
-        }
+        Request::Help(_) => Err(Mistake::Other(Failure::usage("help requested").into())),
     }
 }
 

@@ -14,10 +14,9 @@ use kvorum::internal::startup::defragment::defragment;
 use kvorum::internal::startup::rescue;
 
 use super::Failure;
-use super::arguments::{Arguments, Format};
+use super::arguments::{Arguments, Format, unsupported_format};
 use super::progress::Progress;
 use super::rescue::Source;
-use super::status::unsupported_format;
 use super::table::table;
 
 #[derive(Args)]

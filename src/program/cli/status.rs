@@ -8,11 +8,11 @@ use kvorum::internal::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
 use kvorum::internal::etcd_files::status::{Status, status};
 use kvorum::internal::startup::stage;
 
-use super::arguments::{Arguments, Format};
+use super::Failure;
+use super::arguments::{Arguments, Format, unsupported_format};
 use super::progress::Progress;
 use super::rescue::Source;
 use super::table::{self, human_bytes};
-use super::{EXIT_BAD_FEATURE, Failure};
 
 /// Runs the command.
 pub(crate) fn run(format: Format, arguments: &Arguments) -> Result<String, Failure> {
@@ -42,11 +42,6 @@ pub(crate) fn run(format: Format, arguments: &Arguments) -> Result<String, Failu
         let _ = writeln!(io::stderr(), "Warning: {} {warning}", source.file.display());
     }
     Ok(show(&status))
-}
-
-pub(super) fn unsupported_format() -> Failure {
-    let message = "unsupported output format: set -w to fields, json, simple or table";
-    Failure::with_code(message, EXIT_BAD_FEATURE)
 }
 
 fn simple(status: &Status) -> String {

@@ -179,7 +179,9 @@ impl Command {
             Command::Lock { ttl } => lock::lock(call, ttl),
             Command::MakeMirror(flags) => mirror::mirror(call, &flags),
             Command::Version => output::write(help::version_of("etcdctl")),
-            Command::Options => output::write(help::narrow(&flags_of::<Common>())),
+            Command::Options => {
+                output::write(help::of("etcdctl", &definition().help_template("{options}")))
+            }
             Command::Completion => {
                 let script = completion::script(
                     "etcdctl",
@@ -247,11 +249,8 @@ pub(super) fn answer(arguments: Vec<OsString>) -> Result<(), Failure> {
             if common.debug {
                 show_flags(&common.connection, &arguments);
             }
-            let output = Output {
-                format: common.format.write_out,
-                is_hex: common.hex,
-                is_value_only: false,
-            };
+            let output =
+                Output { format: common.write_out, is_hex: common.hex, is_value_only: false };
             command.run(&Call { arguments, connection: common.connection, output })
         }
     }

@@ -251,7 +251,7 @@ mod tests {
             panic!("it is a put");
         };
         assert_eq!(&put.value[..], b"\xff 1");
-        for line in ["put", "watch a", "get a --bogus", r#"put a "\q""#] {
+        for line in ["put", "watch a", "get a --bogus", "get a -h", r#"put a "\q""#] {
             assert_eq!(request(line).unwrap_err().exit_code, EXIT_INVALID_INPUT, "{line}");
         }
     }
