@@ -28,12 +28,12 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
 pub struct ProtocolVersion(pub u32);
 
 impl ProtocolVersion {
-    /// The oldest version with which this build forms a cluster: that of kvorum 0.1.0.
-    pub const OLDEST: ProtocolVersion = ProtocolVersion(2);
-    /// Gaps in the revisions, after a restore.
-    pub const GAPS: ProtocolVersion = ProtocolVersion(3);
+    /// The oldest version with which this build forms a cluster: that of the last release.
+    pub const OLDEST: ProtocolVersion = ProtocolVersion(3);
+    /// The command that makes the revision jump after a restore or `--force-new-cluster`.
+    pub const JUMPS: ProtocolVersion = ProtocolVersion(4);
     /// The protocol version of this build.
-    pub const OWN: ProtocolVersion = ProtocolVersion::GAPS;
+    pub const OWN: ProtocolVersion = ProtocolVersion::JUMPS;
 }
 
 /// A version without its patch level, like the cluster version.

@@ -8,7 +8,7 @@ set -eu
 cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
-[ $# != 0 ] || set -- c83b16f6
+[ $# != 0 ] || set -- 846a94b5
 out=$PWD/target/upgrade
 
 # Begins with a copy of the dependencies that this checkout has compiled. cargo uses those that match.

@@ -24,7 +24,7 @@ async fn start(name: &str, arguments: &[&str]) -> Result<(Client, Option<Server>
     let config = match *arguments {
         ["connect", endpoints] => return Ok((Client::connect(endpoints).await?, None)),
         [members] => member(members)?.create_or_join(),
-        [members, "restore", file] => member(members)?.create_or_join().restore(file, 0),
+        [members, "restore", file] => member(members)?.create_or_join().restore(file),
         _ => return Err(USAGE.into()),
     };
     let server = Server::start(config).await?;

@@ -139,6 +139,7 @@ impl Connection {
             }
             Connection::Engine(engine) => {
                 tokio::task::coop::consume_budget().await;
+                engine.jump_if_restored().await?;
                 let stream = engine.watch()?;
                 let mut leader_lost = JoinSet::new();
                 if requires_leader {

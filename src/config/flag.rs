@@ -541,9 +541,9 @@ flags! {
         /// Start a member without data from this snapshot file, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
-        /// Raise the revision of --initial-snapshot by this number and mark it as compacted, as Kubernetes
-        /// needs. With 0, the history stays, and the first write gets a far higher revision.
-        "initial-snapshot-bump-revision" initial_snapshot_bump_revision: u64 = 0, Same, Works;
+        /// Like --bump-revision of a restore, for --initial-snapshot. Without it, the revision rises above all that
+        /// clients can have seen. 0 keeps the snapshot's revision. A higher number is a minimum, and discards the history.
+        "initial-snapshot-bump-revision" initial_snapshot_bump_revision: Option<u64> = None, Same, Works;
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.
         "join" join: Vec<Url> = Vec::new(), Same, Works;

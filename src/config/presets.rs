@@ -125,15 +125,11 @@ impl Config {
 
     /// Starts with the data of a [backup](crate::Client::save_snapshot), if the member has no data and joins no cluster.
     ///
-    /// With a `bump_revision` of 0, the first write gets a far higher revision, so no [fencing token](crate::client::Guard::revision)
-    /// repeats and no watcher misses it. Any other number is added to the revision and compacts the history, as in etcd.
+    /// The revision then rises above all that clients can have seen, so no [fencing token](crate::client::Guard::revision)
+    /// repeats, and earlier watches end as compacted. [`Config::initial_snapshot_bump_revision`] changes that.
     #[must_use]
-    pub fn restore(self, file: impl Into<PathBuf>, bump_revision: u64) -> Config {
-        Config {
-            initial_snapshot: Some(file.into()),
-            initial_snapshot_bump_revision: bump_revision,
-            ..self
-        }
+    pub fn restore(self, file: impl Into<PathBuf>) -> Config {
+        Config { initial_snapshot: Some(file.into()), ..self }
     }
 
     /// For a server in a program that may change its working directory.

@@ -124,6 +124,25 @@ impl Value for u64 {
     }
 }
 
+impl Value for Option<u64> {
+    fn set(&mut self, text: &str) -> Result<(), Invalid> {
+        if text.is_empty() {
+            *self = None;
+            return Ok(());
+        }
+        let mut number = 0_u64;
+        number.set(text)?;
+        *self = Some(number);
+        Ok(())
+    }
+    fn kind(&self) -> Kind {
+        Kind::Whole
+    }
+    fn text(&self) -> String {
+        self.map(|number| number.to_string()).unwrap_or_default()
+    }
+}
+
 impl Value for u32 {
     fn set(&mut self, text: &str) -> Result<(), Invalid> {
         let number = go_number::unsigned(text, u64::from(u32::MAX)).map_err(|kind| {

@@ -59,6 +59,7 @@ impl Engine {
         check: Option<&Check>,
         request: Request,
     ) -> Result<Response, Error> {
+        self.jump_if_restored().await?;
         let began = Instant::now();
         // The command's permissions are checked when it is applied, and a denial there goes to the audit log.
         // For a change of users, errors such as `UserNotFound` can refer to the user that the request names, not to

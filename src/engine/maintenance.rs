@@ -144,7 +144,7 @@ impl Engine {
             let store = state.store();
             let at = if revision == 0 { store.revision() } else { revision };
             // etcd accepts a negative revision and hashes nothing.
-            if at > 0 && at < store.compact_revision() {
+            if at > 0 && at < store.reported_compact_revision() {
                 return Err(Error::Compacted);
             }
             if at > store.revision() {

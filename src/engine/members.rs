@@ -95,6 +95,8 @@ impl Engine {
         // the ID of this directory first: `promise` makes it reach each peer before any further message.
         self.parts.peers.promise();
         self.parts.proposer.propose(request).await?;
+        // This comes second, because a member that was not restored itself has received the restored state only now.
+        self.jump_if_restored().await?;
         // The proposal is applied, and so is every entry that was committed before this member started.
         self.parts.shared.published.set_caught_up();
         Ok(())

@@ -41,8 +41,9 @@ mod versions;
 
 // Steps that the requests share: `space` checks the space for a write, `throttle` slows it, `commit` proposes it,
 // `read` waits until a read may run, `response_size` reserves memory for a response, `leader` sends a request to
-// the leader, and `spans` traces requests.
+// the leader, `jump` raises the revision of a restored store first, and `spans` traces requests.
 mod commit;
+mod jump;
 mod leader;
 mod read;
 mod response_size;

@@ -47,6 +47,7 @@ impl Engine {
     /// # Errors
     /// No response from the cluster.
     pub async fn linearizable_barrier(&self) -> Result<(), Error> {
+        self.jump_if_restored().await?;
         let proposer = &self.parts.proposer;
         // `read_barrier` gets the commit index with ReadIndex, and waits until it is applied. `self.call` is set if the
         // client's call is subject to `--drain-after-leader-loss`, with which a member that cannot serve sends

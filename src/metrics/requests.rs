@@ -54,7 +54,7 @@ impl From<&Request> for Op {
             Request::Put(_) => Op::Put,
             Request::DeleteRange(_) => Op::DeleteRange,
             Request::Txn(_) => Op::Txn,
-            Request::Compaction(_) | Request::AutoCompact(_) => Op::Compaction,
+            Request::Compaction(_) | Request::AutoCompact(_) | Request::Jump(_) => Op::Compaction,
             Request::LeaseGrant(_) => Op::LeaseGrant,
             Request::LeaseRevoke(_) | Request::LeaseExpire(_) => Op::LeaseRevoke,
             Request::LeaseCheckpoint(_) | Request::LeaseRemainders(_) => Op::LeaseCheckpoint,

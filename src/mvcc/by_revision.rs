@@ -101,7 +101,8 @@ impl Store {
 
 impl RevisionWalk {
     pub(super) fn new(store: &Store, as_etcd: bool, window_records: usize) -> RevisionWalk {
-        let compact_revision = store.compact_revision;
+        let compact_revision =
+            if as_etcd { store.reported_compact_revision() } else { store.compact_revision };
         let seen_at = as_etcd.then_some(compact_revision);
         let base = Base { compact_revision, seen_at, end: compact_revision };
         RevisionWalk::of(store.revision, base, window_records)

@@ -42,6 +42,12 @@ impl Version {
         Version { revision, create_revision: 0, version: 0, lease: 0, kv: Kv::Memory(Bytes::new()) }
     }
 
+    /// The version of the record that marks a raised revision. etcd treats that record as a put of the empty key, which
+    /// no request can name, and includes it in its hashes.
+    pub(super) fn of_empty_record(revision: Revision) -> Version {
+        Version { create_revision: revision.main, version: 1, ..Version::tombstone(revision) }
+    }
+
     pub(super) fn is_tombstone(&self) -> bool {
         self.version == 0
     }

@@ -133,7 +133,7 @@ impl Store {
     pub fn hash_kv_begin(&self, at: i64) -> HashKv {
         HashKv {
             at,
-            compact_revision: self.compact_revision,
+            compact_revision: self.reported_compact_revision(),
             phase: Phase::Search(Bytes::new()),
             crc: crc32c::crc32c(b"key"),
             tombstones_exist: false,

@@ -24,9 +24,9 @@
 
 mod by_revision;
 mod chain;
-mod gaps;
 mod hash;
 mod history;
+mod jump;
 mod keys;
 mod older;
 mod record;
@@ -43,7 +43,6 @@ use bytes::Bytes;
 use crate::values::Kv;
 
 pub(crate) use by_revision::RevisionWalk;
-pub(crate) use gaps::Gaps;
 pub(crate) use hash::HashKv;
 pub(crate) use record::read_records_with;
 pub(crate) use record::{Record, StoredRecord, key_of, read_records, record_bytes};

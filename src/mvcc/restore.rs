@@ -222,12 +222,8 @@ fn decode(found: Revision, tombstone: bool, kv: Bytes) -> Result<(Bytes, Version
     if !(0..=SUB_MAX).contains(&found.sub) {
         return Err(damaged("the revision is out of range"));
     }
-    // `etcdutl snapshot restore --bump-revision` leaves such a record. etcd treats it as a put of
-    // the empty key, which no request can name, and includes it in its hashes.
     if kv.is_empty() && !tombstone {
-        let (create_revision, kv) = (found.main, Kv::Memory(kv));
-        let version = Version { revision: found, create_revision, version: 1, lease: 0, kv };
-        return Ok((Bytes::new(), version));
+        return Ok((Bytes::new(), Version::of_empty_record(found)));
     }
     // This copies neither the key nor the value.
     let decoded = KeyValue::decode(kv.clone()).map_err(|_| damaged("not a valid KeyValue"))?;

@@ -46,10 +46,10 @@ use super::chain::Chain;
 use super::history::{Entry, History};
 use super::record::{encode, size_bytes};
 use super::tree::Tree;
-use super::{Change, Gaps, KeyRange, RangeEnd, Revision, StoredRecord, Version};
+use super::{Change, KeyRange, RangeEnd, Revision, StoredRecord, Version};
 use crate::error::Error;
 use crate::invariant::{Must as _, invariant};
-use crate::pb::kvorumpb::{KeyUsage, RevisionGap};
+use crate::pb::kvorumpb::{KeyUsage, RevisionJump};
 use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, Place};
 
@@ -58,7 +58,7 @@ pub struct Store {
     pub(super) tree: Tree<Chain>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
-    gaps: Gaps,
+    pub(super) jump: RevisionJump,
     history: History,
     size_bytes: u64,
     /// The part of `size_bytes` that no reader can see: see [`Store::size_in_use_bytes`].
@@ -89,7 +89,7 @@ impl Store {
             tree: Tree::new(),
             revision: 1,
             compact_revision: -1,
-            gaps: Gaps::default(),
+            jump: RevisionJump::default(),
             history: History::new(),
             size_bytes: 0,
             spared_bytes: 0,
@@ -117,26 +117,10 @@ impl Store {
         self.revision
     }
 
-    /// The revision of the last compaction, which is the oldest revision that can be read and
-    /// watched; -1 before the first compaction.
+    /// The revision of the last compaction, which is the oldest revision that can be read; -1 before
+    /// the first compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
-    }
-
-    /// The revisions that the store has left out, or will leave out before its next write.
-    pub fn gaps(&self) -> &Gaps {
-        &self.gaps
-    }
-
-    /// Sets the gaps of a store that was built from its records.
-    pub(crate) fn set_gaps(&mut self, gaps: Gaps) {
-        self.gaps = gaps;
-    }
-
-    /// Gives the next write the revision `next`, unless that is not in the future.
-    pub(crate) fn skip_to(&mut self, next: i64) {
-        let gap = RevisionGap { after: self.revision, next: next.max(self.revision + 1) };
-        self.gaps = Gaps::new(self.gaps.all().iter().copied().chain([gap]));
     }
 
     /// The logical size of all records, old versions included, in bytes: the revision key and value
@@ -374,7 +358,7 @@ impl Store {
 
     /// Starts a write. All its changes get the same main revision.
     pub fn write(&mut self) -> WriteTxn<'_> {
-        let main = self.gaps.next_revision(self.revision);
+        let main = self.jump.next.max(self.revision + 1);
         WriteTxn { main, next_sub: 0, changes: Vec::new(), store: self }
     }
 
@@ -384,7 +368,9 @@ impl Store {
     /// Returns [`Error::Compacted`] if `revision` is already compacted, and
     /// [`Error::FutureRevision`] if it is above the current revision.
     pub fn compact(&mut self, revision: i64) -> Result<(), Error> {
-        if revision <= self.compact_revision {
+        // A compaction at the revision of a jump is accepted once. It frees the earlier history, which a store that has
+        // reached its quota could not do otherwise.
+        if revision <= self.compact_revision || revision < self.reported_compact_revision() {
             return Err(Error::Compacted);
         }
         if revision > self.revision {
@@ -480,6 +466,18 @@ impl Store {
             self.size_bytes += size_bytes(key, &version);
             (Chain::extend(chain, version), change)
         })
+    }
+
+    /// Raises the revision with the record that `etcdutl snapshot restore --bump-revision` writes. Tools take the revision
+    /// of a snapshot file from its last record.
+    pub(super) fn put_empty_record(&mut self, main: i64) {
+        let version = Version::of_empty_record(Revision::new(main, 0));
+        self.revision = main;
+        self.size_bytes += size_bytes(b"", &version);
+        self.tree.upsert(b"", |key, chain| {
+            self.history.push(key, &version, chain.as_deref().and_then(Chain::live));
+            (Chain::extend(chain, version), ())
+        });
     }
 
     /// Deletes `key`, which must exist, at `revision`.

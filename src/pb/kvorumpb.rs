@@ -10,7 +10,7 @@ pub struct Command {
     pub identity: ::core::option::Option<Identity>,
     #[prost(
         oneof = "command::Request",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 25, 1300, 1302"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 20, 21, 22, 23, 24, 25, 26, 1300, 1302"
     )]
     pub request: ::core::option::Option<command::Request>,
 }
@@ -47,6 +47,8 @@ pub mod command {
         LeaseRemainders(super::LeaseRemainders),
         #[prost(message, tag = "25")]
         Auth(super::AuthChange),
+        #[prost(message, tag = "26")]
+        Jump(super::JumpRequest),
         /// The leader changes the cluster version: to that of the oldest member, or to the target of a
         /// downgrade.
         #[prost(message, tag = "1300")]
@@ -132,20 +134,33 @@ pub struct CommandHeader {
     pub boot: u64,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// On the first commands of a restored member: the next write gets the revision `next`. Ignored if the store has a gap
-    /// at or after `after` already, which is the revision of the snapshot.
+    /// Only protocol version 3 writes this, after a restore: the next write gets the revision `next`. Ignored if the store
+    /// has jumped since the revision `after`.
     #[prost(message, optional, tag = "4")]
-    pub gap: ::core::option::Option<RevisionGap>,
+    pub gap: ::core::option::Option<RevisionJump>,
 }
-/// Revisions that the store leaves out, because the history that a restore has discarded may have had them.
+/// Raises the revision above all that clients can have seen before a restore or --force-new-cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevisionGap {
-    /// The last revision before the gap.
+pub struct JumpRequest {
+    /// Ignored if the store has jumped since this revision. Each restored member proposes a jump, and the first one counts.
+    #[prost(int64, tag = "1")]
+    pub unless_jumped_since: i64,
+    /// The revision that the proposer's clock gives.
+    #[prost(int64, tag = "2")]
+    pub clock_revision: i64,
+}
+/// Revisions that a store has left out, because a history that was lost may have had them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionJump {
+    /// The last revision before the jump.
     #[prost(int64, tag = "1")]
     pub after: i64,
-    /// The revision of the first write after the gap.
+    /// The revision of the first write after the jump.
     #[prost(int64, tag = "2")]
     pub next: i64,
+    /// Clients see the store as compacted at `next - 1`. Not set for a jump of protocol version 3.
+    #[prost(bool, tag = "3")]
+    pub is_compacted: bool,
 }
 /// Leases that the leader saw expire. Ignored when the entry's term is not
 /// `term`: then the leader that decided this is no longer the leader.
@@ -266,12 +281,15 @@ pub struct CheckpointHead {
     /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
     #[prost(uint64, tag = "14")]
     pub versions_set_at: u64,
-    /// In ascending order.
-    #[prost(message, repeated, tag = "15")]
-    pub gaps: ::prost::alloc::vec::Vec<RevisionGap>,
-    /// The revision of the snapshot from which the member was restored, if a gap is to follow it; otherwise 0.
+    /// The last jump. Protocol version 3 wrote a list here, of which protobuf keeps the last item.
+    #[prost(message, optional, tag = "15")]
+    pub jump: ::core::option::Option<RevisionJump>,
+    /// The revision of the snapshot from which the member was restored, if a jump is to follow it; otherwise 0.
     #[prost(int64, tag = "16")]
     pub restored_revision: i64,
+    /// The next jump goes at least to this revision, and discards the history: --bump-revision. Otherwise 0.
+    #[prost(int64, tag = "17")]
+    pub bumped_revision: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {

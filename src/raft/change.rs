@@ -7,6 +7,7 @@
 // etcd #11326 (leadership is transferred to a voter that becomes a learner) cannot occur: no change
 // turns a voter into a learner.
 
+use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType};
 
@@ -63,6 +64,12 @@ pub(crate) fn change_entry(
         data: data.into(),
         context: command.into(),
     })
+}
+
+/// Builds the entry of a command that changes no configuration.
+pub(crate) fn normal_entry(id: LogId, command: Vec<u8>) -> Entry {
+    let kind = EntryType::EntryNormal as u8;
+    Entry { index: id.index, term: id.term, kind, data: command.into(), context: Bytes::new() }
 }
 
 /// Whether the entry is a configuration change. Its context then holds the state machine command.

@@ -64,7 +64,7 @@ use cache::OnDisk;
 pub(crate) use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
 use candidates::Candidates;
 pub use change::{Change, is_change};
-pub(crate) use change::{Removal, change_entry, last_removal};
+pub(crate) use change::{Removal, change_entry, last_removal, normal_entry};
 use committed::Committed;
 use election::ElectionTimeout;
 use leader_transfer::LeaderTransfer;

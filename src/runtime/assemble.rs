@@ -25,7 +25,6 @@ use super::messages::{CheckpointTask, RaftInput};
 use super::proposer::{Forwarder, Proposer};
 use super::raft_thread::{Outbox, RaftParts, Replay};
 use super::resident::Resident;
-use super::revision_gap::PendingGap;
 use super::shared::MemberHandles;
 use super::timing::SyncTimes;
 use super::watch_history::StateHistory;
@@ -173,13 +172,7 @@ pub(crate) fn assemble(
     let (hub, hub_handle, feed) = WatchHub::new(history, header_source(&shared), settings.watch);
     let hashes = Arc::new(CompactionHashes::default());
     let (hash_queue, hasher) = hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes));
-    let gap = if shared.policies.skip_revisions_after_restore {
-        PendingGap::of(&shared.state.outline())
-    } else {
-        PendingGap::default()
-    };
     let proposer = Arc::new(Proposer {
-        gap,
         mailbox: to_raft.clone(),
         waiters: Arc::clone(&shared.waiters),
         published: Arc::clone(&shared.published),

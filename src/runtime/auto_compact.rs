@@ -108,13 +108,8 @@ pub(crate) async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retentio
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        // The revisions that a restore has left out do not count towards the retention.
-        let (newest, gaps) = {
-            let state = shared.state.outline();
-            (state.gaps.without_gaps(state.revision), state.gaps.clone())
-        };
-        let Some(target) = schedule.step(began.elapsed(), newest) else { continue };
-        let revision = gaps.with_gaps(target);
+        let newest = shared.state.outline().revision;
+        let Some(revision) = schedule.step(began.elapsed(), newest) else { continue };
         let role = *shared.published.role.borrow();
         if !role.is_leader {
             continue;
@@ -125,7 +120,7 @@ pub(crate) async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retentio
             // `Compacted` means that the history is already compacted at least this far.
             Ok(_) | Err(Error::Compacted) => {
                 tracing::info!(revision, "completed auto compaction");
-                schedule.compacted(began.elapsed(), target);
+                schedule.compacted(began.elapsed(), revision);
             }
             Err(error) => tracing::warn!(revision, %error, "failed auto compaction"),
         }

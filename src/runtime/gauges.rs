@@ -50,7 +50,7 @@ impl Gauges {
         let state = self.shared.state.outline();
         metrics.debugging_mvcc_keys_total.set(state.keys_total as i64);
         metrics.debugging_mvcc_current_revision.set(state.revision);
-        metrics.debugging_mvcc_compact_revision.set(state.compact_revision);
+        metrics.debugging_mvcc_compact_revision.set(state.reported_compact_revision);
         let in_use = state.size_in_use_bytes;
         metrics.mvcc_db_total_size_in_use_in_bytes.set(in_use as i64);
         // The checkpoint lags behind the state, so the total is raised to at least the size in use.

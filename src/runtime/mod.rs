@@ -55,7 +55,7 @@ pub(crate) mod published;
 pub(crate) mod raft_thread;
 mod replacements;
 pub(crate) mod resident;
-mod revision_gap;
+pub(crate) mod revision_jump;
 pub(crate) mod shared;
 pub(crate) mod space;
 pub(crate) mod space_watch;

@@ -28,8 +28,6 @@ pub(crate) struct Policies {
     pub campaign_early_after_disconnect: bool,
     /// Ask for a leader transfer if the leader does not receive this member's messages.
     pub replace_leader_on_one_way_link: bool,
-    /// Give the first write after a restore a far higher revision. Otherwise the lost revisions are given again.
-    pub skip_revisions_after_restore: bool,
     /// After this gate has paused the member, send the proposals that other members forwarded meanwhile to the current
     /// leader, instead of refusing those of an old term. Such a proposal is applied at most once only if its sender
     /// does not retry it, so use this only in a cluster without `retry_proposals_after_leader_change`.
@@ -50,7 +48,6 @@ impl Default for Policies {
             checkpoint_lease_ttls: true,
             campaign_early_after_disconnect: true,
             replace_leader_on_one_way_link: true,
-            skip_revisions_after_restore: true,
             forward_stale_proposals_after: None,
             keep_leader: Switch::default(),
         }

@@ -33,7 +33,6 @@ use super::mailbox::Mailbox;
 use super::messages::{Proposal, ProposedChange, RaftInput, Traced};
 use super::policies::Policies;
 use super::published::Published;
-use super::revision_gap::PendingGap;
 use super::waiters::{Answer, PENDING_BYTES_MAX, Waiters};
 use crate::error::Error;
 use crate::metrics::{Metrics, Op};
@@ -87,7 +86,6 @@ pub(crate) struct Proposer {
     pub(super) max_request_bytes: usize,
     pub(super) election_timeout: Duration,
     pub(super) policies: Arc<Policies>,
-    pub(super) gap: PendingGap,
 }
 
 impl Proposer {
@@ -192,7 +190,7 @@ impl Proposer {
             }
             let change = change.map(|change| ProposedChange { change, checked_at });
             // Each attempt has its own sequence number, so a late rejection cannot match a later attempt.
-            let header = CommandHeader { gap: self.gap.get(), ..self.waiters.next_header() };
+            let header = self.waiters.next_header();
             let sequence = header.sequence;
             command.header = Some(header);
             let data = command.encode_to_vec();
@@ -237,9 +235,6 @@ impl Proposer {
             };
             match answer {
                 Answer::Applied(outcome) => {
-                    if header.gap.is_some() {
-                        self.gap.set_applied();
-                    }
                     if let Some(trace) = trace {
                         trace.event("Receive raft result");
                     }
@@ -594,7 +589,6 @@ impl Proposer {
             max_request_bytes: 1024,
             election_timeout: Duration::from_secs(1),
             policies: Arc::clone(&shared.policies),
-            gap: PendingGap::default(),
         }
     }
 }

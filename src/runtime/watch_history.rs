@@ -35,13 +35,7 @@ impl History for StateHistory {
     }
 
     fn compact_revision(&self) -> i64 {
-        self.state.outline().compact_revision
-    }
-
-    fn resume_revision(&self, start: i64) -> Option<i64> {
-        let state = self.state.outline();
-        // A compaction can name a revision of a gap, and clients then continue there.
-        if start == state.compact_revision { None } else { state.gaps.resume_revision(start) }
+        self.state.outline().reported_compact_revision
     }
 
     fn changes_of(

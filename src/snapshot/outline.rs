@@ -8,7 +8,6 @@ use std::sync::Arc;
 use crate::error::Error;
 use crate::lease::Lessor;
 use crate::log::LogId;
-use crate::mvcc::Gaps;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::pb::kvorumpb::Identity;
 use crate::state::auth::access;
@@ -22,8 +21,8 @@ pub(crate) struct Outline {
     pub applied: LogId,
     pub revision: i64,
     pub compact_revision: i64,
-    pub gaps: Gaps,
-    pub restored_revision: i64,
+    pub reported_compact_revision: i64,
+    pub pending_jump: Option<i64>,
     pub keys_total: u64,
     pub size_in_use_bytes: u64,
     pub alarms: Vec<AlarmMember>,
@@ -49,8 +48,8 @@ impl Outline {
             applied: state.applied(),
             revision: store.revision(),
             compact_revision: store.compact_revision(),
-            gaps: store.gaps().clone(),
-            restored_revision: state.restored_revision(),
+            reported_compact_revision: store.reported_compact_revision(),
+            pending_jump: state.pending_jump(),
             keys_total: store.keys_total(),
             size_in_use_bytes: store.size_in_use_bytes(),
             alarms: state.alarms(AlarmType::None),

@@ -34,26 +34,23 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use prost::Message as _;
 
 use super::claim::Claim;
-use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
+use super::stage::{self, NewMember, Revisions, Source, StageError, StagingDirectory};
 use crate::etcd_files::file::SnapshotFile;
 use crate::etcd_files::marker;
 use crate::etcd_files::wal::{self, Change, Unapplied, Wal, WalError};
 use crate::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId};
 use crate::os::file_lock::FileLock;
 use crate::os::files;
+use crate::raft::normal_entry;
 use crate::storage::DiskGenerations;
 
 /// Where etcd's files are moved to, within the data directory.
 pub(super) const ETCD_BACKUP_DIR: &str = "member.etcd";
 /// Where the log files of `--wal-dir` are moved to, within that directory.
 const ETCD_WAL_BACKUP_DIR: &str = "wal.etcd";
-
-/// The raft entry type for commands.
-const ENTRY_NORMAL: u8 = 0;
 
 /// Why the import failed. etcd's files are unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -347,8 +344,7 @@ fn plan_member(
         removed_members: contents.removed_members.clone(),
         log_start,
         hard_state: HardState { term: wal.term.max(log_start.term), vote: 0, commit: last_index },
-        bumped: None,
-        skips_revisions: false,
+        revisions: Revisions::Continue,
         entries,
     })
 }
@@ -375,13 +371,7 @@ fn convert_entries(
         };
         // The entries are renumbered, because those that change no data are left out.
         last = LogId { index: last.index + 1, term: last.term.max(term) };
-        entries.push(Entry {
-            index: last.index,
-            term: last.term,
-            kind: ENTRY_NORMAL,
-            data: command.encode_to_vec().into(),
-            context: Bytes::new(),
-        });
+        entries.push(normal_entry(last, command.encode_to_vec()));
     }
     Ok(entries)
 }

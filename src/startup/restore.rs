@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use super::claim::Claim;
 use super::overwritten;
-pub use super::stage::RESTORED;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
+pub use super::stage::{RESTORED, Revisions};
 use crate::log::{Identity, Log};
 use crate::os::files;
 use crate::state::members::{Members, member_id};
@@ -33,7 +33,7 @@ pub struct Restore {
     pub cluster_token: String,
     /// `--skip-hash-check`.
     pub skip_hash_check: bool,
-    /// `--bump-revision`, with `--mark-compacted`. Without it, the first write gets a far higher revision.
+    /// `--bump-revision`. A number above 0 implies `--mark-compacted`.
     pub bump_revision: Option<u64>,
     /// `--disable-auth`.
     pub disable_auth: bool,
@@ -73,8 +73,10 @@ pub struct Restored {
     pub member_id: u64,
     /// The cluster's id.
     pub cluster_id: u64,
-    /// The store's revision.
+    /// The revision of the snapshot.
     pub revision: i64,
+    /// What becomes of it at the first start.
+    pub revisions: Revisions,
     /// The number of key versions.
     pub records: u64,
 }
@@ -111,10 +113,8 @@ pub fn restore(
         cluster_id: members.cluster_id(),
         member_id: member_id(urls, &restore.cluster_token),
     };
-    let bumped = source.bumped(restore.bump_revision.unwrap_or(0))?;
-    let skips_revisions = restore.bump_revision.is_none();
-    let member =
-        NewMember { bumped, skips_revisions, ..NewMember::restored(identity, members.records()) };
+    let revisions = source.revisions(restore.bump_revision)?;
+    let member = NewMember { revisions, ..NewMember::restored(identity, members.records()) };
     let records = source.contents.records;
     // The member is built in a staging directory, which `finish` renames to `member`.
     let mut staging = StagingDirectory::begin(&claim)?;
@@ -126,9 +126,9 @@ pub fn restore(
         StageError::Disk { action: "list the files in".to_owned(), path, error }
     })?;
     staging.finish()?;
-    let revision = member.bumped.map_or(source.contents.revision(), |bumped| bumped.main);
+    let revision = source.contents.revision();
     let Identity { cluster_id, member_id } = identity;
-    Ok(Restored { member_id, cluster_id, revision, records })
+    Ok(Restored { member_id, cluster_id, revision, revisions, records })
 }
 
 /// Checks that the data directory and the log directory hold no data. Both can be mount points, and have

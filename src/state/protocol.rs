@@ -29,12 +29,13 @@ macro_rules! assert_exhaustive {
     };
 }
 
-// All that a command can contain. Add a name here only together with a new protocol version. Only a member whose
-// state has `ProtocolVersion::GAPS` in use proposes `CommandHeader::gap`.
+// All that a command can contain. Add a name here only together with a new protocol version. `JumpRequest` needs
+// no check of the other members' versions: it is proposed only in a cluster that was just restored, or that has one member.
 assert_exhaustive! {
     Command { request header identity }
     CommandHeader { member boot sequence gap }
-    RevisionGap { after next }
+    RevisionJump { after next is_compacted }
+    JumpRequest { unless_jumped_since clock_revision }
     Identity { user auth_revision }
     PutRequest { key value lease prev_kv ignore_value ignore_lease }
     DeleteRangeRequest { key range_end prev_kv }
@@ -75,7 +76,7 @@ assert_exhaustive! {
     ;
     Request (
         Put DeleteRange Txn Compaction LeaseGrant LeaseRevoke Alarm LeaseCheckpoint LeaseExpire AutoCompact
-        MemberPublish MemberChange LeaseRemainders Auth ClusterVersionSet DowngradeInfoSet
+        MemberPublish MemberChange LeaseRemainders Auth Jump ClusterVersionSet DowngradeInfoSet
     )
     Operation (RequestRange RequestPut RequestDeleteRange RequestTxn)
     TargetUnion (Version CreateRevision ModRevision Value Lease)

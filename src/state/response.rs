@@ -95,4 +95,6 @@ pub struct Effects {
     /// Whether the membership changed: the set of members, which of them are voters, their URLs, or
     /// the protocol version that they need.
     pub members_changed: bool,
+    /// Whether the revision has jumped, which no watch may continue across.
+    pub has_jumped: bool,
 }

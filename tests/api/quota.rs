@@ -521,7 +521,7 @@ async fn history_of_more_revisions_than_wanted_is_compacted() {
 }
 
 #[tokio::test]
-async fn the_revisions_that_a_restore_skips_do_not_count_as_history() {
+async fn the_history_of_a_restored_store_stays_until_a_compaction_passes_the_jump() {
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup.db");
     let first = Server::start(Config::in_memory()).await.unwrap();
@@ -535,22 +535,27 @@ async fn the_revisions_that_a_restore_skips_do_not_count_as_history() {
     let config = Config {
         auto_compaction_mode: config::AutoCompactionMode::Revision,
         auto_compaction_retention: "10".to_owned(),
-        ..Config::in_memory().restore(backup, 0)
+        ..Config::in_memory().restore(backup)
     };
     let server = Server::start(config).await.unwrap();
     let engine = server.engine();
-    for _ in 0..4 {
-        engine.put(put("k", "v")).await.unwrap();
-        tokio::task::yield_now().await;
+    let jump = engine.header().revision;
+    for is_kept in [true, false] {
+        for _ in 0..6 {
+            engine.put(put("k", "v")).await.unwrap();
+            tokio::task::yield_now().await;
+        }
+        let applied = engine.raft_status().applied;
+        clock.advance(Duration::from_secs(301)).await;
+        let began = Instant::now();
+        while engine.raft_status().applied == applied {
+            assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for a compaction");
+            std::thread::sleep(Duration::from_millis(1));
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(engine.range(RangeRequest { revision: 2, ..get("k") }).await.is_ok(), is_kept);
     }
-    clock.advance(Duration::from_secs(301)).await;
-    let began = Instant::now();
-    while engine.range(RangeRequest { revision: 14, ..get("k") }).await.is_ok() {
-        assert!(began.elapsed() < WAIT_TIMEOUT, "waited {WAIT_TIMEOUT:?} for a compaction");
-        std::thread::sleep(Duration::from_millis(1));
-        tokio::task::yield_now().await;
-    }
-    engine.range(RangeRequest { revision: 15, ..get("k") }).await.unwrap();
+    engine.range(RangeRequest { revision: jump + 2, ..get("k") }).await.unwrap();
     drop(clock);
     server.shutdown().await.unwrap();
 }

@@ -1,5 +1,7 @@
 //! Three members of the last release are upgraded one at a time, while clients with a login write.
 //!
+//! They were restored first, so their revision has jumped as it did in that release.
+//!
 //! `KVORUM_UPGRADE_FROM` names the earlier program; `just upgrade` sets it.
 
 use std::collections::BTreeSet;
@@ -63,6 +65,20 @@ async fn enable_auth(member: &TestServer) -> Result<String, Status> {
     Ok(login(member, "root").await)
 }
 
+/// Restores all members from a snapshot, with their own program.
+async fn restore(cluster: &mut Cluster) {
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    let client = kvorum::Client::connect(cluster[0].client_url().as_str()).await.unwrap();
+    client.save_snapshot(&backup).await.unwrap();
+    for member in &mut cluster.members {
+        member.kill();
+        std::fs::remove_dir_all(member.data_dir()).unwrap();
+        member.flags.push(format!("--initial-snapshot={}", backup.display()));
+    }
+    cluster.start_all().await;
+}
+
 /// Checks that these members serve writes and leases, changes of users and logins.
 async fn serve(cluster: &Cluster, running: &[usize], written: &Written, token: Option<&str>) {
     for &at in running {
@@ -85,6 +101,7 @@ async fn three_members_are_upgraded_under_load() {
     let earlier =
         PathBuf::from(std::env::var_os("KVORUM_UPGRADE_FROM").expect("run `just upgrade`"));
     let mut cluster = Cluster::of(&earlier, FLAGS).await;
+    restore(&mut cluster).await;
     cluster[0].leases().lease_grant(LeaseGrantRequest { id: 7, ttl: 3600 }).await.unwrap();
     let token = Some(enable_auth(&cluster[0]).await.unwrap());
     let (written, mut load) = (Written::default(), JoinSet::new());

@@ -143,9 +143,17 @@ async fn one_member_continues_after_the_quorum_is_lost() {
     );
     shell.expect(save, 0, "Snapshot saved");
     survivor.kill();
-    survivor.spawn_with(&["--force-new-cluster"]);
-    survivor.wait_until_healthy();
-    survivor.terminate();
+    // The second start has the flag because it was left in a template.
+    let revisions = [(); 2].map(|()| {
+        survivor.spawn_with(&["--force-new-cluster"]);
+        survivor.wait_until_healthy();
+        let read = shell.ok("etcdctl --endpoints=$SURVIVOR get k -w json");
+        survivor.kill();
+        serde_json::from_str::<serde_json::Value>(&read).unwrap()["header"]["revision"]
+            .as_i64()
+            .unwrap()
+    });
+    assert!(revisions[0] > 1_000_000_000_000 && revisions[1] == revisions[0], "{revisions:?}");
     survivor.serve();
     assert_eq!(shell.expect(check, 0, "is healthy").matches("started").count(), 1);
     assert_eq!(shell.ok("etcdctl get k"), "k\nv\n");

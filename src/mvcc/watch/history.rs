@@ -24,13 +24,8 @@ pub(crate) trait History {
     /// The latest revision.
     fn revision(&self) -> i64;
 
-    /// The revision of the last compaction; less than 1 before the first.
+    /// The oldest revision that can be watched; less than 1 before the first compaction.
     fn compact_revision(&self) -> i64;
-
-    /// See [`Gaps::resume_revision`](crate::mvcc::Gaps::resume_revision).
-    fn resume_revision(&self, _start: i64) -> Option<i64> {
-        None
-    }
 
     /// The changes from revision `from` on: all of them, or as many whole revisions as
     /// `max_changes` and `max_bytes` allow, but at least one. `from` may be one more than the
@@ -73,7 +68,7 @@ impl History for Store {
     }
 
     fn compact_revision(&self) -> i64 {
-        self.compact_revision()
+        self.reported_compact_revision()
     }
 
     fn changes_of(
@@ -83,7 +78,12 @@ impl History for Store {
         max_changes: usize,
         max_bytes: usize,
     ) -> Result<Page, Compacted> {
-        let compact_revision = self.compact_revision();
+        let has_seen_lost_revision = self.is_lost(from - 1);
+        let compact_revision = if has_seen_lost_revision {
+            self.jump().next - 1
+        } else {
+            self.reported_compact_revision()
+        };
         if from < compact_revision {
             return Err(Compacted { compact_revision });
         }

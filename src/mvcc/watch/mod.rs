@@ -46,7 +46,6 @@ mod fan_out;
 mod history;
 mod index;
 mod large;
-mod lost;
 mod slab;
 #[cfg(test)]
 pub(crate) mod tests;

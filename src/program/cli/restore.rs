@@ -7,7 +7,7 @@ use clap::Args;
 use clap::ValueHint::AnyPath;
 use kvorum::config::Url;
 use kvorum::internal::startup::join;
-use kvorum::internal::startup::restore::{self, Restore, Restored};
+use kvorum::internal::startup::restore::{self, Restore, Restored, Revisions};
 
 use super::Failure;
 use super::arguments::{Arguments, filled, items, refuse_users};
@@ -39,11 +39,10 @@ pub(crate) struct Flags {
     /// Ignore snapshot integrity hash value (required if copied from data directory)
     #[arg(long)]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after restore; when not set, the first write gets a far higher one
+    /// Raise the revision by at least this much. When not set, it rises above all that clients can have seen; 0 keeps it
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
-    /// Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0,
-    /// disallowed otherwise)
+    /// Discard the history before the raised revision (required if --bump-revision > 0, disallowed otherwise)
     #[arg(long)]
     mark_compacted: bool,
     /// Disable authentication in the restored data; users and roles are kept
@@ -84,15 +83,31 @@ pub(crate) fn run(flags: Flags, arguments: &Arguments) -> Result<String, Failure
     };
     let restored = restore::restore(&restore, &mut |done, of| progress.set(done, of));
     drop(progress);
-    let Restored { member_id, cluster_id, revision, records } = restored.map_err(Failure::new)?;
+    let Restored { member_id, cluster_id, revision, revisions, records } =
+        restored.map_err(Failure::new)?;
     let _ = writeln!(
         io::stderr(),
         "restored snapshot {}: revision {revision}, {records} rows, member {member_id:x} of \
-         cluster {cluster_id:x}, data-dir {}",
+         cluster {cluster_id:x}, data-dir {}\n{}",
         file.display(),
-        restore.data_dir.display()
+        restore.data_dir.display(),
+        outlook(revisions)
     );
     Ok(String::new())
+}
+
+/// Tells the operator what becomes of the revisions.
+fn outlook(revisions: Revisions) -> String {
+    const JUMP: &str = "the first start raises the revision above all that clients can have seen";
+    match revisions {
+        Revisions::Continue => "the revision continues from the snapshot; if writes were lost, \
+            clients can miss events until you restart them"
+            .to_owned(),
+        Revisions::Jump => format!("{JUMP}, so their watches end as compacted"),
+        Revisions::JumpAndCompact { at_least } => {
+            format!("{JUMP}, at least to {at_least}, and discards the history")
+        }
+    }
 }
 
 /// Parses `a=http://…,b=http://…` into names with their URLs. A name may occur several times.

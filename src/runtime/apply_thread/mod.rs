@@ -418,7 +418,10 @@ impl ApplyThread {
         self.shared.published.set_applied(last.index, last.term);
         progress.changed += effects.changes.len();
         self.record_metrics(&applied, &effects, last);
-        if !effects.changes.is_empty() {
+        if effects.has_jumped {
+            // A message without changes makes the hub read the history, where it finds its watches compacted.
+            self.feed.publish(revision, revision, Arc::default());
+        } else if !effects.changes.is_empty() {
             self.feed.publish(revision_before, revision, Arc::from(effects.changes));
         }
         self.warn_if_slow(began.elapsed(), applied.len());

@@ -400,17 +400,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     }
                     let revision = self.history.revision();
                     let compacted = self.history.compact_revision();
-                    match self.history.resume_revision(create.start_revision) {
-                        Some(resume) => {
-                            self.watchers.create_compacted(
-                                id,
-                                &create,
-                                revision,
-                                resume.max(compacted),
-                            );
-                        }
-                        None => self.watchers.create(id, create, revision, compacted),
-                    }
+                    self.watchers.create(id, create, revision, compacted);
                 }
                 Some(RequestUnion::CancelRequest(cancel)) => {
                     self.watchers.cancel(id, cancel.watch_id, self.history.revision());

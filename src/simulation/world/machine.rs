@@ -77,7 +77,7 @@ pub(super) fn bootstrap(members: usize, name: usize) -> Bootstrap {
         max_learners: 1,
         force_new_cluster: false,
         initial_snapshot: None,
-        bump_revision: 0,
+        bump_revision: None,
         sled_limit: crate::storage::SledLimit::of_bytes(0),
     }
 }

@@ -42,6 +42,7 @@ use crate::mvcc::{Record, RevisionWalk, read_records_with};
 use crate::os::atomic_file::{self, Syncs};
 use crate::os::task;
 use crate::os::time_slice::TimeSlice;
+use crate::pb::kvorumpb::CheckpointHead;
 use crate::state::auth::rows;
 use crate::state::{AuthRow, AuthTable};
 use crate::values::ReadError;
@@ -126,7 +127,7 @@ impl Save {
         let now = state.blocking_read();
         let start = now.store().walk_as_etcd();
         let rest = Rest {
-            head: now.head(),
+            head: CheckpointHead { compact_revision: start.floor(), ..now.head() },
             members: now.members().records(),
             leases: now.lessor().iter().map(|lease| lease.to_record()).collect(),
             auth: now.auth().rows(),

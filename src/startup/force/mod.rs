@@ -5,8 +5,11 @@
 //!
 //! ```text
 //! before   … applied │ committed │ tail            the commit index is before the end of the tail
-//! after    … applied │ committed │ tail │ promote this, remove x, remove y │ ◀─ commit index
+//! after    … applied │ committed │ tail │ promote this, remove x, remove y, jump │ ◀─ commit index
 //! ```
+//!
+//! The other members may have acknowledged writes that this one lacks, so the last entry makes the revision jump
+//! (`mvcc::jump`).
 //!
 //! All entries are in one log record, which is written completely or not at all. The operation is
 //! idempotent. The members are removed permanently; their IDs are never used again. The server also gives the data
@@ -23,12 +26,14 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use prost::Message as _;
 
 use crate::log::{Entry, HardState, LogError, LogStore, Recovered};
 use crate::pb::kvorumpb::{Command, MemberChange, command::Request, member_change::Change};
-use crate::raft::{self, RaftError, change_entry, is_change};
+use crate::raft::{self, RaftError, change_entry, is_change, normal_entry};
+use crate::runtime::revision_jump;
 use crate::runtime::stop_file::StopFile;
 use crate::state::StateMachine;
 
@@ -88,6 +93,7 @@ pub(crate) fn remove_other_members(
     state: &StateMachine,
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
+    now: SystemTime,
 ) -> Result<(), ForceError> {
     let own_id = state.member_id();
     let applied = state.applied().index;
@@ -106,7 +112,8 @@ pub(crate) fn remove_other_members(
         logged_changes.extend(log.read(span)?.iter().filter_map(member_change));
     }
     logged_changes.extend(recovered.entries.iter().filter_map(member_change));
-    for (index, change) in logged_changes.into_iter().filter(|(index, _)| *index > applied) {
+    logged_changes.retain(|logged| logged.index > applied);
+    for LoggedChange { index, change, is_forced } in logged_changes {
         match change {
             Change::Add(member) => {
                 others.insert(member.id);
@@ -119,10 +126,17 @@ pub(crate) fn remove_other_members(
                 recovered.entries.retain(|entry| entry.index < index);
                 break;
             }
+            // An earlier start has removed this member, and the flag was left in place.
+            Change::Remove(id) if is_forced => {
+                others.remove(&id);
+            }
             _ => {}
         }
     }
     others.remove(&own_id);
+    if others.is_empty() {
+        return Ok(());
+    }
     // Raft needs a voter at all times, so promote this member first.
     let mut changes = Vec::new();
     if record.is_learner {
@@ -131,10 +145,7 @@ pub(crate) fn remove_other_members(
     for id in &others {
         changes.push((Change::Remove(*id), raft::Change::Remove(*id)));
     }
-    if changes.is_empty() {
-        return Ok(());
-    }
-    append_committed(log, recovered, changes)?;
+    append_committed(log, recovered, changes, revision_jump::unconditional(now))?;
     tracing::warn!(
         local_member_id = format!("{own_id:x}"),
         removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
@@ -146,25 +157,28 @@ pub(crate) fn remove_other_members(
     Ok(())
 }
 
-/// Appends one entry for each membership change, commits the entries, and syncs the log. Updates `recovered` to match.
-/// Each pair has the same change twice: for the state machine's member list, and for raft's configuration.
+/// Appends one entry for each membership change and one for `jump`, commits the entries, and syncs the log. Updates
+/// `recovered` to match. Each pair has the same change twice: for the state machine's member list, and for raft's
+/// configuration.
 fn append_committed(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
     changes: Vec<(Change, raft::Change)>,
+    jump: Request,
 ) -> Result<(), ForceError> {
     // The new entries follow the last one, and have the member's current term.
     let mut log_id = recovered.last();
     log_id.term = log_id.term.max(recovered.hard_state.term);
-    let mut entries = Vec::with_capacity(changes.len());
+    // No member proposed these commands, so they have no header and no waiting client.
+    let encode = |request| Command { request: Some(request), ..Command::default() }.encode_to_vec();
+    let mut entries = Vec::new();
     for (change, conf_change) in changes {
         log_id.index += 1;
         let change = MemberChange { change: Some(change), ..MemberChange::default() };
-        // No member proposed this command, so it has no header and no waiting client.
-        let request = Some(Request::MemberChange(change));
-        let command = Command { request, header: None, identity: None };
-        entries.push(change_entry(log_id, conf_change, command.encode_to_vec())?);
+        entries.push(change_entry(log_id, conf_change, encode(Request::MemberChange(change)))?);
     }
+    log_id.index += 1;
+    entries.push(normal_entry(log_id, encode(jump)));
     let hard_state = HardState { term: log_id.term, commit: log_id.index, ..recovered.hard_state };
     log.append(&entries, Some(hard_state))?;
     log.sync()?;
@@ -173,20 +187,24 @@ fn append_committed(
     Ok(())
 }
 
-/// The index and the change of a membership change entry; `None` for any other entry. The result does not keep the
-/// entry's buffer alive.
-fn member_change(entry: &Entry) -> Option<(u64, Change)> {
-    // Such an entry has raft's configuration change in `data`, and the state machine's command in `context`.
-    let change = decode_change(&entry.context)?;
-    if is_change(entry) { Some((entry.index, change)) } else { None }
+/// A membership change in the log.
+struct LoggedChange {
+    index: u64,
+    change: Change,
+    /// Whether `--force-new-cluster` has appended it. Such a change is committed and valid.
+    is_forced: bool,
 }
 
-/// The membership change in an entry; `None` if this version does not know it.
-fn decode_change(command: &[u8]) -> Option<Change> {
-    match Command::decode(command).ok()?.request? {
-        Request::MemberChange(MemberChange { change, .. }) => change,
-        _ => None,
+/// The change of a membership change entry; `None` for any other entry, and for a change that this version does not
+/// know. The result does not keep the entry's buffer alive.
+fn member_change(entry: &Entry) -> Option<LoggedChange> {
+    if !is_change(entry) {
+        return None;
     }
+    // Such an entry has raft's configuration change in `data`, and the state machine's command in `context`.
+    let command = Command::decode(&entry.context[..]).ok()?;
+    let Request::MemberChange(MemberChange { change, .. }) = command.request? else { return None };
+    Some(LoggedChange { index: entry.index, change: change?, is_forced: command.header.is_none() })
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ fn disk(entries: &[Entry], commit: u64) -> MemoryDisk {
 /// Runs `--force-new-cluster` and returns what the next start reads from the log.
 fn forced(state: &StateMachine, disk: &MemoryDisk) -> Result<Recovered, ForceError> {
     let (mut log, mut recovered) = MemoryLog::open(disk);
-    remove_other_members(state, &mut log, &mut recovered)?;
+    remove_other_members(state, &mut log, &mut recovered, SystemTime::now())?;
     drop(log);
     let (_, found) = MemoryLog::open(disk);
     assert_eq!(found, recovered, "what the start goes on with is on disk");
@@ -61,7 +61,7 @@ fn forced(state: &StateMachine, disk: &MemoryDisk) -> Result<Recovered, ForceErr
 /// The membership changes in the log from index `from` on.
 fn changes(recovered: &Recovered, from: u64) -> Vec<Change> {
     let entries = recovered.entries.iter().filter(|entry| entry.index >= from);
-    entries.map(|entry| decode_change(&entry.context).expect("a change")).collect()
+    entries.filter_map(member_change).map(|logged| logged.change).collect()
 }
 
 #[test]
@@ -71,17 +71,25 @@ fn the_others_are_removed_behind_the_whole_log() {
     let found = forced(&three(), &disk).expect("goes on alone");
     assert_eq!(found.entries.first_chunk(), Some(&[put(2), put(3), put(4)]));
     assert_eq!(changes(&found, 5), OTHERS.map(Change::Remove));
-    assert_eq!(found.hard_state, HardState { term: 3, vote: 2, commit: 6 });
+    assert_eq!(found.hard_state, HardState { term: 3, vote: 2, commit: 7 });
     let places: Vec<_> = found.entries.iter().map(|entry| (entry.index, entry.term)).collect();
-    assert_eq!(places, [(2, 2), (3, 2), (4, 2), (5, 3), (6, 3)]);
-    assert!(found.entries.iter().skip(3).all(is_change));
+    assert_eq!(places, [(2, 2), (3, 2), (4, 2), (5, 3), (6, 3), (7, 3)]);
+    let last = Command::decode(found.entries[5].data.clone()).expect("a command");
+    assert!(matches!(last.request, Some(Request::Jump(_))), "{last:?}");
+}
+
+#[test]
+fn a_second_forced_start_changes_nothing() {
+    let disk = disk(&[put(2)], 2);
+    let first = forced(&three(), &disk).expect("goes on alone");
+    assert_eq!(forced(&three(), &disk).expect("goes on alone"), first);
 }
 
 #[test]
 fn a_log_without_entries_will_do() {
     let found = forced(&three(), &disk(&[], 1)).expect("goes on alone");
     assert_eq!(changes(&found, 0), OTHERS.map(Change::Remove));
-    assert_eq!((found.start, found.hard_state.commit), (BOOTSTRAP, 3));
+    assert_eq!((found.start, found.hard_state.commit), (BOOTSTRAP, 4));
 }
 
 #[test]

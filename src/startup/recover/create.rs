@@ -237,20 +237,16 @@ fn initial_snapshot(bootstrap: &Bootstrap) -> Result<Option<Source>, OpenError> 
     Ok(Some(source))
 }
 
-/// Writes the first checkpoint from a snapshot file and the members of the first state. Unless `bump_revision` is 0,
-/// the revision is raised by that amount, and all earlier revisions count as compacted. Otherwise the first write raises it.
+/// Writes the first checkpoint from a snapshot file and the members of the first state.
 fn fill_from_snapshot(
     snapshot: &Source,
-    bump_revision: u64,
+    bump_revision: Option<u64>,
     first: &StateMachine,
     storage: &mut dyn Storage,
 ) -> Result<(), OpenError> {
-    let bumped = snapshot.bumped(bump_revision).map_err(OpenError::InitialSnapshot)?;
-    let member = NewMember {
-        bumped,
-        skips_revisions: bumped.is_none(),
-        ..NewMember::restored(identity(first), first.members().records())
-    };
+    let revisions = snapshot.revisions(bump_revision).map_err(OpenError::InitialSnapshot)?;
+    let member =
+        NewMember { revisions, ..NewMember::restored(identity(first), first.members().records()) };
     // `drop` ignores the progress reports.
     member.write_checkpoint(snapshot, storage, &mut drop).map_err(OpenError::InitialSnapshot)
 }

@@ -59,6 +59,7 @@ mod create;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use super::claim::Claim;
 use super::current;
@@ -114,7 +115,7 @@ pub struct Bootstrap {
     /// `--initial-snapshot`: a new member starts with the data of this file.
     pub initial_snapshot: Option<PathBuf>,
     /// `--initial-snapshot-bump-revision`.
-    pub bump_revision: u64,
+    pub bump_revision: Option<u64>,
     /// The limit for the data that a new checkpoint keeps in sled.
     pub sled_limit: SledLimit,
 }
@@ -149,7 +150,7 @@ impl Bootstrap {
     /// that flag, or if the file cannot be used, which the creation of the member reports. Blocks briefly.
     pub(crate) fn initial_snapshot_id(&self) -> Option<u64> {
         let hash = SnapshotFile::open(self.initial_snapshot.as_ref()?).ok()?.stored_hash().ok()?;
-        Some(u64::from_be_bytes(*hash.first_chunk()?).wrapping_add(self.bump_revision))
+        Some(u64::from_be_bytes(*hash.first_chunk()?).wrapping_add(self.bump_revision.unwrap_or(0)))
     }
 
     /// The peer URLs of all other members, in etcd's order.
@@ -454,7 +455,7 @@ pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recov
     let mut recovered =
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
     force::refuse_if_removed(&dirs.member_dir, state.member_id())?;
-    force::remove_other_members(&state, log.as_mut(), &mut recovered)?;
+    force::remove_other_members(&state, log.as_mut(), &mut recovered, SystemTime::now())?;
     // By forcing this member, the operator has chosen to keep its data, so later starts must not be refused.
     remove_stop_files(&dirs)?;
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })

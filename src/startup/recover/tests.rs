@@ -389,7 +389,7 @@ fn a_forced_member_has_the_others_removals_in_its_log() {
     drop(begin(dir.path(), &founder()));
     let forces = Bootstrap { force_new_cluster: true, ..founder() };
     let start = begin(dir.path(), &forces).start;
-    assert_eq!((start.entries.len(), start.hard_state.commit), (2, 3));
+    assert_eq!((start.entries.len(), start.hard_state.commit), (3, 4), "two removals and the jump");
     // The entries stay in the log, with or without the flag.
     let again = begin(dir.path(), &founder()).start;
     assert_eq!((again.entries, again.hard_state), (start.entries, start.hard_state));

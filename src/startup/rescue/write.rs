@@ -47,7 +47,8 @@ pub(super) fn write(candidate: Candidate, path: &Path) -> Result<Rescued, Rescue
     // The member ID is 0 if the state was rebuilt without the checkpoint's head, the record that stores this ID. The
     // member list may then be incomplete, so a list of one does not prove that the member was alone.
     let is_alone = state.member_id() != 0 && state.members().records().len() == 1;
-    let mut keys = store.keys_total();
+    // The record of a jump has the empty key, which clients do not see.
+    let mut keys = store.keys_total() - u64::from(store.get(b"", store.revision()).is_some());
     let mut missing = Vec::new();
     for (revision, key) in lost {
         let is_current =

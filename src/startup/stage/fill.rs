@@ -2,7 +2,7 @@
 //!
 //! The staging directory becomes the directory `member` once it is complete. A checkpoint's *head* is the record with
 //! its applied index, revisions and IDs. The *rolling hash* is a chained hash of all changes, which members compare to
-//! detect divergence. `bumped` is the raised revision of `--bump-revision`, if that flag is set.
+//! detect divergence.
 
 use std::path::Path;
 
@@ -14,7 +14,6 @@ use crate::log::{
     BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore as _, Options,
     SEGMENT_BYTES_DEFAULT,
 };
-use crate::mvcc::Revision;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::snapshot::records;
 use crate::state::{AuthRow, Delta, Dirty};
@@ -30,6 +29,20 @@ const BATCH_RECORDS_MAX: usize = 1 << 16;
 /// The number of records between two progress reports.
 const RECORDS_PER_PROGRESS: u64 = 4096;
 
+/// What becomes of the revision at the first start of a restored member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Revisions {
+    /// It stays that of the snapshot, as in etcd.
+    Continue,
+    /// It jumps above all revisions that clients can have seen.
+    Jump,
+    /// It jumps, and the earlier history is discarded.
+    JumpAndCompact {
+        /// The lowest revision to jump to.
+        at_least: i64,
+    },
+}
+
 /// The properties of a new member that the database does not have, or that differ from it.
 pub struct NewMember {
     /// The ids of the cluster and the member.
@@ -42,10 +55,8 @@ pub struct NewMember {
     pub log_start: LogId,
     /// Raft's initial hard state.
     pub hard_state: HardState,
-    /// The new revision if it was bumped. All revisions before it are compacted.
-    pub bumped: Option<Revision>,
-    /// Whether the first write gets a far higher revision than the database has (`mvcc::Gaps`).
-    pub skips_revisions: bool,
+    /// What becomes of the revision.
+    pub revisions: Revisions,
     /// The log entries after `log_start`. They are committed, and the first start applies them.
     pub entries: Vec<Entry>,
 }
@@ -59,8 +70,7 @@ impl NewMember {
             removed_members: Vec::new(),
             log_start: RESTORED,
             hard_state: HardState::of_start(RESTORED),
-            bumped: None,
-            skips_revisions: false,
+            revisions: Revisions::Continue,
             entries: Vec::new(),
         }
     }
@@ -98,10 +108,6 @@ impl NewMember {
         if read.rolling != contents.rolling || read.records != contents.records {
             return Err(StageError::Changed(file.path().to_owned()));
         }
-        if let Some(bumped) = self.bumped {
-            // An empty record that is not a tombstone (`false`) marks the bumped revision.
-            batch.push((records::key(bumped), records::value(false, b"")));
-        }
         storage.append_versions(&mut batch.into_iter())?;
         // Everything but the key versions is written as one set of changes, in which `None` would be a deletion.
         let leases = contents.leases.iter().map(|lease| (lease.id, Some(*lease)));
@@ -120,16 +126,19 @@ impl NewMember {
     /// The head of the checkpoint. Its rolling hash covers everything that all members restored
     /// from one file have in common. Members that begin with different hashes refuse each other.
     fn head(&self, source: &Source) -> CheckpointHead {
-        let Source { contents, gaps, .. } = source;
+        let contents = &source.contents;
+        let (revision, compact_revision) = (contents.revision(), contents.compact_revision);
+        let (restored_revision, bumped_revision) = match self.revisions {
+            Revisions::Continue => (0, 0),
+            Revisions::Jump => (revision, 0),
+            Revisions::JumpAndCompact { at_least } => (revision, at_least),
+        };
         let mut rolling = contents.rolling;
-        let mut revision = contents.revision();
-        let mut compact_revision = contents.compact_revision;
-        if let Some(bumped) = self.bumped {
-            rolling.record(bumped, false, b"");
-            revision = bumped.main;
-            compact_revision = bumped.main;
-        }
         rolling.compaction(compact_revision);
+        if bumped_revision > 0 {
+            // The jump depends on this number, so all members need the same one.
+            rolling.compaction(bumped_revision);
+        }
         for lease in &contents.leases {
             rolling.lease(lease.id, Some(lease));
         }
@@ -158,8 +167,9 @@ impl NewMember {
             token_key: bytes::Bytes::new(),
             downgrade_target: String::new(),
             versions_set_at: 0,
-            gaps: gaps.clone(),
-            restored_revision: if self.skips_revisions { revision } else { 0 },
+            jump: None,
+            restored_revision,
+            bumped_revision,
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::os::files;
 use crate::storage::{DiskGenerations, StorageError};
 use crate::version::ETCD_STORAGE_VERSION;
 
-pub use self::fill::{NewMember, RESTORED};
+pub use self::fill::{NewMember, RESTORED, Revisions};
 pub use self::source::Source;
 
 /// The staging directory, within the data directory.

@@ -5,15 +5,15 @@ use std::thread;
 
 use bytes::Bytes;
 
-use super::StageError;
+use super::{Revisions, StageError};
 use crate::etcd_files::bolt::read::Database;
 use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
-use crate::mvcc::{Revision, record_bytes};
+use crate::mvcc::record_bytes;
 use crate::pb::etcdserverpb::AlarmType;
-use crate::pb::kvorumpb::RevisionGap;
 use crate::state::auth::rows;
 use crate::state::auth::store::ROOT;
+use crate::state::machine::JUMP_REVISION_MAX;
 use crate::state::{AuthStore, AuthTable};
 use crate::storage::counted_bytes;
 use crate::version::ETCD_STORAGE_VERSION;
@@ -26,8 +26,6 @@ pub struct Source {
     pub contents: Contents,
     /// The total size of the key versions.
     versions_bytes: u64,
-    /// The gaps that earlier restores have left in the history.
-    pub(super) gaps: Vec<RevisionGap>,
 }
 
 impl Source {
@@ -50,7 +48,7 @@ impl Source {
             Some(Err(panic)) => std::panic::resume_unwind(panic),
             None => {}
         }
-        let Checked { database, mut contents, versions_bytes, gaps } = checked?;
+        let Checked { database, mut contents, versions_bytes } = checked?;
         // Drop CORRUPT alarms: they say that members differ, but members restored from one file are
         // equal.
         contents.alarms.retain(|alarm| alarm.alarm != AlarmType::Corrupt as i32);
@@ -59,7 +57,7 @@ impl Source {
         {
             return Err(StageError::Newer { path: path.to_owned(), found: found.clone() });
         }
-        Ok(Source { file, database, contents, versions_bytes, gaps })
+        Ok(Source { file, database, contents, versions_bytes })
     }
 
     /// The bytes that the records are charged against a [`SledLimit`](crate::storage::SledLimit).
@@ -68,6 +66,21 @@ impl Source {
             self.contents.records + self.contents.leases.len() as u64,
             self.versions_bytes,
         )
+    }
+
+    /// What becomes of the revision with this value of `--bump-revision`.
+    pub(in crate::startup) fn revisions(&self, bump: Option<u64>) -> Result<Revisions, StageError> {
+        match bump {
+            None => Ok(Revisions::Jump),
+            Some(0) => Ok(Revisions::Continue),
+            // etcdutl adds the number to the revision of the last record.
+            Some(bump) => match self.contents.last.main.checked_add_unsigned(bump) {
+                Some(at_least) if at_least <= JUMP_REVISION_MAX => {
+                    Ok(Revisions::JumpAndCompact { at_least })
+                }
+                _ => Err(StageError::Bump(bump)),
+            },
+        }
     }
 
     /// Whether authentication is enabled although there is no user `root`, as after a rescue that has lost the users.
@@ -86,53 +99,21 @@ impl Source {
     }
 }
 
-/// A file has no list of its gaps, so they are found between its records. A rescue can leave smaller ones.
-const GAP_REVISIONS_MIN: i64 = 1000;
-
 /// The fields of a [`Source`] that come from the first pass.
 struct Checked {
     database: Database,
     contents: Contents,
     versions_bytes: u64,
-    gaps: Vec<RevisionGap>,
 }
 
 /// Reads the database of a file and checks all its content.
 fn check(file: &SnapshotFile) -> Result<Checked, FileError> {
     let database = file.database()?;
-    let is_wide = |gap: &RevisionGap| gap.next - gap.after > GAP_REVISIONS_MIN;
     let mut versions_bytes = 0;
-    let mut gaps = Vec::new();
-    let mut last_revision = 1;
-    let contents = decode::read(&database, |revision, _, kv| {
+    let contents = decode::read(&database, |_, _, kv| {
         versions_bytes += record_bytes(kv.len());
-        let gap = RevisionGap { after: last_revision, next: revision.main };
-        if is_wide(&gap) {
-            gaps.push(gap);
-        }
-        last_revision = revision.main;
         Ok::<_, DecodeError>(())
     });
     let contents = contents.map_err(|error| file.content_error(error))?;
-    // Before the compact revision, records are missing because of the compaction.
-    gaps.iter_mut().for_each(|gap| gap.after = gap.after.max(contents.compact_revision));
-    gaps.retain(is_wide);
-    Ok(Checked { database, contents, versions_bytes, gaps })
-}
-
-/// The highest revision that a restore may produce. It leaves more revisions than a cluster can
-/// ever use.
-const REVISION_MAX: i64 = i64::MAX / 2;
-
-impl Source {
-    /// The revision after `--bump-revision`, as etcdutl computes it: the newest revision plus `by`.
-    /// Returns `None` if `by` is 0, which means that the flag is not set.
-    pub(in crate::startup) fn bumped(&self, by: u64) -> Result<Option<Revision>, StageError> {
-        if by == 0 {
-            return Ok(None);
-        }
-        let main =
-            self.contents.last.main.checked_add_unsigned(by).filter(|main| *main <= REVISION_MAX);
-        Ok(Some(Revision { main: main.ok_or(StageError::Bump(by))?, sub: 0 }))
-    }
+    Ok(Checked { database, contents, versions_bytes })
 }

@@ -15,7 +15,7 @@ use super::leases::attach_lease;
 use super::versions::Versions;
 use crate::lease::Lessor;
 use crate::log::LogId;
-use crate::mvcc::{Gaps, KeyRange, RangeEnd, Revision, Store};
+use crate::mvcc::{KeyRange, RangeEnd, Revision, Store};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb;
@@ -82,7 +82,7 @@ impl StateMachine {
     /// Restores the state from a checkpoint.
     pub fn restore(restored: Restored) -> StateMachine {
         let Restored { head, members, leases, auth, mut store } = restored;
-        store.set_gaps(Gaps::new(head.gaps));
+        store.set_jump(head.jump.unwrap_or_default());
         let mut lessor = Lessor::restore(leases);
         // A stored lease does not list its keys, so attach them from the store.
         let everything = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
@@ -104,6 +104,7 @@ impl StateMachine {
             alarms: head.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect(),
             auth,
             restored_revision: head.restored_revision,
+            bumped_revision: head.bumped_revision,
             applied: LogId { index: head.applied_index, term: head.applied_term },
             rolling: RollingHash(head.rolling_hash),
             dirty: Dirty::default(),
@@ -156,8 +157,9 @@ impl StateMachine {
             token_key: self.auth.token_key().clone(),
             downgrade_target: self.versions.downgrade_target.clone(),
             versions_set_at: self.versions.set_at,
-            gaps: self.store.gaps().all().to_vec(),
+            jump: Some(self.store.jump()).filter(|jump| jump.next > 0),
             restored_revision: self.restored_revision,
+            bumped_revision: self.bumped_revision,
         }
     }
 }

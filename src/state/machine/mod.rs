@@ -17,6 +17,7 @@
 
 mod checkpoint;
 mod hash;
+mod jump;
 mod leases;
 mod versions;
 
@@ -25,6 +26,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 pub(crate) use self::checkpoint::{Delta, Dirty, Restored};
+pub(crate) use self::jump::JUMP_REVISION_MAX;
 use self::leases::attach_lease;
 use self::versions::Versions;
 use super::auth::{Access, AuthStore, AuthTable, access};
@@ -59,8 +61,10 @@ pub struct StateMachine {
     versions: Versions,
     alarms: BTreeSet<(u64, i32)>,
     auth: AuthStore,
-    /// See [`StateMachine::restored_revision`].
+    /// See [`StateMachine::pending_jump`]. 0 if no jump was to follow a restore.
     restored_revision: i64,
+    /// Unless this is 0, the next jump goes at least to this revision, and compacts the history.
+    bumped_revision: i64,
     applied: LogId,
     rolling: RollingHash,
     dirty: Dirty,
@@ -81,6 +85,7 @@ impl StateMachine {
             alarms: BTreeSet::new(),
             auth: AuthStore::default(),
             restored_revision: 0,
+            bumped_revision: 0,
             applied: BOOTSTRAP,
             rolling: RollingHash::default(),
             dirty: Dirty { rest: true, ..Dirty::default() },
@@ -173,12 +178,6 @@ impl StateMachine {
     /// Whether this member is a learner.
     pub fn is_learner(&self) -> bool {
         self.members.get(self.member_id).is_some_and(|member| member.is_learner)
-    }
-
-    /// The revision of the snapshot from which the member was restored, if a [gap](crate::mvcc::Gaps) is to follow it;
-    /// otherwise 0. Members can differ in this, so it affects only what they propose.
-    pub fn restored_revision(&self) -> i64 {
-        self.restored_revision
     }
 
     /// The last applied entry.
@@ -276,12 +275,8 @@ impl StateMachine {
 
     /// Checks a command against the alarms and the client's permissions, and then makes its changes.
     fn execute(&mut self, entry: LogId, command: Command, effects: &mut Effects) -> Outcome {
-        // Each restored member proposes a gap, and the first one counts.
-        if let Some(gap) = command.header.and_then(|header| header.gap)
-            && !self.store.gaps().has_any_from(gap.after)
-        {
-            self.store.skip_to(gap.next);
-            self.dirty.rest = true;
+        if let Some(jump) = command.header.and_then(|header| header.gap) {
+            self.jump_at_next_write(jump);
         }
         let Some(request) = command.request else { return Ok(Response::Done) };
         self.admit(command.identity.as_ref(), &request)?;
@@ -316,6 +311,7 @@ impl StateMachine {
             Request::AutoCompact(request) if request.term == entry.term => {
                 self.compact(request.revision, effects)
             }
+            Request::Jump(request) => self.jump(request, effects),
             Request::LeaseGrant(request) => self.grant(request, effects),
             Request::LeaseRevoke(request) => {
                 self.revoke(request.id, effects)?;
@@ -464,11 +460,16 @@ impl StateMachine {
             // The record is the stored form of the new version or tombstone: an encoded `KeyValue`.
             let record = change.record();
             let record = record.in_memory().must("a new record is in memory").clone();
-            self.rolling.record(change.revision, change.deleted, &record);
-            self.dirty.records_bytes += record.len();
-            self.dirty.records.push((change.revision, change.deleted, record));
+            self.record_version(change.revision, change.deleted, record);
         }
         effects.changes.extend(changes);
+    }
+
+    /// Records a new version in the rolling hash and for the checkpoint.
+    fn record_version(&mut self, revision: Revision, is_tombstone: bool, record: Bytes) {
+        self.rolling.record(revision, is_tombstone, &record);
+        self.dirty.records_bytes += record.len();
+        self.dirty.records.push((revision, is_tombstone, record));
     }
 }
 
@@ -501,6 +502,7 @@ fn is_refused_when_corrupt(request: &Request) -> bool {
             | Request::LeaseRemainders(_)
             | Request::Alarm(_)
             | Request::Auth(_)
+            | Request::Jump(_)
             | Request::MemberPublish(_)
             | Request::MemberChange(_)
             | Request::ClusterVersionSet(_)

@@ -36,8 +36,8 @@ impl StateMachine {
 
     /// The protocol version in use, which a member must support to apply the log.
     pub fn protocol(&self) -> ProtocolVersion {
-        if self.restored_revision > 0 || !self.store.gaps().all().is_empty() {
-            ProtocolVersion::GAPS
+        if self.store.jump().is_compacted {
+            ProtocolVersion::JUMPS
         } else {
             ProtocolVersion::OLDEST
         }

@@ -63,8 +63,7 @@ impl Reads for Store {
     }
 
     fn is_lost(&self, revision: i64) -> bool {
-        // A compaction can name a revision of a gap, and clients then continue there.
-        revision != self.compact_revision() && self.gaps().is_lost(revision)
+        self.is_lost(revision)
     }
 
     fn get(&self, key: &[u8]) -> Option<&Version> {

@@ -76,10 +76,12 @@ impl InProcess {
     /// A member that is down. `config` is complete.
     pub(crate) fn new(
         identity: Identity,
-        config: Config,
+        mut config: Config,
         common: Common,
         ports: Ports,
     ) -> InProcess {
+        // A test that restores a snapshot must see the revision go back, as on etcd.
+        config.initial_snapshot_bump_revision.get_or_insert(0);
         let clients = Restartable::default();
         common.network.add(ports.peer.number, identity.index);
         let (state, gate) = (State::Down, Gate::default());

@@ -6,12 +6,8 @@ use crate::runtime::policies::{Policies, Switch};
 /// `gate` pauses the member. The cluster's observer sets `keep_leader` while the member runs.
 pub(super) fn policies(has_etcd_errors: bool, gate: &Gate) -> Policies {
     if !has_etcd_errors {
-        // A test that cuts one direction of a link, or restores a snapshot, must see what etcd does.
-        return Policies {
-            replace_leader_on_one_way_link: false,
-            skip_revisions_after_restore: false,
-            ..Policies::default()
-        };
+        // A test that cuts one direction of a link must see what etcd does.
+        return Policies { replace_leader_on_one_way_link: false, ..Policies::default() };
     }
     Policies {
         retry_proposals_after_leader_change: false,
@@ -22,7 +18,6 @@ pub(super) fn policies(has_etcd_errors: bool, gate: &Gate) -> Policies {
         checkpoint_lease_ttls: false,
         campaign_early_after_disconnect: false,
         replace_leader_on_one_way_link: false,
-        skip_revisions_after_restore: false,
         forward_stale_proposals_after: Some(gate.clone()),
         keep_leader: Switch::default(),
     }

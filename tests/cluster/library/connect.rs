@@ -92,9 +92,9 @@ async fn it_logs_in_again_over_tls_and_saves_a_backup() {
 
     let file = cluster.scratch_directory().unwrap().join("backup");
     client.save_snapshot(&file).await.unwrap();
-    let restored = Server::start(Config::in_memory().restore(file, 100)).await.unwrap();
+    let restored = Server::start(Config::in_memory().restore(file)).await.unwrap();
     let read = restored.client().get("key").response().await.unwrap();
-    assert_eq!((read.revision, &read.kvs[0].value[..]), (put.revision + 101, &b"2"[..]));
+    assert_eq!((read.kvs[0].mod_revision, &read.kvs[0].value[..]), (put.revision + 1, &b"2"[..]));
 }
 
 #[tokio::test]

@@ -75,7 +75,7 @@ async fn sled_has_the_keys_of_a_stopped_member_and_of_a_restored_one() {
     server.shutdown().await.unwrap();
     assert_sled_has(&first, &pairs);
 
-    let server = Server::start(config(&restored).restore(&backup, 0)).await.unwrap();
+    let server = Server::start(config(&restored).restore(&backup)).await.unwrap();
     server.shutdown().await.unwrap();
     assert_sled_has(&restored, &pairs);
 }
@@ -168,7 +168,7 @@ async fn stopped_member(data_dir: &Path) -> (u32, i64, i64) {
         (Server::start(Config::in_memory()).await.unwrap(), data_dir.with_extension("db"));
     empty.client().save_snapshot(&backup).await.unwrap();
     empty.shutdown().await.unwrap();
-    let server = Server::start(config(data_dir).restore(backup, 0)).await.unwrap();
+    let server = Server::start(config(data_dir).restore(backup)).await.unwrap();
     put(&server, "replaced", "COMPACTED VALUE").await;
     put(&server, "replaced", "CURRENT VALUE").await;
     compact(&server).await;

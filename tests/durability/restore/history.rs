@@ -1,7 +1,8 @@
 //! A restored member does not continue the history that its snapshot lacks.
 
-use kvorum::Error;
 use kvorum::client::Compare;
+use kvorum::pb::etcdserverpb::DefragmentRequest;
+use kvorum::{Config, Error, Server};
 
 use super::*;
 use crate::common::wait::WAIT_TIMEOUT;
@@ -15,11 +16,13 @@ impl Site {
     }
 
     /// Runs `kvorum snapshot`.
-    fn snapshot(&self, line: &str) {
+    fn snapshot(&self, line: &str) -> String {
         let mut command = Command::new(server::kvorum());
         command.arg("snapshot").args(line.split(' ')).current_dir(self.0.path());
         let output = command.output().unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success(), "{line}: {said}");
+        said
     }
 
     fn save(&self, node: &Node, file: &str) {
@@ -65,38 +68,43 @@ async fn no_client_takes_a_write_after_a_restore_for_one_that_it_has_seen() {
         let client = connect(&node).await;
         client.put("k", "earlier").await.unwrap();
         let saved = client.put("k", "saved").await.unwrap().revision;
-        let hash = node.hash_kv(0).await;
         site.save(&node, "backup");
         let mut lost = client.put("k", "lost").await.unwrap().revision;
         // The second restore of the file must also skip the revisions of the first one.
         for data in ["second", "third"] {
             node.started.kill();
-            site.snapshot(&format!("restore backup --data-dir={data}"));
-            // The gap does not depend on the start that has proposed it.
-            site.start(data, &[cache]).started.kill();
+            let said = site.snapshot(&format!("restore backup --data-dir={data}"));
+            assert!(said.contains("the first start raises the revision"), "{said}");
             node = site.start(data, &[cache]);
-            let client = connect(&node).await;
-            assert_eq!(node.hash_kv(0).await, hash);
-            assert_eq!(first_event(&client, lost + 1).await, Err(Error::Compacted));
-            let mut resumed = client.watch("k").start_revision(saved + 1).await.unwrap();
-            let new = client.put("k", "new").await.unwrap().revision;
-            assert_eq!(resumed.recv().await.unwrap().revision, new);
-            assert!(new > lost + 1, "{new} after {lost}");
-            assert_gap(&client, saved, lost, new).await;
+            let jump = revision(&node).await;
+            assert!(jump > lost + 1, "{jump} after {lost}");
+            assert_jump(&node, saved, lost, jump).await;
+            site.save(&node, "jumped");
+            let status = site.snapshot("status jumped --write-out=json");
+            assert!(status.contains(&format!("\"revision\":{jump},")), "{status}");
 
+            // The jump is read from the log, and then from a rewritten checkpoint.
+            node.started.kill();
+            node = site.start(data, &[cache]);
+            assert_jump(&node, saved, lost, jump).await;
+            let mut maintenance = MaintenanceClient::new(node.channel());
+            maintenance.defragment(DefragmentRequest {}).await.unwrap();
             assert!(node.started.terminate().success());
             node = site.start(data, &[cache]);
-            let client = connect(&node).await;
-            assert_gap(&client, saved, lost, new).await;
-            site.save(&node, &format!("{data}-backup"));
-            site.snapshot(&format!("restore {data}-backup --data-dir={data}-copy"));
-            let copy = site.start(&format!("{data}-copy"), &[cache]);
-            assert_gap(&connect(&copy).await, saved, lost, new).await;
+            assert_jump(&node, saved, lost, jump).await;
 
+            let client = connect(&node).await;
             lost = client.put("k", "lost").await.unwrap().revision;
-            assert_eq!(lost, new + 1);
+            assert_eq!(lost, jump + 1);
+            assert_eq!(first_event(&client, jump).await, Ok(lost));
+            client.compact(lost).await.unwrap();
+            assert_eq!(client.get("k").revision(saved).await.unwrap_err(), Error::Compacted);
         }
     }
+}
+
+async fn revision(node: &Node) -> i64 {
+    connect(node).await.get("k").response().await.unwrap().revision
 }
 
 /// The revision of the first event of a watch on the key.
@@ -104,49 +112,83 @@ async fn first_event(client: &kvorum::Client, start_revision: i64) -> Result<i64
     Ok(client.watch("k").start_revision(start_revision).await?.recv().await?.revision)
 }
 
-/// Checks a store whose key had the revisions `saved` and `lost` before a restore, and has `new` since.
-async fn assert_gap(client: &kvorum::Client, saved: i64, lost: i64, new: i64) {
-    assert_eq!(first_event(client, lost + 1).await, Err(Error::Compacted));
-    assert_eq!(first_event(client, saved).await, Ok(saved));
-    for start_revision in [saved + 1, new - 1, new] {
-        assert_eq!(first_event(client, start_revision).await, Ok(new));
+/// Checks a store whose key had the revisions `saved` and `lost` before a restore, and that has jumped to `jump`.
+async fn assert_jump(node: &Node, saved: i64, lost: i64, jump: i64) {
+    let client = connect(node).await;
+    let (_, revision, compact_revision) = node.hash_kv(0).await;
+    assert_eq!((revision, compact_revision), (jump, jump));
+    for start_revision in [saved, saved + 1, lost + 1, jump - 1] {
+        assert_eq!(first_event(&client, start_revision).await, Err(Error::Compacted));
     }
-    for (revision, value) in [(saved - 1, "earlier"), (saved, "saved"), (new - 1, "saved")] {
+    for (revision, value) in [(saved - 1, "earlier"), (saved, "saved"), (jump, "saved")] {
         assert_eq!(client.get("k").revision(revision).await.unwrap().unwrap().value, value);
     }
-    assert_eq!(client.get("k").revision(lost).await.unwrap_err(), Error::Compacted);
-    let read = client.txn().then(client.get("k").revision(lost)).await;
-    assert_eq!(read.unwrap_err(), Error::Compacted);
+    for revision in [lost, jump - 1] {
+        assert_eq!(client.get("k").revision(revision).await.unwrap_err(), Error::Compacted);
+        let read = client.txn().then(client.get("k").revision(revision)).await;
+        assert_eq!(read.unwrap_err(), Error::Compacted);
+        let compaction = CompactionRequest { revision, physical: true };
+        let refused = KvClient::new(node.channel()).compact(compaction).await.unwrap_err();
+        assert!(refused.message().contains("compacted"), "{refused}");
+    }
     let unchanged = client.txn().when(Compare::mod_revision("k").equal(lost)).await;
     assert!(!unchanged.unwrap().succeeded);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn an_initial_snapshot_skips_revisions_and_an_explicit_bump_does_not() {
-    let site = Site(tempfile::tempdir().unwrap());
-    site.save(&site.start("first", &[]), "backup");
-    site.snapshot("restore backup --data-dir=zero --bump-revision=0");
-    site.snapshot("restore backup --data-dir=bumped --bump-revision=100 --mark-compacted");
-    let first_write = async |data, more: &[&str]| {
-        let node = site.start(data, more);
-        connect(&node).await.put("k", "v").await.unwrap().revision
-    };
-    assert_eq!(first_write("zero", &[]).await, 2);
-    assert_eq!(first_write("bumped", &[]).await, 101);
-    assert!(first_write("initial", &["--initial-snapshot=backup"]).await > 1_000_000_000);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_compaction_to_a_revision_of_the_gap_can_be_read_and_watched_from() {
+async fn a_bump_is_a_minimum_and_only_0_keeps_the_revision() {
+    const HIGH: i64 = 1_000_000_000_000_000;
     let site = Site(tempfile::tempdir().unwrap());
     let first = site.start("first", &[]);
     connect(&first).await.put("k", "saved").await.unwrap();
     site.save(&first, "backup");
-    site.snapshot("restore backup --data-dir=second");
-    let node = site.start("second", &[]);
-    let client = connect(&node).await;
-    let new = client.put("k", "new").await.unwrap().revision;
-    client.compact(new - 1000).await.unwrap();
-    assert_eq!(client.get("k").revision(new - 1000).await.unwrap().unwrap().value, "saved");
-    assert_eq!(first_event(&client, new - 1000).await, Ok(new));
+    let by_default = revision(&site.start("default", &["--initial-snapshot=backup"])).await;
+    assert!(by_default > 1_000_000_000_000);
+    for (bump, expected) in [(0, 2..=2), (100, by_default..=HIGH), (HIGH, HIGH + 2..=HIGH + 2)] {
+        let compacts = bump > 0;
+        site.snapshot(&format!(
+            "restore backup --data-dir=restored-{bump} --bump-revision={bump} --mark-compacted={compacts}"
+        ));
+        let flag = format!("--initial-snapshot-bump-revision={bump}");
+        for (data, flags) in [
+            (format!("restored-{bump}"), vec![]),
+            (format!("initial-{bump}"), vec!["--initial-snapshot=backup", &flag]),
+        ] {
+            let mut node = site.start(&data, &flags);
+            let found = revision(&node).await;
+            assert!(expected.contains(&found), "{data}: {found}");
+            assert_eq!(connect(&node).await.get("k").revision(2).await.is_err(), compacts);
+            node.started.kill();
+            assert_eq!(revision(&site.start(&data, &flags)).await, found, "{data}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_compaction_at_the_revision_of_the_jump_frees_the_history() {
+    let site = Site(tempfile::tempdir().unwrap());
+    let first = site.start("first", &[]);
+    let saved = connect(&first).await.put("k", "saved").await.unwrap().revision;
+    site.save(&first, "backup");
+    let node = site.start("second", &["--initial-snapshot=backup"]);
+    let (client, jump, hash) = (connect(&node).await, revision(&node).await, node.hash_kv(0).await);
+    client.compact(jump).await.unwrap();
+    assert_eq!(client.compact(jump).await.unwrap_err(), Error::Compacted);
+    assert_eq!(client.get("k").revision(saved).await.unwrap_err(), Error::Compacted);
+    assert_eq!(node.hash_kv(0).await, hash);
+}
+
+#[tokio::test]
+async fn a_request_before_the_server_is_ready_waits_for_the_jump() {
+    let site = Site(tempfile::tempdir().unwrap());
+    site.save(&site.start("first", &[]), "backup");
+    let config = Config::in_memory().restore(site.0.path().join("backup"));
+    let server = Server::start_early(config).await.unwrap();
+    let client = server.client();
+    let (watch, put) =
+        tokio::join!(client.watch("later").into_future(), client.put("k", "v").into_future());
+    assert!(put.unwrap().revision > 1_000_000_000_000);
+    let later = client.put("later", "v").await.unwrap().revision;
+    assert_eq!(watch.unwrap().recv().await.unwrap().revision, later);
+    server.shutdown().await.unwrap();
 }

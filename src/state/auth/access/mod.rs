@@ -65,6 +65,7 @@ pub(crate) fn required(request: &Request) -> Access<'_> {
         | Request::LeaseExpire(_)
         | Request::LeaseRemainders(_)
         | Request::AutoCompact(_)
+        | Request::Jump(_)
         | Request::ClusterVersionSet(_)
         | Request::DowngradeInfoSet(_)
         | Request::MemberPublish(_) => Access::Root,

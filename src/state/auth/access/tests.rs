@@ -280,6 +280,7 @@ fn each_command_is_for_those_in_its_row() {
         (Request::LeaseExpire(Default::default()), ROOT_ONLY),
         (Request::LeaseRemainders(Default::default()), ROOT_ONLY),
         (Request::AutoCompact(Default::default()), ROOT_ONLY),
+        (Request::Jump(Default::default()), ROOT_ONLY),
         (Request::MemberPublish(Default::default()), ROOT_ONLY),
         (Request::ClusterVersionSet(Default::default()), ROOT_ONLY),
         (Request::DowngradeInfoSet(Default::default()), ROOT_ONLY),

@@ -1,4 +1,5 @@
 mod auth;
+mod jump;
 
 use bytes::Bytes;
 

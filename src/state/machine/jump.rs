@@ -1,0 +1,58 @@
+//! Decides whether the revision jumps after a restore or `--force-new-cluster`, and how far (`mvcc::jump`).
+
+use bytes::Bytes;
+
+use super::StateMachine;
+use crate::mvcc::Revision;
+use crate::pb::kvorumpb::{JumpRequest, RevisionJump};
+use crate::state::response::{Effects, Outcome, Response};
+
+/// The distance of a jump if the clock is behind the store's revision.
+const DISTANCE_WITHOUT_CLOCK: i64 = 1_000_000_000;
+/// The highest revision that a jump may go to. It leaves more revisions than a cluster can ever use.
+pub(crate) const JUMP_REVISION_MAX: i64 = i64::MAX / 4;
+
+impl StateMachine {
+    /// The revision of the snapshot from which the member was restored, until the jump that is to follow it. Members
+    /// can differ in this, so it affects only what they propose.
+    pub fn pending_jump(&self) -> Option<i64> {
+        if self.has_jumped_since(self.restored_revision) {
+            None
+        } else {
+            Some(self.restored_revision)
+        }
+    }
+
+    fn has_jumped_since(&self, revision: i64) -> bool {
+        self.store.jump().after >= revision
+    }
+
+    pub(super) fn jump(&mut self, request: JumpRequest, effects: &mut Effects) -> Outcome {
+        if self.has_jumped_since(request.unless_jumped_since) {
+            return Ok(Response::Done);
+        }
+        let clock_revision = request.clock_revision.min(JUMP_REVISION_MAX);
+        let by_default = if clock_revision > self.store.revision() {
+            clock_revision
+        } else {
+            self.store.revision() + DISTANCE_WITHOUT_CLOCK
+        };
+        let bumped_revision = std::mem::take(&mut self.bumped_revision);
+        let revision = by_default.max(bumped_revision);
+        self.store.jump_to(revision);
+        self.record_version(Revision::new(revision, 0), false, Bytes::new());
+        self.dirty.rest = true;
+        effects.has_jumped = true;
+        if bumped_revision > 0 { self.compact(revision, effects) } else { Ok(Response::Done) }
+    }
+
+    /// Applies the jump that protocol version 3 has in the header of a command. The logs of that version need it.
+    pub(super) fn jump_at_next_write(&mut self, jump: RevisionJump) {
+        if !self.has_jumped_since(jump.after) {
+            let after = self.store.revision();
+            let next = jump.next.max(after + 1);
+            self.store.set_jump(RevisionJump { after, next, is_compacted: false });
+            self.dirty.rest = true;
+        }
+    }
+}

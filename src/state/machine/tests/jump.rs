@@ -1,0 +1,73 @@
+use super::*;
+use crate::mvcc::watch::{Compacted, History as _};
+use crate::pb::kvorumpb::{CommandHeader, JumpRequest, RevisionJump};
+use crate::version::ProtocolVersion;
+
+/// A member that was restored at revision 3.
+fn restored() -> Member {
+    let mut member = Member::new();
+    member.done(put("k", 0));
+    member.done(put("k", 0));
+    member.state.restored_revision = 3;
+    member
+}
+
+fn jump(unless_jumped_since: i64, clock_revision: i64) -> Request {
+    Request::Jump(JumpRequest { unless_jumped_since, clock_revision })
+}
+
+fn compact(revision: i64) -> Request {
+    Request::Compaction(CompactionRequest { revision, physical: false })
+}
+
+#[test]
+fn the_first_jump_after_a_restore_counts_and_a_forced_one_always_does() {
+    let mut member = restored();
+    assert_eq!(member.state.pending_jump(), Some(3));
+    member.done(jump(3, 1000));
+    member.done(jump(3, 2000));
+    assert_eq!((member.revision(), member.state.pending_jump()), (1000, None));
+    assert_eq!(member.state.protocol(), ProtocolVersion::JUMPS);
+    member.done(jump(i64::MAX, 3000));
+    assert_eq!(member.revision(), 3000);
+}
+
+#[test]
+fn a_clock_that_is_behind_still_gives_a_jump() {
+    let mut member = restored();
+    member.done(jump(3, 0));
+    assert_eq!(member.revision(), 1_000_000_003);
+}
+
+#[test]
+fn alarms_do_not_prevent_the_jump() {
+    let mut member = restored();
+    member.state.alarms.extend([(1, AlarmType::Nospace as i32), (1, AlarmType::Corrupt as i32)]);
+    member.done(jump(3, 1000));
+    assert_eq!(member.revision(), 1000);
+}
+
+#[test]
+fn a_jump_of_protocol_version_3_is_applied_as_that_version_does() {
+    let mut member = restored();
+    for next in [1000, 2000] {
+        let gap = Some(RevisionJump { after: 3, next, is_compacted: false });
+        let header = Some(CommandHeader { gap, ..CommandHeader::default() });
+        member.index += 1;
+        let entry = LogId { index: member.index, term: TERM };
+        let command = Command { header, ..Command::default() };
+        member.state.apply(entry, command, &mut member.effects).expect("it is applied");
+    }
+    assert_eq!((member.revision(), member.state.pending_jump()), (3, None));
+    assert_eq!(member.state.protocol(), ProtocolVersion::OLDEST);
+    member.done(put("k", 0));
+    assert_eq!(member.revision(), 1000);
+
+    let first_change = |member: &Member, from| {
+        member.state.store().changes(from, 1, 1).map(|page| page.changes[0].revision.main)
+    };
+    assert_eq!(first_change(&member, 4), Ok(1000));
+    assert_eq!(first_change(&member, 5), Err(Compacted { compact_revision: 999 }));
+    member.done(compact(900));
+    assert_eq!(first_change(&member, 901), Ok(1000));
+}
