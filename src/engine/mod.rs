@@ -83,7 +83,7 @@ use crate::runtime::mailbox::QUICK_BYTES_MAX;
 use crate::runtime::messages::CheckpointTask;
 use crate::runtime::proposer::Proposer;
 use crate::runtime::shared::MemberHandles;
-use crate::runtime::watch_hub::{Check, HubHandle};
+use crate::runtime::watch_hub::{Check, HubHandle, NoMemory};
 pub use crate::runtime::watch_hub::{Requests, Responses, StreamEnded, WatchStream};
 use crate::snapshot::hashes::CompactionHashes;
 use crate::snapshot::outline::Outline;
@@ -250,6 +250,11 @@ impl Engine {
             None => None,
         };
         Ok(self.parts.hub.open_stream(check))
+    }
+
+    /// Checks that the member has the memory for another watch stream.
+    pub(crate) fn check_memory_for_watch(&self) -> Result<(), NoMemory> {
+        self.parts.hub.check_memory()
     }
 
     /// The header for a response that is sent now.

@@ -11,6 +11,7 @@ use kvorum::pb::etcdserverpb::watch_client::WatchClient;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
 use tonic::Code;
 
 use crate::common::cluster::Ask as _;
@@ -94,11 +95,11 @@ fn server() -> TestServer {
     server
 }
 
-/// Lets the address space of a server grow by at most [`FREE_BYTES`], as with `ulimit -v`.
-fn limit_memory(server: &TestServer) {
+/// Lets the address space of a server grow by at most this much, as with `ulimit -v`.
+fn limit_memory(server: &TestServer, free_bytes: u64) {
     let pages = std::fs::read_to_string(format!("/proc/{}/statm", server.pid())).unwrap();
     let pages: u64 = pages.split(' ').next().unwrap().parse().unwrap();
-    let bytes = Some(pages * rustix::param::page_size() as u64 + FREE_BYTES);
+    let bytes = Some(pages * rustix::param::page_size() as u64 + free_bytes);
     let limit = Rlimit { current: bytes, maximum: bytes };
     prlimit(Pid::from_raw(server.pid() as i32), Resource::As, limit).unwrap();
 }
@@ -107,7 +108,7 @@ fn limit_memory(server: &TestServer) {
 async fn watches_with_large_keys_are_refused_and_others_still_work() {
     const LARGE: usize = 1000;
     let server = server();
-    limit_memory(&server);
+    limit_memory(&server, FREE_BYTES);
     let requests = (0..=LARGE).map(|number| {
         let key = vec![b'k'; if number < LARGE { MIB } else { 1 }].into();
         let create = pb::WatchCreateRequest { key, ..Default::default() };
@@ -115,13 +116,59 @@ async fn watches_with_large_keys_are_refused_and_others_still_work() {
     });
     let mut watches = WatchClient::new(server.channel());
     let mut responses = watches.watch(tokio_stream::iter(requests)).await.unwrap().into_inner();
-    for number in 0..=LARGE {
+    let mut refusals = Vec::new();
+    for _ in 0..=LARGE {
         let response = soon("a response", responses.message()).await.unwrap().unwrap();
-        let is_refused = response.cancel_reason.contains("ResourceExhausted");
-        assert_eq!(is_refused, (63..LARGE).contains(&number), "watch {number}");
+        refusals.push(response.cancel_reason.contains("ResourceExhausted"));
     }
+    // They may take half of the memory.
+    let admitted = refusals.iter().filter(|is_refused| !**is_refused).count();
+    assert!((64..=FREE_BYTES as usize / MIB / 2).contains(&admitted), "{admitted} watches");
+    assert!(!refusals[LARGE], "the watch with a short key is refused");
     server.put("k", "v").await.unwrap();
     assert_eq!(soon("an event", responses.message()).await.unwrap().unwrap().events.len(), 1);
+}
+
+fn watch_of(number: u32) -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest { key: format!("k{number}").into(), ..Default::default() };
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaked_watches_are_refused_before_the_memory_runs_out() {
+    let server = server();
+    limit_memory(&server, 32 << 20);
+    let mut watches = WatchClient::new(server.channel());
+    let requests = tokio_stream::iter((0..u32::MAX).map(watch_of));
+    let mut responses = watches.watch(requests).await.unwrap().into_inner();
+    for created in 0.. {
+        let response = soon("a response", responses.message()).await.unwrap().unwrap();
+        if response.canceled {
+            assert!(response.cancel_reason.contains("ResourceExhausted"), "{response:?}");
+            assert!(created > 10_000, "{created} watches");
+            break;
+        }
+    }
+    server.put("k0", "v").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leaked_watch_streams_are_refused_before_the_memory_runs_out() {
+    let server = server();
+    limit_memory(&server, 32 << 20);
+    let (mut watches, mut leaked) = (WatchClient::new(server.channel()), Vec::new());
+    let refused = loop {
+        let requests = tokio_stream::once(watch_of(0)).chain(tokio_stream::pending());
+        match soon("a stream", watches.watch(requests)).await {
+            Ok(responses) => leaked.push(responses.into_inner()),
+            Err(refused) => break refused,
+        }
+    };
+    assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+    assert!(leaked.len() > 300, "{} streams", leaked.len());
+    server.put("k0", "v").await.unwrap();
+    assert!(soon("a response", leaked[0].message()).await.unwrap().unwrap().created);
+    assert_eq!(soon("an event", leaked[0].message()).await.unwrap().unwrap().events.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +182,7 @@ async fn a_response_that_exceeds_the_address_space_is_refused() {
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     let revision =
         server.kv().delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
-    limit_memory(&server);
+    limit_memory(&server, FREE_BYTES);
     let events_before = |end: &str| -> Value {
         let create = json!({ "create_request": {
             "key": "AA==", "range_end": STANDARD.encode(end), "start_revision": revision, "prev_kv": true,
@@ -154,7 +201,7 @@ async fn a_response_that_exceeds_the_address_space_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn long_or_countless_peer_urls_are_refused() {
     let server = server();
-    limit_memory(&server);
+    limit_memory(&server, FREE_BYTES);
     let long = vec![format!("http://127.0.0.1:1?{}", "x".repeat(MIB))];
     let countless = (1..50_000).map(|port| format!("unix://{port}")).collect();
     for peer_ur_ls in [long, countless] {

@@ -39,7 +39,6 @@
 //! The same calls on equal registries give the same responses in the same order. This module uses
 //! no clock and no threads. It reads history through the given [`History`].
 
-mod budget;
 mod catch_up;
 mod event;
 mod fan_out;
@@ -54,7 +53,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use self::budget::Budget;
 use self::fan_out::{Batch, Receivers};
 pub(crate) use self::history::{Compacted, History, Page, Watched, change_bytes};
 use self::index::{Index, Slot};
@@ -105,7 +103,6 @@ pub(crate) struct Watchers<O> {
     fragment_bytes: usize,
     streams: BTreeMap<StreamId, Stream<O>>,
     slab: Slab<Watcher<O>>,
-    budget: Budget,
     /// The Live watchers, by key.
     live: Index,
     /// Streams that have Behind watchers and room in their outbox. The first one has the next turn.
@@ -172,15 +169,13 @@ struct Watcher<O> {
 impl<O: Outbox> Watchers<O> {
     /// Creates a registry without streams. It must receive all changes after `position`.
     ///
-    /// Responses for watchers with `fragment` are split when they reach `fragment_bytes`. New watchers are refused
-    /// when all together would need more than `memory_bytes`.
-    pub(crate) fn new(position: i64, fragment_bytes: usize, memory_bytes: usize) -> Self {
+    /// Responses for watchers with `fragment` are split when they reach `fragment_bytes`.
+    pub(crate) fn new(position: i64, fragment_bytes: usize) -> Self {
         Watchers {
             position,
             fragment_bytes,
             streams: BTreeMap::new(),
             slab: Slab::new(),
-            budget: Budget::new(memory_bytes),
             live: Index::default(),
             turns: VecDeque::new(),
             asking: BTreeSet::new(),
@@ -285,10 +280,8 @@ impl<O: Outbox> Watchers<O> {
         compact_revision: i64,
     ) {
         let Some(state) = self.streams.get_mut(&stream) else { return };
-        let admitted = admit(state, &request)
-            .and_then(|(id, range)| self.budget.add(&range).map(|()| (id, range)));
         let header = header(revision);
-        let (id, range) = match admitted {
+        let (id, range) = match admit(state, &request) {
             Ok(admitted) => admitted,
             Err(reason) => return self.refuse(stream, reason, revision),
         };
@@ -493,7 +486,6 @@ impl<O: Outbox> Watchers<O> {
     /// Removes a watcher from everything except its stream.
     fn forget(&mut self, slot: Slot) -> Watcher<O> {
         let watcher = self.slab.remove(slot);
-        self.budget.remove(&watcher.range);
         self.prev_kv -= usize::from(watcher.prev_kv);
         if watcher.behind {
             self.behind -= 1;

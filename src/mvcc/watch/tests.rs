@@ -418,7 +418,7 @@ impl World {
         World {
             random: Rng::new(seed),
             past: Past::new(),
-            watchers: Watchers::new(1, FRAGMENT_BYTES, usize::MAX),
+            watchers: Watchers::new(1, FRAGMENT_BYTES),
             streams: BTreeMap::new(),
             next_stream: 0,
             seen: Seen::default(),
@@ -586,7 +586,7 @@ fn the_store_is_a_history_to_watch() {
         println!("seed {seed}");
         let mut random = Rng::new(seed);
         let (mut store, mut past) = (Store::new(), Past::new());
-        let mut watchers = Watchers::new(1, FRAGMENT_BYTES, usize::MAX);
+        let mut watchers = Watchers::new(1, FRAGMENT_BYTES);
         let mailbox = Mailbox::with_capacity(8);
         let mut client = Client::default();
         watchers.open(STREAM, mailbox.clone());
@@ -669,7 +669,7 @@ const STREAM: StreamId = StreamId(1);
 
 impl Bench {
     fn new() -> Bench {
-        let mut watchers = Watchers::new(1, 2 << 20, usize::MAX);
+        let mut watchers = Watchers::new(1, 2 << 20);
         let mailbox = Mailbox::with_capacity(100);
         watchers.open(STREAM, mailbox.clone());
         Bench { past: Past::new(), watchers, mailbox }

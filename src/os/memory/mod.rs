@@ -4,7 +4,7 @@ mod limit;
 mod reservation;
 
 pub(crate) use self::limit::limit_bytes;
-pub(crate) use self::reservation::{LARGE_BYTES, Reservation, TooLarge};
+pub(crate) use self::reservation::{Free, LARGE_BYTES, Reservation, TooLarge};
 
 /// Makes glibc reuse the buffers of lists. Otherwise it returns each one to the system at once, and the next
 /// list pays for a page fault every 4 KiB. glibc keeps twice as much as the largest block that was freed, so a

@@ -1,4 +1,4 @@
-//! Reserves memory for large responses, so that they are refused before the kernel kills the process.
+//! Measures the free memory, and reserves it for large responses, so that they are refused before the kernel kills the process.
 //!
 //! All servers of a process share its memory limit, so there is one budget for the process.
 
@@ -16,8 +16,38 @@ pub(crate) const LARGE_BYTES: usize = 1 << 20;
 const OVERHEAD_PART: u64 = 10;
 /// The limit can change while the process runs. It is read again after this time.
 const LIMIT_VALID: Duration = Duration::from_secs(1);
+/// [`Free::recent`] measures again after this time. A measurement takes longer than the creation of a watch.
+const FREE_VALID: Duration = Duration::from_millis(1);
 
 static BUDGET: Mutex<Budget> = Mutex::new(Budget { reserved_bytes: 0, idle_bytes: 0, limit: None });
+static RECENT: Mutex<Option<(Free, Instant)>> = Mutex::new(None);
+
+/// The memory that is neither used nor reserved.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Free {
+    pub(crate) bytes: u64,
+    /// What the process may use in total.
+    pub(crate) limit_bytes: u64,
+}
+
+impl Free {
+    /// The free memory as of at most [`FREE_VALID`] ago.
+    pub(crate) fn recent() -> Free {
+        let mut recent = RECENT.lock();
+        if let Some((free, at)) = *recent
+            && at.elapsed() < FREE_VALID
+        {
+            return free;
+        }
+        let usage = Usage::read().unwrap_or_default();
+        let mut budget = BUDGET.lock();
+        let limit_bytes = budget.limit_bytes(usage);
+        let free =
+            Free { bytes: budget.free_bytes(usage.resident_bytes, limit_bytes), limit_bytes };
+        *recent = Some((free, Instant::now()));
+        free
+    }
+}
 
 #[derive(Debug)]
 struct Budget {
@@ -30,27 +60,34 @@ struct Budget {
 }
 
 impl Budget {
-    fn limit_bytes(&mut self) -> u64 {
+    fn limit_bytes(&mut self, usage: Usage) -> u64 {
         let valid = self.limit.filter(|(_, read)| read.elapsed() < LIMIT_VALID);
         let read = || (limit_bytes().unwrap_or(u64::MAX), Instant::now());
-        self.limit.insert(valid.unwrap_or_else(read)).0
+        self.limit.insert(valid.unwrap_or_else(read)).0.min(usage.resident_bytes_max())
     }
 
-    fn admit(&mut self, bytes: u64, used_bytes: u64, limit_bytes: u64) -> Result<(), TooLarge> {
-        let with_overhead = |bytes: u64| bytes.saturating_add(bytes / OVERHEAD_PART);
+    fn free_bytes(&mut self, used_bytes: u64, limit_bytes: u64) -> u64 {
         if self.reserved_bytes == 0 {
             self.idle_bytes = used_bytes;
         }
         // `used_bytes` has only the part of the reservations that is filled already.
         let used_bytes = used_bytes.max(self.idle_bytes + with_overhead(self.reserved_bytes));
-        let (needed_bytes, free_bytes) =
-            (with_overhead(bytes), limit_bytes.saturating_sub(used_bytes));
+        limit_bytes.saturating_sub(used_bytes)
+    }
+
+    fn admit(&mut self, bytes: u64, used_bytes: u64, limit_bytes: u64) -> Result<(), TooLarge> {
+        let needed_bytes = with_overhead(bytes);
+        let free_bytes = self.free_bytes(used_bytes, limit_bytes);
         if needed_bytes > free_bytes {
             return Err(TooLarge { needed_bytes, free_bytes, limit_bytes });
         }
         self.reserved_bytes += bytes;
         Ok(())
     }
+}
+
+fn with_overhead(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / OVERHEAD_PART)
 }
 
 /// A response does not fit into the memory.
@@ -77,7 +114,7 @@ impl Reservation {
         if bytes > 0 {
             let usage = Usage::read().unwrap_or_default();
             let mut budget = BUDGET.lock();
-            let limit_bytes = budget.limit_bytes().min(usage.resident_bytes_max());
+            let limit_bytes = budget.limit_bytes(usage);
             budget.admit(bytes as u64, usage.resident_bytes, limit_bytes)?;
         }
         Ok(Reservation { bytes: bytes as u64 })

@@ -43,6 +43,7 @@
 // etcd #13541 (a lock is released too early: segmentation fault) cannot occur here: `src/lib.rs`
 // forbids unsafe code, and the watchers are only reached through the hub's lock.
 
+mod admission;
 mod early_progress;
 mod feed;
 mod permissions;
@@ -62,6 +63,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::admission::NoMemory;
 use self::early_progress::EarlyProgress;
 pub(crate) use self::feed::Feed;
 use self::feed::FeedMessage;
@@ -75,7 +77,7 @@ use crate::mvcc::Change;
 use crate::mvcc::watch::{
     Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,
 };
-use crate::os::{memory, task};
+use crate::os::task;
 use crate::pb::etcdserverpb::WatchRequest;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
 use crate::random::Rng;
@@ -103,9 +105,6 @@ pub(crate) const TURN_REQUESTS: usize = 64;
 /// A response is split when it exceeds the largest request by more than this, in bytes, if the
 /// client allows that; as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
-
-/// The memory of a system that does not tell it.
-const ASSUMED_MEMORY_BYTES: u64 = 8 << 30;
 
 /// Minimum interval of periodic progress notifications; as in etcd.
 pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -212,7 +211,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         let shared = Arc::new(HubState { limits, ..HubState::default() });
         let fragment_bytes = config.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD_BYTES);
         let hub = WatchHub {
-            watchers: Watchers::new(history.revision(), fragment_bytes, watchers_bytes_max()),
+            watchers: Watchers::new(history.revision(), fragment_bytes),
             random: Rng::new(config.seed),
             history,
             header,
@@ -393,6 +392,14 @@ impl<H: History + Send + 'static> WatchHub<H> {
                         self.watchers.refuse(id, reason, self.history.revision());
                         continue;
                     }
+                    let keys_bytes = create.key.len() + create.range_end.len();
+                    let (watchers, streams) =
+                        (self.watchers.watcher_count(), self.watchers.stream_count());
+                    if let Err(error) = admission::check_memory(watchers, streams, keys_bytes) {
+                        let reason = format!("rpc error: code = ResourceExhausted desc = {error}");
+                        self.watchers.refuse(id, reason, self.history.revision());
+                        continue;
+                    }
                     if create.progress_notify && !stream.has_progress_timer {
                         stream.has_progress_timer = true;
                         let at = Instant::now() + interval(&self.config, &mut self.random);
@@ -513,12 +520,6 @@ impl<H: History + Send + 'static> WatchHub<H> {
             }
         }
     }
-}
-
-/// The memory that all watchers may use: half of what the process may use.
-fn watchers_bytes_max() -> usize {
-    let limit_bytes = memory::limit_bytes().unwrap_or(ASSUMED_MEMORY_BYTES);
-    usize::try_from(limit_bytes / 2).unwrap_or(usize::MAX)
 }
 
 /// The interval until the next progress notifications, with a jitter of ±10%.

@@ -41,6 +41,10 @@ pub(super) fn method(name: &str) -> Option<Method> {
 async fn watch(call: Call) -> Result<Body, Status> {
     let shares_frames = call.accepts_shared_frames();
     let (engine, requests) = call.requests().await?;
+    // A stream takes memory even if all its watches are refused.
+    engine
+        .check_memory_for_watch()
+        .map_err(|error| Status::resource_exhausted(error.to_string()))?;
     let stream = engine.watch().map_err(status)?;
     let spans = engine.trace().cloned().map(Spans::new);
     Ok(pieces::busy_stream(Responses::new(requests, stream, spans), shares_frames))
