@@ -340,6 +340,7 @@ pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
         handshake_timeout: timeouts.exchange(usual.handshake_timeout),
         // Each frame costs system calls on both sides.
         frame_bytes_max: CHUNK_BYTES as u32,
+        stream_window_bytes: crate::transport::listener::MEMBER_STREAM_WINDOW_BYTES,
         watches_progress: true,
         ..usual
     }

@@ -12,13 +12,14 @@ use crate::common::cluster::{address, steady_three};
 use crate::frames::framed;
 use crate::rig::soon;
 
-/// More than h2 accepts with its usual windows, which is about 35,000.
-const MESSAGES: usize = 100_000;
+/// The window of a client's stream. A stream that fills it with renewals takes 4 MiB of the server's memory.
+const WINDOW_BYTES: usize = 256 << 10;
 
-async fn connect(address: &str) -> SendRequest<Bytes> {
+async fn connect(address: &str, send_buffer_bytes: usize) -> SendRequest<Bytes> {
     let socket = tokio::net::TcpStream::connect(address).await.unwrap();
     // A window of 0 lets the server send no message, so it soon stops reading requests too.
     let mut builder = h2::client::Builder::new();
+    builder.max_send_buffer_size(send_buffer_bytes);
     let (client, connection) = builder.initial_window_size(0).handshake(socket).await.unwrap();
     tokio::spawn(connection);
     client
@@ -29,14 +30,15 @@ fn request(method: &str) -> http::Request<()> {
     request.header("content-type", "application/grpc").body(()).unwrap()
 }
 
-/// Sends each message in a frame of its own, as Go's client does. Then checks that the connection serves another call.
+/// Fills the stream's window, with each message in a frame of its own, as Go's client does. Then checks that the
+/// connection serves another call.
 async fn burst(address: &str, method: &str, first: impl Message, repeated: impl Message) {
-    let mut client = connect(address).await;
+    let mut client = connect(address, 1).await;
     let (_response, mut stream) = client.send_request(request(method), false).unwrap();
-    stream.send_data(framed(&first).into(), false).unwrap();
-    let repeated = Bytes::from(framed(&repeated));
-    for _ in 0..MESSAGES {
-        stream.send_data(repeated.clone(), false).unwrap();
+    let (first, repeated) = (Bytes::from(framed(&first)), Bytes::from(framed(&repeated)));
+    let count = (WINDOW_BYTES - first.len() - 1) / repeated.len();
+    for message in std::iter::once(first).chain(std::iter::repeat_n(repeated, count)) {
+        stream.send_data(message, false).unwrap();
     }
     // A stream has capacity again when its frames have left the client's buffer.
     stream.reserve_capacity(1);
@@ -47,6 +49,25 @@ async fn burst(address: &str, method: &str, first: impl Message, repeated: impl 
     let (response, _) = client.send_request(request("KV/Unknown"), true).unwrap();
     let response = soon("another call", response).await.expect("the connection is open");
     assert_eq!(response.headers()["grpc-status"], "12");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_can_send_no_more_than_that_window() {
+    let rig = crate::rig::start().await;
+    let mut client = connect(rig.server.client_urls()[0].authority(), 64 * WINDOW_BYTES).await;
+    // The server's settings arrive before this response.
+    let (response, _) = client.send_request(request("KV/Unknown"), true).unwrap();
+    soon("a call", response).await.unwrap();
+    let (_response, mut stream) =
+        client.send_request(request("Lease/LeaseKeepAlive"), false).unwrap();
+    stream.reserve_capacity(64 * WINDOW_BYTES);
+    while stream.capacity() < WINDOW_BYTES {
+        soon("the window", std::future::poll_fn(|cx| stream.poll_capacity(cx)))
+            .await
+            .unwrap()
+            .unwrap();
+    }
+    assert_eq!(stream.capacity(), WINDOW_BYTES);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -38,7 +38,7 @@ use super::{Connection, NextProtocol, ServeOptions};
 use crate::tls::{self, Outcome, Refusal};
 use crate::transport::http2::frames::Frames;
 use crate::transport::http2::pings::Pings;
-use crate::transport::http2::windows::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::transport::http2::windows::connection_window_bytes;
 
 /// The first byte of a TLS connection: the type of a handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -368,8 +368,8 @@ fn builder(options: &ServeOptions, executor: Executor) -> auto::Builder<Executor
         .max_pending_accept_reset_streams(MAX_PENDING_RESET_STREAMS)
         .max_local_error_reset_streams(Some(MAX_ERROR_RESETS))
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(options.stream_window_bytes)
+        .initial_connection_window_size(connection_window_bytes(options.stream_window_bytes))
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval((!interval.is_zero()).then_some(interval))
         .keep_alive_timeout(options.keepalive_timeout * factor);

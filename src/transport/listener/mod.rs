@@ -50,6 +50,8 @@ use self::socket::Addresses;
 use crate::os::faults::{Gate, Gated};
 use crate::os::task;
 
+use super::http2::windows::CLIENT_STREAM_WINDOW_BYTES;
+pub(crate) use super::http2::windows::MEMBER_STREAM_WINDOW_BYTES;
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
 pub(crate) use drain::Redirect;
 pub(crate) use next_protocol::NextProtocol;
@@ -85,6 +87,8 @@ pub struct ServeOptions {
     /// The largest HTTP/2 frame that a client may send, in bytes. The default is that of grpc-go; etcd with
     /// TLS has 1 MiB.
     pub frame_bytes_max: u32,
+    /// The flow control window of an HTTP/2 stream, in bytes.
+    pub stream_window_bytes: u32,
     /// Whether any progress of an HTTP/2 connection counts like the response to a ping, and handlers find the number of
     /// its received bytes in the request's extensions. It needs a `keepalive_interval`.
     pub watches_progress: bool,
@@ -120,6 +124,7 @@ impl Default for ServeOptions {
             max_connections,
             max_concurrent_streams: u32::MAX,
             frame_bytes_max: 16 << 10,
+            stream_window_bytes: CLIENT_STREAM_WINDOW_BYTES,
             watches_progress: false,
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
