@@ -78,7 +78,7 @@ impl MemberHandles {
         let identity =
             Identity { cluster_id: state.members().cluster_id(), member_id: state.member_id() };
         let published = Arc::new(Published::new(applied.index, applied.term, clock));
-        published.set_size(state.store().size_in_use_bytes());
+        published.set_size(state.size_in_use_bytes());
         published.set_auth_enabled(state.auth().is_enabled());
         published.set_members(&state);
         let last = At { index: applied.index, hash: state.rolling_hash() };

@@ -51,7 +51,7 @@ impl Outline {
             reported_compact_revision: store.reported_compact_revision(),
             pending_jump: state.pending_jump(),
             keys_total: store.keys_total(),
-            size_in_use_bytes: store.size_in_use_bytes(),
+            size_in_use_bytes: state.size_in_use_bytes(),
             alarms: state.alarms(AlarmType::None),
             cluster_version: state.cluster_version().to_owned(),
             downgrade_target: state.downgrade_target().map(str::to_owned),

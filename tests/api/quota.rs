@@ -559,3 +559,17 @@ async fn the_history_of_a_restored_store_stays_until_a_compaction_passes_the_jum
     drop(clock);
     server.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn leases_count_for_the_quota_until_they_are_revoked() {
+    let server = TestServer::start(&kvorum(), &["--quota-backend-bytes=6400", "--unsafe-no-fsync"]);
+    let mut leases = LeaseClient::new(server.channel());
+    for id in 1..=100 {
+        leases.lease_grant(LeaseGrantRequest { id, ttl: 3600 }).await.unwrap();
+    }
+    let refused = leases.lease_grant(LeaseGrantRequest { id: 101, ttl: 3600 }).await;
+    assert_eq!(told(refused), "ResourceExhausted: etcdserver: mvcc: database space exceeded");
+    leases.lease_revoke(LeaseRevokeRequest { id: 1 }).await.unwrap();
+    let status = MaintenanceClient::new(server.channel()).status(StatusRequest {}).await.unwrap();
+    assert_eq!(status.into_inner().db_size_in_use, 6400 - 64);
+}

@@ -442,7 +442,7 @@ impl ApplyThread {
     fn publish_under_lock(&mut self, state: &WriteGuard<'_>, effects: &mut Effects) {
         self.checkpointer.track_changes(state);
         self.shared.leases.apply_changes(&effects.leases, state.lessor());
-        self.shared.published.set_size(state.store().size_in_use_bytes());
+        self.shared.published.set_size(state.size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         let (before, auth) = (&self.shared.state.outline().auth, state.auth());
         if before.revision() != auth.revision() || before.is_enabled() != auth.is_enabled() {
@@ -577,7 +577,7 @@ impl ApplyThread {
         let removed = state.dirty().removed - removed_before;
         let compact_revision = state.store().compact_revision();
         self.checkpointer.track_changes(&state);
-        self.shared.published.set_size(state.store().size_in_use_bytes());
+        self.shared.published.set_size(state.size_in_use_bytes());
         drop(state);
         let metrics = &self.shared.metrics;
         metrics

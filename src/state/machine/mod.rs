@@ -30,6 +30,7 @@ pub(crate) use self::jump::JUMP_REVISION_MAX;
 use self::leases::attach_lease;
 use self::versions::Versions;
 use super::auth::{Access, AuthStore, AuthTable, access};
+use super::check::LEASE_COST_BYTES;
 use super::members::Members;
 use super::response::{Effects, Outcome, Response};
 use super::rolling::RollingHash;
@@ -153,6 +154,11 @@ impl StateMachine {
     pub fn lessor(&self) -> &Lessor {
         self.abandon_if_interrupted();
         &self.lessor
+    }
+
+    /// The size of the keys and leases, which the quota limits, in bytes.
+    pub fn size_in_use_bytes(&self) -> u64 {
+        self.store().size_in_use_bytes() + self.lessor.iter().len() as u64 * LEASE_COST_BYTES
     }
 
     /// The members.

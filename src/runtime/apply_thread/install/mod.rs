@@ -38,7 +38,7 @@ impl ApplyThread {
         // The data that is derived from the state is reset under the lock, before readers can see the new state.
         self.checkpointer.on_snapshot_installed(&state);
         self.resident.clear();
-        self.shared.published.set_size(state.store().size_in_use_bytes());
+        self.shared.published.set_size(state.size_in_use_bytes());
         self.shared.published.set_auth_enabled(state.auth().is_enabled());
         self.shared.lease_keys.replace(&state);
         state.publish();
