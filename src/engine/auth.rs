@@ -240,12 +240,26 @@ impl Engine {
         let password = std::mem::take(&mut request.password);
         // An empty password leaves the `hashed_password` that the client sent.
         if !password.is_empty() {
-            request.hashed_password = self.hash_password(password).await?;
+            request.hashed_password = match self.hash_if_unchanged(&request.name, &password).await?
+            {
+                Some(stored) => STANDARD.encode(stored),
+                None => self.hash_password(password).await?,
+            };
         }
         let name = request.name.clone();
         let change = Change::UserChangePassword(request);
         let header = self.change_auth("user_change_password", name, identity, change).await?;
         Ok(AuthUserChangePasswordResponse { header })
+    }
+
+    /// The user's stored hash, if it is one of this password. A new hash would have another salt, which invalidates the
+    /// user's tokens and ends its watches. Playbooks set the same password at each run.
+    async fn hash_if_unchanged(&self, name: &str, password: &str) -> Result<Option<Bytes>, Error> {
+        let Ok(stored) = self.outline().auth.user(name).map(|user| user.password.clone()) else {
+            return Ok(None);
+        };
+        let is_unchanged = self.parts.passwords.is_current_hash(name, password, &stored).await?;
+        Ok(if is_unchanged { Some(stored) } else { None })
     }
 
     /// Returns the bcrypt hash of a password in base64, as requests carry it.

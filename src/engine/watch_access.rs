@@ -1,4 +1,4 @@
-//! Checks the permission of a client's watches: when each is created, and after each change of users or roles.
+//! Checks the permission of a client's watches: when each is created, and for each event after a change of users or roles.
 
 use bytes::Bytes;
 
@@ -19,51 +19,52 @@ pub(super) struct WatchAccess {
 /// The user of a stream. Its open watches outlive its token, but not its password.
 struct Login {
     user: String,
-    password_hash: Bytes,
+    /// `None` if the client has proved its user with a certificate.
+    password_hash: Option<Bytes>,
 }
 
 impl WatchAccess {
     pub(super) fn new(engine: Engine) -> WatchAccess {
         WatchAccess { engine, login: None }
     }
+
+    /// Checks the permission with the stream's credentials, and remembers their user.
+    fn authorize(&mut self, access: Access<'_>) -> Result<(), Error> {
+        // Read before the credentials are verified, so that a later password is never taken for theirs.
+        let outline = self.engine.outline();
+        if let Some(Identity { user, .. }) = self.engine.authorize(access)?
+            && let Ok(found) = outline.auth.user(&user)
+        {
+            let has_token =
+                self.engine.client.as_ref().is_some_and(|client| client.token.is_some());
+            let password_hash = if has_token { Some(found.password.clone()) } else { None };
+            self.login = Some(Login { user, password_hash });
+        }
+        Ok(())
+    }
 }
 
 impl Check for WatchAccess {
     fn may_create(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String> {
-        // Read before the credentials are verified, so that a later password is never taken for theirs.
-        let outline = self.engine.outline();
-        let identity = self.engine.authorize(Access::Read(key, range_end));
-        if let Some(Identity { user, .. }) = identity.map_err(cancel_reason)?
-            && let Ok(found) = outline.auth.user(&user)
+        self.authorize(Access::Read(key, range_end)).map_err(cancel_reason)
+    }
+
+    fn may_receive(&mut self, key: &[u8]) -> Result<(), Error> {
+        let (outline, access) = (self.engine.outline(), Access::Read(key, b""));
+        if !outline.auth.is_enabled() {
+            return Ok(());
+        }
+        let Some(Login { user, password_hash }) = &self.login else {
+            return self.authorize(access);
+        };
+        if let (Some(of_login), Ok(now)) = (password_hash, outline.auth.user(user))
+            && now.password != *of_login
         {
-            self.login = Some(Login { user, password_hash: found.password.clone() });
+            return Err(Error::InvalidAuthToken);
         }
-        Ok(())
-    }
-
-    fn needs_new_login(&self) -> bool {
-        let auth = &self.engine.outline().auth;
-        if !auth.is_enabled() {
-            return false;
-        }
-        match &self.login {
-            Some(Login { user, password_hash }) => {
-                auth.user(user).is_ok_and(|user| user.password != *password_hash)
-            }
-            // A client with a password gets no token while authentication is off.
-            None => !matches!(self.engine.identity(), Ok(Some(found)) if !found.user.is_empty()),
-        }
-    }
-
-    fn may_continue(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String> {
-        let Some(login) = &self.login else { return self.may_create(key, range_end) };
-        let outline = self.engine.outline();
-        let identity =
-            Identity { user: login.user.clone(), auth_revision: outline.auth.revision() };
-        let allowed = outline.authorize(Some(&identity), Access::Read(key, range_end));
-        allowed
-            .inspect_err(|error| self.engine.log_denied(error, Some(&identity)))
-            .map_err(cancel_reason)
+        let identity = Identity { user: user.clone(), auth_revision: outline.auth.revision() };
+        let allowed = outline.authorize(Some(&identity), access);
+        allowed.inspect_err(|error| self.engine.log_denied(error, Some(&identity)))
     }
 }
 

@@ -72,8 +72,9 @@ pub(crate) const JWT_AFTER_NEW_PASSWORD: Accepted = Accepted {
 /// A watch would go on reading what its user may no longer read.
 pub(crate) const WATCH_AFTER_REVOCATION: Accepted = Accepted {
     name: "watch-after-revocation",
-    reason: "An open watch ends when its user loses the permission or gets a new password, or \
-             when it has no user and authentication is enabled. In etcd it continues.",
+    reason: "A watch stream ends with `Unavailable` instead of getting an event that its user may no longer read. \
+             That also holds after a new password, and for a stream without a user after authentication is enabled. \
+             In etcd it gets the event.",
 };
 
 /// What a client may not do is not worth looking into.

@@ -77,6 +77,22 @@ impl Passwords {
         Ok(hash.format_for_version(bcrypt::Version::TwoA))
     }
 
+    /// Whether [`Passwords::hash`] can return `stored` for this password. It cannot after a change of `--bcrypt-cost`.
+    pub(crate) async fn is_current_hash(
+        &self,
+        user: &str,
+        password: &str,
+        stored: &Bytes,
+    ) -> Result<bool, Error> {
+        let parts = String::from_utf8_lossy(stored).parse::<bcrypt::HashParts>();
+        if password.len() > PASSWORD_BYTES_MAX
+            || !parts.is_ok_and(|parts| parts.get_cost() == self.cost)
+        {
+            return Ok(false);
+        }
+        self.verify(user, password.to_owned(), stored.clone()).await
+    }
+
     /// Whether `stored`, the hash of a user's password, is one of this password. No password matches
     /// an empty or malformed hash.
     pub(crate) async fn verify(

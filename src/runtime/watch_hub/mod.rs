@@ -301,7 +301,6 @@ impl<H: History + Send + 'static> WatchHub<H> {
     /// could block is left undone, and `needs_blocking_turn` is set.
     fn turn(&mut self, may_block: bool) -> bool {
         self.needs_blocking_turn = false;
-        self.recheck_permissions();
         let mut more = self.handle_control_messages();
         more |= self.drain_feed(may_block);
         if may_block {
@@ -337,7 +336,8 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     }
                     let stream = gate.stream;
                     let header = Arc::clone(&self.header);
-                    let permissions = check.map(|check| Arc::new(Permissions::new(check)));
+                    let permissions =
+                        check.map(|check| Arc::new(Permissions::new(check, &self.shared)));
                     let outbox = StreamOutbox { queue: responses, gate, header, permissions };
                     self.watchers.open(stream, outbox.clone());
                     let stream_end = HubStream { outbox, requests, has_progress_timer: false };

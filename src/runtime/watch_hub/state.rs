@@ -56,8 +56,8 @@ pub(super) struct HubState {
     pub(super) latest: AtomicI64,
     /// Whether the hub has a stream. Otherwise the feed only sets `latest`.
     pub(super) has_streams: AtomicBool,
-    /// See [`permissions`](super::permissions).
-    pub(super) needs_recheck: AtomicBool,
+    /// Counts the changes of users and roles, for [`permissions`](super::permissions).
+    pub(super) auth_changes: AtomicU64,
     /// The hub, once its task runs. The reference is weak, because the end of that task must end the streams.
     pub(super) hub: OnceLock<Weak<Mutex<dyn QuickDelivery>>>,
     pub(super) next_stream: AtomicU64,

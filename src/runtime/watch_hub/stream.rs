@@ -1,8 +1,8 @@
 //! The two ends of a watch stream, and the flow control between them.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use tokio::sync::mpsc;
@@ -10,6 +10,7 @@ use tokio_stream::Stream;
 
 use super::permissions::{Check, Permissions};
 use super::state::{HubState, Limits, WatchStats};
+use crate::error::Error;
 use crate::mvcc::watch::{Outbox, StreamId};
 use crate::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 
@@ -62,7 +63,7 @@ impl HubHandle {
             unread_max: AtomicUsize::new(usize::MAX),
             blocked: AtomicBool::new(false),
             attention: AtomicBool::new(false),
-            needs_new_login: AtomicBool::new(false),
+            denial: OnceLock::new(),
             control: self.control.clone(),
             shared: Arc::clone(&self.shared),
         });
@@ -163,8 +164,7 @@ impl Drop for Responses {
         self.queue.close();
         // Drain the queue, so that its events are subtracted from `pending_events`.
         while self.try_recv().is_some() {}
-        let _ = self.gate.control.send(Control::Close(self.gate.stream));
-        self.gate.shared.wake.notify_one();
+        self.gate.close();
     }
 }
 
@@ -192,7 +192,7 @@ pub(super) struct Gate {
     /// The hub was notified about the stream, but has not handled it yet.
     pub(super) attention: AtomicBool,
     /// See [`permissions`](super::permissions).
-    pub(super) needs_new_login: AtomicBool,
+    pub(super) denial: OnceLock<Error>,
     pub(super) control: mpsc::UnboundedSender<Control>,
     pub(super) shared: Arc<HubState>,
 }
@@ -219,6 +219,12 @@ impl Gate {
             let _ = self.control.send(Control::Serve(self.stream));
             self.shared.wake.notify_one();
         }
+    }
+
+    /// Tells the hub to end the stream.
+    fn close(&self) {
+        let _ = self.control.send(Control::Close(self.stream));
+        self.shared.wake.notify_one();
     }
 
     /// Updates the counts after the reader took a response, and returns that response. Wakes the hub if it waits for
@@ -254,9 +260,6 @@ pub(super) struct StreamOutbox {
 impl Outbox for StreamOutbox {
     /// Whether the queue is below its limits. After `false`, the reader wakes the hub when the queue is half empty.
     fn has_room(&self) -> bool {
-        if self.gate.shared.needs_recheck.load(Ordering::SeqCst) {
-            return false;
-        }
         if self.gate.is_below(1) {
             return true;
         }
@@ -268,8 +271,16 @@ impl Outbox for StreamOutbox {
     /// Queues a response, and counts it against the stream's limits without enforcing them. The caller sets only the
     /// revision in the header, and this function adds the cluster, member and term.
     fn push(&self, mut response: WatchResponse) {
-        if let Some(permissions) = &self.permissions {
-            permissions.note(&mut response);
+        // Nothing may follow an event that was withheld, or the client would resume after it.
+        if self.gate.denial.get().is_some() {
+            return;
+        }
+        if let Some(permissions) = &self.permissions
+            && let Err(denial) = permissions.check_events(&response, &self.gate.shared)
+        {
+            self.gate.denial.get_or_init(|| denial);
+            self.gate.close();
+            return;
         }
         let revision = response.header.map_or(0, |header| header.revision);
         response.header = Some((self.header)(revision));
@@ -304,7 +315,7 @@ pub(super) struct HubEnd {
     pub(super) check: Option<Box<dyn Check>>,
 }
 
-/// Messages from the streams to the hub. A stream has at most one message of each kind in the
+/// Messages from the streams to the hub. A stream has at most two messages of each kind in the
 /// queue, so the number of streams limits the queue.
 pub(super) enum Control {
     Open(HubEnd),

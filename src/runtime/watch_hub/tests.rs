@@ -11,6 +11,7 @@ use prost::Message;
 use super::state::{STREAM_BYTES, STREAM_RESPONSES};
 use super::stream::UNREAD_BATCHES;
 use super::*;
+use crate::error::Error;
 use crate::mvcc::watch::tests::{Client, Past, Seen, create_at_random};
 use crate::mvcc::watch::{Compacted, Page, Watched};
 use crate::os::task;
@@ -313,12 +314,8 @@ impl Check for UntilRevoked {
         Ok(())
     }
 
-    fn needs_new_login(&self) -> bool {
-        false
-    }
-
-    fn may_continue(&mut self, _: &[u8], _: &[u8]) -> Result<(), String> {
-        if self.0.load(Ordering::SeqCst) { Err("revoked".to_owned()) } else { Ok(()) }
+    fn may_receive(&mut self, _: &[u8]) -> Result<(), Error> {
+        if self.0.load(Ordering::SeqCst) { Err(Error::PermissionDenied) } else { Ok(()) }
     }
 }
 
@@ -327,21 +324,16 @@ async fn a_write_right_after_a_revocation_reaches_only_the_other_watchers() {
     let (member, is_revoked) = (Member::start(1), Arc::new(AtomicBool::new(false)));
     let mut other = member.watch(watch("k", 0)).await;
     let mut revoked = member.hub.open_stream(Some(Box::new(UntilRevoked(Arc::clone(&is_revoked)))));
-    // A refusal has the watch ID -1 too, and must not hide this watch from the check.
-    for _ in 0..2 {
-        let request = WatchCreateRequest { watch_id: -1, ..watch("k", 0) };
-        revoked.requests.send(create(request)).await.unwrap();
-        assert!(revoked.responses.recv().await.unwrap().created);
-    }
+    revoked.requests.send(create(watch("k", 0))).await.unwrap();
+    assert!(revoked.responses.recv().await.unwrap().created);
     is_revoked.store(true, Ordering::SeqCst);
     member.feed.publish_auth_change();
     // The hub's task has not run since, so this thread tries to deliver the write.
     member.put("k", b"secret");
 
-    let end = revoked.responses.recv().await.unwrap();
-    assert_eq!((end.canceled, end.cancel_reason.as_str()), (true, "revoked"));
+    assert_eq!(revoked.responses.recv().await, None);
+    assert_eq!(revoked.responses.denial(), Some(Error::PermissionDenied));
     assert_eq!(read_through(&mut other, member.revision()).await, [member.revision()]);
-    assert_eq!(revoked.responses.try_recv(), None);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Open watches and tokens after a change of users or roles. In etcd, they keep their earlier permissions.
 
+use kvorum::pb::authpb::Permission;
 use kvorum::pb::authpb::permission::Type;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::*;
@@ -60,10 +61,15 @@ async fn next(call: &mut Call) -> WatchResponse {
     WatchResponse::decode(call.next().await.unwrap().unwrap()).unwrap()
 }
 
-async fn assert_cancelled(call: &mut Call, watch_id: i64, reason: &str) {
-    let response = next(call).await;
-    assert_eq!((response.watch_id, response.canceled), (watch_id, true), "{response:?}");
-    assert!(response.events.is_empty() && response.cancel_reason.ends_with(reason), "{response:?}");
+const NO_PERMISSION: &str =
+    "kvorum: the user may no longer read a watched key: grant the permission, and watch again";
+const NO_LOGIN: &str =
+    "kvorum: authentication was enabled, or the password has changed: log in again";
+
+/// Writes the key `a`, and expects the stream to end instead of having that event.
+async fn assert_ends_at_next_event(rig: &Rig, call: &mut Call, text: &str) {
+    rig.root().await.done("KV/Put", put("a")).await;
+    refused(call.next().await, Code::Unavailable, text);
 }
 
 async fn assert_event(call: &mut Call, watch_id: i64) {
@@ -77,7 +83,7 @@ fn new_password(name: &str) -> AuthUserChangePasswordRequest {
 }
 
 #[tokio::test]
-async fn only_the_watch_whose_permission_is_revoked_ends() {
+async fn a_stream_ends_at_the_first_event_that_its_user_may_not_read() {
     for is_jwt in [false, true] {
         let rig = Rig::start(is_jwt).await;
         rig.enable().await;
@@ -85,11 +91,35 @@ async fn only_the_watch_whose_permission_is_revoked_ends() {
         let (role, key) = ("app".to_owned(), "a".into());
         let revoke = AuthRoleRevokePermissionRequest { role, key, ..Default::default() };
         rig.root().await.done("Auth/RoleRevokePermission", revoke).await;
-        let root = rig.root().await;
-        root.done("KV/Put", put("a")).await;
-        root.done("KV/Put", put("b")).await;
-        assert_cancelled(&mut watches, 1, "permission denied").await;
+        rig.root().await.done("KV/Put", put("b")).await;
         assert_event(&mut watches, 2).await;
+        assert_ends_at_next_event(&rig, &mut watches, NO_PERMISSION).await;
+    }
+}
+
+#[tokio::test]
+async fn a_watch_outlives_a_replaced_permission_and_an_unchanged_password() {
+    for is_jwt in [false, true] {
+        let rig = Rig::start(is_jwt).await;
+        rig.enable().await;
+        let app = rig.anyone.login("app", "app's").await;
+        let mut watches = watch(&app, &["a"]).await;
+        let (role, key) = ("app".to_owned(), "a".into());
+        let revoke = AuthRoleRevokePermissionRequest { role, key, ..Default::default() };
+        rig.root().await.done("Auth/RoleRevokePermission", revoke).await;
+        let perm = Some(Permission {
+            perm_type: Type::Read.into(),
+            key: "a".into(),
+            range_end: "z".into(),
+        });
+        let grant = AuthRoleGrantPermissionRequest { name: "app".to_owned(), perm };
+        rig.root().await.done("Auth/RoleGrantPermission", grant).await;
+        let same =
+            AuthUserChangePasswordRequest { password: "app's".to_owned(), ..new_password("app") };
+        rig.root().await.done("Auth/UserChangePassword", same).await;
+        rig.root().await.done("KV/Put", put("a")).await;
+        assert_event(&mut watches, 1).await;
+        app.done("Auth/AuthStatus", AuthStatusRequest {}).await;
     }
 }
 
@@ -100,13 +130,12 @@ async fn a_watch_ends_with_the_password_or_the_user() {
         rig.enable().await;
         let mut old = watch(&rig.anyone.login("app", "app's").await, &["a"]).await;
         rig.root().await.done("Auth/UserChangePassword", new_password("app")).await;
-        let text = "kvorum: authentication was enabled, or the password has changed: log in again";
-        refused(old.next().await, Code::Unavailable, text);
+        assert_ends_at_next_event(&rig, &mut old, NO_LOGIN).await;
 
         let mut new = watch(&rig.anyone.login("app", "new").await, &["a"]).await;
         let delete = AuthUserDeleteRequest { name: "app".to_owned() };
         rig.root().await.done("Auth/UserDelete", delete).await;
-        assert_cancelled(&mut new, 1, "permission denied").await;
+        assert_ends_at_next_event(&rig, &mut new, NO_PERMISSION).await;
     }
 }
 
@@ -118,8 +147,7 @@ async fn a_watch_without_a_user_ends_when_authentication_is_enabled() {
     rig.anyone.done("KV/Put", put("a")).await;
     assert_event(&mut watches, 1).await;
     rig.enable().await;
-    let text = "kvorum: authentication was enabled, or the password has changed: log in again";
-    refused(watches.next().await, Code::Unavailable, text);
+    assert_ends_at_next_event(&rig, &mut watches, NO_LOGIN).await;
 }
 
 #[tokio::test]

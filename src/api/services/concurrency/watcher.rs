@@ -23,9 +23,12 @@ impl Watcher {
     pub(crate) async fn next(&mut self) -> Result<Option<WatchResponse>, Failure> {
         let responses = &mut self.stream.responses;
         let Some(response) = responses.recv().await else {
-            let error =
-                if responses.needs_new_login() { Error::InvalidAuthToken } else { Error::Stopped };
-            return Err(error.into());
+            return Err(match responses.denial() {
+                None => Error::Stopped.into(),
+                Some(Error::PermissionDenied) => Error::PermissionDenied.into(),
+                // Clients log in again after this error.
+                Some(_) => Error::InvalidAuthToken.into(),
+            });
         };
         match response {
             WatchResponse { canceled: false, .. } => Ok(Some(response)),

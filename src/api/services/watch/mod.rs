@@ -91,15 +91,20 @@ impl Stream for Responses {
                 return Poll::Ready(Some(Err(status)));
             }
         }
-        // The engine ends a stream when it stops, or for a new login. With `Unavailable`, etcd's clients resume
+        // The engine ends a stream when it stops, or if the client may not read the next event. With `Unavailable`, etcd's clients resume
         // the watch. With any other code, the watch would end.
         let response = ready!(self.responses.poll_recv(cx));
         if let (Some(spans), Some(response)) = (&self.spans, &response) {
             spans.answered(response);
         }
-        if response.is_none() && self.responses.needs_new_login() {
-            let text =
-                "kvorum: authentication was enabled, or the password has changed: log in again";
+        if response.is_none()
+            && let Some(denial) = self.responses.denial()
+        {
+            let text = if denial == Error::PermissionDenied {
+                "kvorum: the user may no longer read a watched key: grant the permission, and watch again"
+            } else {
+                "kvorum: authentication was enabled, or the password has changed: log in again"
+            };
             return Poll::Ready(Some(Err(Status::unavailable(text))));
         }
         Poll::Ready(Some(response.ok_or_else(|| status(Error::Stopped))))
