@@ -16,7 +16,7 @@
 //! peers' connections are refused, so they know that it is not ready.
 //!
 //! A member that calls its peers earlier, to repair or check its data, listens meanwhile only to confirm
-//! that these calls are its own. A node with `auto` or `--join` listens while it asks.
+//! that these calls are its own. A node with `auto` or `--join`, or with data, listens while it asks.
 //!
 //! Sockets that the server was given listen from the beginning. A new member closes the connections that
 //! arrive there while it asks.

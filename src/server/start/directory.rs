@@ -3,8 +3,7 @@
 use crate::config::{ClusterState, Config, Url};
 use crate::log::{BOOTSTRAP, HardState};
 use crate::peer::directories::{Age, Directories, Usage};
-use crate::raft::Start;
-use crate::raft::last_removal;
+use crate::raft::{Start, is_change, last_removal};
 use crate::server::blocking::blocking;
 use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
@@ -71,6 +70,8 @@ pub(super) async fn read(
         let applied_index = recovery.state.applied().index;
         let begins_with_restore = recovery.start.start == RESTORED;
         let last_removed = last_removal(&recovery.start.entries).map(|removal| removal.member);
+        let has_changed_members = !recovery.state.members().removed().is_empty()
+            || recovery.start.entries.iter().any(is_change);
         let member_dir = prepared.place.member_dir();
         let peek =
             move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
@@ -82,6 +83,7 @@ pub(super) async fn read(
             directories,
             begins_with_restore,
             last_removed,
+            has_changed_members,
         });
     }
     Ok(found)

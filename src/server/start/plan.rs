@@ -70,7 +70,9 @@ pub(super) async fn make(
         planner.check_empty_node().await?;
     }
     match mode {
-        Mode::Join | Mode::Auto if calls_others => {
+        Mode::New if is_empty => listeners.refuse_during(planner.run()).await?,
+        Mode::Existing if is_empty => planner.run().await,
+        _ if calls_others => {
             // The others may wait for the answer of this node. It listens before it asks, so that of two nodes
             // which start together, at least one hears the other.
             listeners.bind()?;
@@ -78,7 +80,6 @@ pub(super) async fn make(
             planner.update_answer();
             listeners.serve_during(planner.node.router(), planner.run()).await
         }
-        Mode::New if is_empty => listeners.refuse_during(planner.run()).await?,
         _ => planner.run().await,
     }
 }
@@ -321,10 +322,18 @@ impl Planner<'_> {
                  if you have not done so, and start with --initial-cluster-state=existing"
             )),
             Refusal::NoPeerAnswered => OpenError::NoPeerAnswered,
+            Refusal::Standalone => OpenError::CorrectFlags(format!(
+                "cannot create the cluster of --initial-cluster: {} has the data of a cluster of one, for example \
+                 from the start after a package's installation. To create the new cluster without that data, move \
+                 the directory away. To keep the data, list only this node in --initial-cluster, check its peer URL \
+                 with `etcdctl member list`, and add the other nodes with `etcdctl member add`",
+                config.data_dir.display()
+            )),
             Refusal::OtherCluster(url) => {
                 let setting = match self.found.flags.mode {
                     Mode::Join => "--join (in Rust: Config::join)",
-                    _ => "--initial-cluster-state=auto",
+                    Mode::Auto => "--initial-cluster-state=auto",
+                    Mode::New | Mode::Existing => "the other nodes in --initial-cluster",
                 };
                 OpenError::CorrectFlags(format!(
                     "cannot join the cluster: {} has the data of another cluster than the one at {url}, for example \

@@ -33,11 +33,12 @@ pub(super) async fn ask(
 ) -> Result<Round, StartError> {
     let nodes = nodes_to_ask(flags, directory);
     match (flags.mode, directory) {
-        (Mode::Join | Mode::Auto, _) => Ok(ask_each(calls, flags, directory, &nodes).await),
         (Mode::New | Mode::Existing, Directory::Empty) => {
             ask_any(calls, flags.mode, bootstrap, &nodes).await
         }
-        (Mode::New | Mode::Existing, Directory::Member(_)) => Ok(Round::default()),
+        (Mode::Join | Mode::Auto, _) | (_, Directory::Member(_)) => {
+            Ok(ask_each(calls, flags, directory, &nodes).await)
+        }
     }
 }
 

@@ -130,6 +130,8 @@ impl Host {
             directories: KnownDirectories::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
+            has_changed_members: !state.members().removed().is_empty()
+                || log.entries.iter().any(crate::raft::is_change),
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use crate::log::{BOOTSTRAP, Identity};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
-use crate::peer::directories::KnownDirectories;
+use crate::peer::directories::{KnownDirectories, Usage};
 use crate::startup::recover::Bootstrap;
 use crate::startup::stage::RESTORED;
 use crate::state::members::{Members, member_id};
@@ -80,6 +80,11 @@ impl Flags {
         flags
     }
 
+    /// Whether `--initial-cluster` has more than one node. A single one with another name is this node, renamed.
+    pub(super) fn lists_several_nodes(&self) -> bool {
+        self.others.len() + usize::from(self.founder.is_some()) > 1
+    }
+
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
     /// reports the ID of the cluster that it would create, or 0 if it only joins.
     pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
@@ -140,6 +145,8 @@ pub(crate) struct OwnMember {
     pub(crate) begins_with_restore: bool,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub(crate) last_removed: Option<u64>,
+    /// Whether the checkpoint has a removed member, or the log adds or removes one.
+    pub(crate) has_changed_members: bool,
 }
 
 impl OwnMember {
@@ -147,6 +154,13 @@ impl OwnMember {
     /// worked with another member since. The cluster that the snapshot came from may then still exist.
     pub(super) fn is_restored(&self) -> bool {
         self.begins_with_restore && self.directories.is_unused()
+    }
+
+    /// Whether the member has created an empty cluster of one, and has neither been forced nor had another member since.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.directories.stored().usage == Usage::Alone
+            && self.members.len() == 1
+            && !self.has_changed_members
     }
 
     /// Whether the member is the learner of an unfinished join.

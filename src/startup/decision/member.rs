@@ -18,7 +18,7 @@ use crate::state::reconfig::quorum;
 type NodesWithData<'a> = [(&'a Node, &'a Answer)];
 
 /// Decides whether a member with data restarts, is forced, waits, is discarded or refuses to start. The checks follow
-/// the second table in the documentation of the parent module, row by row.
+/// the second table in the documentation of the parent module. The first one also covers the row for `existing`.
 pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
     let mut with_data = Vec::new();
     for node in &flags.others {
@@ -42,6 +42,10 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     }
     if flags.is_forced {
         return Decision::Force;
+    }
+    // No answer could make this start safe: the other nodes may create their cluster later.
+    if flags.mode == Mode::New && own.is_standalone() && flags.lists_several_nodes() {
+        return Decision::Refuse(Refusal::Standalone);
     }
     // This field is set only for the learner of an interrupted join that the cluster has removed since.
     if answers.was_removed {

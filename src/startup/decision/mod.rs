@@ -26,9 +26,14 @@
 //! |------------------|-----------------------------------------------------------------------|----------|
 //! | `auto`, `--join` | a node has another cluster, which this one would join without data    | refuse   |
 //! | forced           | any others                                                            | force    |
+//! | `new`            | it is standalone, and `--initial-cluster` has several nodes           | refuse   |
+//! | `existing`       | it is standalone, and a node has another cluster                      | refuse   |
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir` | discard  |
 //! | `auto`           | it was restored, and a listed node that is not its peer is silent     | wait     |
 //! | any              | any others                                                            | restart  |
+//!
+//! A *standalone* member has created an empty cluster of one, and has never had another member. The start of a
+//! package with default flags leaves one. With `existing`, it may be about to grow, so silent nodes do not stop it.
 //!
 //! After "discard", the first table applies. An answer counts only for the node that gave it (`answers`).
 //!
@@ -52,6 +57,9 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
     let all = flags.others.iter();
     match (flags.mode, directory) {
         (Mode::New | Mode::Existing | Mode::Auto, Directory::Empty) => all.collect(),
+        (Mode::Existing, Directory::Member(own)) if own.is_standalone() && !flags.is_forced => {
+            all.collect()
+        }
         (Mode::Join, Directory::Empty) | (Mode::New | Mode::Existing, Directory::Member(_)) => {
             Vec::new()
         }

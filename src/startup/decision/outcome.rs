@@ -74,4 +74,6 @@ pub(crate) enum Refusal {
     NoPeerAnswered,
     /// The directory has the data of another cluster than the one at this URL.
     OtherCluster(String),
+    /// The flags would create a cluster of several nodes, and the directory has a cluster that has only had one.
+    Standalone,
 }

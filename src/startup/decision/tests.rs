@@ -39,6 +39,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
     let stored = Stored { ids: DirectoryIds::parse(directories).unwrap(), usage };
     OwnMember {
         last_removed: None,
+        has_changed_members: false,
         identity: IDENTITY,
         members: records(members),
         applied_index: 9,
@@ -247,6 +248,42 @@ fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_
     }
     for mode in [Mode::New, Mode::Existing, Mode::Join] {
         assert_eq!(decided(&flags(mode, &THREE), &alone(), vec![]), Restart, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_standalone_member_does_not_serve_as_a_node_of_another_cluster() {
+    use Decision::{Force, Refuse, Restart};
+    let standalone = Directory::Member(own(&[1], "1=a", Usage::Alone));
+    let other = of_other_cluster(member(2, &[2], "2=b"));
+    let renamed = Flags { founder: None, ..flags(Mode::New, &[1, 2]) };
+    for (case, flags, answers, expected) in [
+        ("a new cluster", flags(Mode::New, &THREE), vec![], Refuse(Refusal::Standalone)),
+        ("its first flags", flags(Mode::New, &[1]), vec![], Restart),
+        ("another name", renamed, vec![], Restart),
+        ("it is forced", forced(Mode::New, &THREE), vec![], Force),
+        ("it will grow", flags(Mode::Existing, &THREE), vec![empty(2)], Restart),
+        ("another cluster runs", flags(Mode::Existing, &THREE), vec![other], refuses_for(2)),
+    ] {
+        assert_eq!(decided(&flags, &standalone, answers), expected, "{case}");
+    }
+    assert_eq!(nodes_to_ask(&flags(Mode::Existing, &THREE), &standalone).len(), 2);
+    assert!(nodes_to_ask(&forced(Mode::Existing, &THREE), &standalone).is_empty());
+}
+
+#[test]
+fn with_etcds_flags_any_other_member_restarts_without_a_question() {
+    let changed = OwnMember { has_changed_members: true, ..own(&[1], "1=a", Usage::Alone) };
+    for (case, directory) in [
+        ("it was forced, or its peers were removed", used(&[1], KNOWN)),
+        ("it was restored", restored(&[1], Usage::Unused)),
+        ("an added member has not run yet", Directory::Member(own(&[1, 2], "1=a", Usage::Alone))),
+        ("that member was removed, or is only in the log", Directory::Member(changed)),
+    ] {
+        for flags in [flags(Mode::New, &THREE), flags(Mode::Existing, &THREE)] {
+            assert!(nodes_to_ask(&flags, &directory).is_empty(), "{case}");
+            assert_eq!(decided(&flags, &directory, vec![]), Decision::Restart, "{case}");
+        }
     }
 }
 

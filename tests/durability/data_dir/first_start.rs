@@ -1,18 +1,21 @@
 //! A failed first start leaves the data directory unchanged, so that the next start follows its
-//! flags. When there is data, `--initial-cluster` is ignored, with a warning if it names another
-//! cluster.
+//! flags. When there is data, `--initial-cluster` is ignored. If it names another cluster, the start
+//! warns or is refused.
 
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use kvorum::config::Url;
+use kvorum::pb::etcdserverpb::MemberAddRequest;
 use kvorum::{Config, Server};
 
+use crate::common::cluster::Ask as _;
 use crate::common::judge;
+use crate::common::member::initial_cluster;
 use crate::common::ports::free_port;
 use crate::common::process::{Process, messages, strings};
-use crate::common::server;
+use crate::common::server::{self, TestServer};
 use crate::data_dir::rig::{config, everything, files_below, put, soon};
 
 fn url(text: &str) -> Url {
@@ -129,6 +132,11 @@ fn an_initial_cluster_of_other_members_than_the_datas_is_told() {
     let [peer, client] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let start = |peer: &str, initial_cluster: Option<&str>| {
         let mut arguments = strings(&[
+            if dir.path().join("data").exists() {
+                "--initial-cluster-state=existing"
+            } else {
+                "--initial-cluster-state=new"
+            },
             "--name=a",
             "--data-dir=data",
             &format!("--listen-peer-urls={peer}"),
@@ -154,4 +162,55 @@ fn an_initial_cluster_of_other_members_than_the_datas_is_told() {
     for words in [alone.as_str(), &three, "move the data directory away", "etcdctl member add"] {
         assert!(told.contains(words), "{words:?} is not in {told}");
     }
+}
+
+/// Two nodes that have each run alone, and now have the flags of one cluster.
+fn installed_alone(dir: &Path, state: &str) -> [TestServer; 2] {
+    let mut nodes = ["a", "b"].map(|name| TestServer::named(&server::kvorum(), dir, name, &[]));
+    let both = format!("--initial-cluster={}", initial_cluster(&nodes));
+    for node in &mut nodes {
+        node.serve();
+        node.terminate();
+        node.flags = vec![both.clone(), format!("--initial-cluster-state={state}")];
+    }
+    nodes
+}
+
+#[test]
+fn a_node_that_has_run_alone_is_refused_in_a_new_cluster_until_its_data_is_moved() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = installed_alone(dir.path(), "new");
+    for node in &mut nodes {
+        node.spawn();
+        node.wait_for_log("has the data of a cluster of one");
+        assert!(!node.ended().success());
+        fs::rename(node.data_dir(), node.data_dir().with_extension("old")).unwrap();
+    }
+    nodes.iter_mut().for_each(TestServer::spawn);
+    for node in &mut nodes {
+        node.wait_until_healthy();
+    }
+}
+
+#[test]
+fn a_node_that_has_run_alone_is_refused_beside_an_existing_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut first, mut second] = installed_alone(dir.path(), "existing");
+    first.serve();
+    second.spawn();
+    second.wait_for_log("has the data of another cluster");
+    assert!(!second.ended().success());
+}
+
+#[tokio::test]
+async fn a_node_that_is_killed_after_member_add_restarts_with_the_longer_list() {
+    let dir = tempfile::tempdir().unwrap();
+    let [mut first, second] = installed_alone(dir.path(), "new");
+    let longer_list = std::mem::take(&mut first.flags);
+    first.serve();
+    let request = MemberAddRequest { peer_ur_ls: vec![second.peer_url()], is_learner: true };
+    first.members().member_add(request).await.unwrap();
+    first.kill();
+    first.flags = longer_list;
+    first.serve();
 }
