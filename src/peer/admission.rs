@@ -9,6 +9,8 @@
 //! caller ── call "from B", proof ──▶ A ── Confirm(proof) ──▶ peer URL of B
 //! ```
 //!
+//! A caller needs no proof if its certificate is from a CA that the peers do not share with the clients.
+//!
 //! The *claims* of a call are the IDs, the protocol version and the proof in its metadata. A *link* is this member's
 //! outgoing connection to one peer.
 
@@ -63,7 +65,8 @@ impl Peers {
             confirmed.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| {
                 Status::permission_denied(format!(
                     "kvorum: the caller has not proved that it is member {from:x}: {why}. If it is \
-                     that member, check that its peer URLs (etcdctl member list) can be reached"
+                     that member, check that its peer URLs (etcdctl member list) can be reached, or \
+                     give the peers certificates from a CA that signs none for clients"
                 ))
             })?;
         }

@@ -38,6 +38,8 @@ pub struct PeerCall {
     pub client: Option<kvorumpb::Identity>,
     /// The common name in the caller's verified certificate.
     pub certificate: Option<String>,
+    /// Whether that certificate proves that the caller is a member, because the peers have a CA of their own.
+    pub has_member_certificate: bool,
     /// Whether the call arrived over a reverse connection, which this member opened to a URL of the claimed member.
     pub is_reverse: bool,
     /// The caller's address, for the log.

@@ -241,7 +241,7 @@ impl Receiver for PeerService {
     async fn pull_image(&self, call: &PeerCall, at_least: u64) -> Result<ImageChunks, Status> {
         let from = call.claims.from;
         // The proof is needed even without authentication: this member may have yet to receive the entry that enables it.
-        self.engine.peers().admit(call.claims, true).await?;
+        self.engine.peers().admit(call.claims, !call.has_member_certificate).await?;
         self.engine.serializable_check().map_err(|error| Status::unavailable(error.to_string()))?;
         if !self.engine.member_records().iter().any(|member| member.id == from) {
             return Err(Status::failed_precondition(format!(
@@ -357,10 +357,9 @@ impl PeerService {
         self.demands_client_certificates || self.engine.may_have_auth()
     }
 
-    /// Whether the caller must prove that it is a member. A member can do all that root can do. A certificate is no
-    /// proof, because its CA may also sign those of clients.
+    /// Whether the caller must prove that it is a member. A member can do all that root can do.
     fn needs_proof(&self, call: &PeerCall) -> bool {
-        !call.is_reverse && self.may_restrict_clients()
+        !call.is_reverse && !call.has_member_certificate && self.may_restrict_clients()
     }
 
     /// Continues the trace of a command, if the sender sampled it and this member sends spans, too.

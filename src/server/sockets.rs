@@ -76,6 +76,9 @@ pub(super) fn bind_peers(config: &Config, open: Vec<OwnedFd>) -> Result<Vec<List
     if !config.peer_skip_client_san_verification {
         tls = tls.map(Tls::with_san_check);
     }
+    if let Some(path) = &config.trusted_ca_file {
+        tls = tls.map(|tls| tls.with_client_cas(path.clone())).transpose()?;
+    }
     let urls = &config.listen_peer_urls;
     let (listeners, _) = match open.is_empty() {
         true => bind(config, "--listen-peer-urls", urls, tls.as_ref())?,

@@ -36,6 +36,14 @@ impl Tls {
         self
     }
 
+    pub(crate) fn with_client_cas(self, _: PathBuf) -> Result<Tls, TlsError> {
+        Err(TlsError::NotBuilt)
+    }
+
+    pub(crate) async fn is_member(&self, _: &Outcome) -> bool {
+        false
+    }
+
     pub(crate) fn is_for_peers(&self) -> bool {
         false
     }

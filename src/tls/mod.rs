@@ -57,6 +57,7 @@ use self::reload::Reloading;
 use self::san::SanCheck;
 use self::self_signed::self_signed;
 use self::verifier::{Allowed, Trust, Verifier};
+use self::x509::Roots;
 
 #[cfg(test)]
 pub(crate) use reload::RELOAD_CHECK_INTERVAL;
@@ -138,6 +139,8 @@ pub struct Tls {
     trust: Option<Arc<Reloading<Trust>>>,
     /// If set, clients must connect from an address that their certificate names.
     san_check: Option<Arc<SanCheck>>,
+    /// For a listener for peers: the CAs of the client port, if it has any.
+    client_cas: Option<Arc<Reloading<Roots>>>,
     side: Side,
 }
 
@@ -195,7 +198,7 @@ impl Tls {
             });
             Reloading::load(paths, read).map(Arc::new)
         });
-        Ok(Tls { server, trust: trust.transpose()?, san_check: None, side })
+        Ok(Tls { server, trust: trust.transpose()?, san_check: None, client_cas: None, side })
     }
 
     /// Also compares the address of each client with the IP addresses and DNS names in its
@@ -203,6 +206,30 @@ impl Tls {
     #[must_use]
     pub fn with_san_check(self) -> Tls {
         Tls { san_check: Some(Arc::default()), ..self }
+    }
+
+    /// Tells a listener for peers the `--trusted-ca-file` of the client port. Blocks on disk I/O.
+    pub(crate) fn with_client_cas(self, path: PathBuf) -> Result<Tls, TlsError> {
+        let paths = vec![path.clone()];
+        let read =
+            Box::new(move || files::roots(&Side::Client.flag("trusted-ca-file"), &path).map(Roots));
+        Ok(Tls { client_cas: Some(Arc::new(Reloading::load(paths, read)?)), ..self })
+    }
+
+    /// Whether a successful handshake has shown the certificate of a member: one from a CA that the peers do not share
+    /// with the clients.
+    pub(crate) async fn is_member(&self, outcome: &Outcome) -> bool {
+        if !self.is_for_peers() {
+            return false;
+        }
+        let (Some(trust), Some(verified)) = (&self.trust, outcome.verified()) else { return false };
+        let Some(client_cas) = &self.client_cas else { return true };
+        let client_cas = client_cas.current().await;
+        if trust.current().await.depends_on(&client_cas) {
+            return false;
+        }
+        // The clients' CA can be an intermediate one below that of the peers.
+        !verified.chain.iter().any(|certificate| client_cas.covers(certificate))
     }
 
     /// Whether its listeners are for peers.

@@ -39,6 +39,18 @@ impl TestCa {
         TestCa { dir, issuer: Issuer::new(params, key), pem }
     }
 
+    /// A CA that this one has signed.
+    fn intermediate(&self, name: &str) -> TestCa {
+        let mut params = CertificateParams::new(Vec::new()).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
+        let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("ca.pem"), &pem).unwrap();
+        TestCa { dir, issuer: Issuer::new(params, key), pem }
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
@@ -367,6 +379,67 @@ async fn a_user_name_comes_only_from_a_verified_certificate() {
     let picky = Tls::load(TlsSettings { allowed_common_names: names, ..settings }).unwrap();
     let refused = meet(&picky, &ca, "client").await.unwrap_err();
     assert!(refused.contains("the flags do not allow its name"), "{refused}");
+}
+
+/// A listener for peers that trusts `peers`, beside a client port that trusts `clients`.
+fn peer_listener(peers: &TestCa, clients: Option<&TestCa>) -> Tls {
+    peers.issue("server", "server");
+    let trusted_ca_file = Some(peers.path("ca.pem"));
+    let settings = TlsSettings { side: Side::Peer, trusted_ca_file, ..peers.settings("server") };
+    let tls = Tls::load(settings).unwrap();
+    match clients {
+        Some(clients) => tls.with_client_cas(clients.path("ca.pem")).unwrap(),
+        None => tls,
+    }
+}
+
+/// Whether the listener takes a caller for a member. The caller has a certificate of `issuer`, and also sends `chain`.
+async fn is_member(listener: &Tls, issuer: &TestCa, chain: &[&TestCa]) -> bool {
+    issuer.issue("caller", "caller");
+    let mut pem = fs::read_to_string(issuer.path("caller.pem")).unwrap();
+    pem.extend(chain.iter().map(|ca| ca.pem()));
+    fs::write(issuer.path("caller.pem"), pem).unwrap();
+    let client = ClientTls::load(TlsSettings { skip_verify: true, ..issuer.settings("caller") });
+    let client = client.unwrap();
+    let (near, far) = tokio::io::duplex(64 * 1024);
+    let (config, outcome) = listener.handshake().await;
+    let accepting = TlsAcceptor::from(config).accept(far);
+    let (accepted, _connected) = tokio::join!(accepting, client.connect("localhost", near));
+    accepted.unwrap();
+    listener.is_member(&outcome).await
+}
+
+#[tokio::test]
+async fn only_a_certificate_from_the_peers_own_ca_shows_a_member() {
+    // Both roots have the same name.
+    let (root, other) = (TestCa::new(), TestCa::new());
+    let (left, right) = (root.intermediate("left"), root.intermediate("right"));
+    let below = left.intermediate("below");
+    for (case, peers, clients, issuer, chain, expected) in [
+        ("two CAs", &root, Some(&other), &root, vec![], true),
+        ("clients have no CA", &root, None, &root, vec![], true),
+        ("two CAs below one root", &left, Some(&right), &left, vec![], true),
+        ("one CA", &root, Some(&root), &root, vec![], false),
+        ("the peers' CA is below the clients'", &left, Some(&root), &left, vec![], false),
+        ("a client's CA is below the peers'", &root, Some(&left), &left, vec![&left], false),
+        ("it is further below", &root, Some(&below), &below, vec![&below, &left], false),
+        ("a member beside that CA", &root, Some(&left), &right, vec![&right], true),
+    ] {
+        let listener = peer_listener(peers, clients);
+        assert_eq!(is_member(&listener, issuer, &chain).await, expected, "{case}");
+    }
+    let unverified = Tls::load(TlsSettings { side: Side::Peer, ..root.settings("server") });
+    assert!(!is_member(&unverified.unwrap(), &root, &[]).await);
+}
+
+#[tokio::test]
+async fn a_ca_that_is_added_for_clients_no_longer_shows_a_member() {
+    let (peers, clients) = (TestCa::new(), TestCa::new());
+    let listener = peer_listener(&peers, Some(&clients));
+    assert!(is_member(&listener, &peers, &[]).await);
+    fs::write(clients.path("ca.pem"), [clients.pem(), peers.pem()].concat()).unwrap();
+    tokio::time::sleep(RELOAD_CHECK_INTERVAL).await;
+    assert!(!is_member(&listener, &peers, &[]).await);
 }
 
 #[tokio::test]

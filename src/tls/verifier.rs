@@ -61,6 +61,8 @@ pub(super) struct Verified {
     pub(super) subject: String,
     pub(super) ip_addresses: Vec<IpAddr>,
     pub(super) dns_names: Vec<String>,
+    /// The certificate, and the CAs that the other side has sent with it.
+    pub(super) chain: Vec<Certificate>,
 }
 
 /// Why a certificate was refused.
@@ -181,7 +183,13 @@ impl Trust {
             subject: leaf.subject().to_owned(),
             ip_addresses: leaf.ip_addresses(),
             dns_names: leaf.dns_names().to_owned(),
+            chain: certificates.to_vec(),
         })
+    }
+
+    /// Whether one of `others` is a trusted CA too, or has signed one.
+    pub(super) fn depends_on(&self, others: &Roots) -> bool {
+        self.roots.0.iter().any(|root| others.covers(root))
     }
 }
 

@@ -394,6 +394,7 @@ async fn a_certificate_of_the_http_client_is_nobodys_user() {
         local: None,
         tls: true,
         peer_common_name: Some("root".to_owned()),
+        is_member: false,
     };
     request.extensions_mut().insert(Arc::new(connection));
     let (_, body) = answer(request).await;

@@ -358,7 +358,13 @@ async fn a_host_that_is_not_named_is_misdirected_unless_there_is_tls() {
     }
     let mut request =
         Request::builder().uri("/health").header(HOST, "b").body(Body::empty()).unwrap();
-    let connection = Connection { remote: None, local: None, tls: true, peer_common_name: None };
+    let connection = Connection {
+        remote: None,
+        local: None,
+        tls: true,
+        peer_common_name: None,
+        is_member: false,
+    };
     request.extensions_mut().insert(Arc::new(connection));
     assert_eq!(router.oneshot(request).await.unwrap().status(), 200);
 }

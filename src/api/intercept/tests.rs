@@ -268,6 +268,7 @@ async fn a_slow_unary_call_is_worth_a_warning_that_names_it_and_its_client() {
             local: None,
             tls: false,
             peer_common_name: None,
+            is_member: false,
         };
         request.extensions_mut().insert(Arc::new(connection));
         assert_eq!(rig.status(request).await.0, Code::Ok);

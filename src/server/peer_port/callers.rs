@@ -38,7 +38,16 @@ fn call(method: &'static str, metadata: &MetadataMap, extensions: &Extensions) -
     let remote = connection.and_then(|connection| connection.remote);
     let certificate = connection.and_then(|connection| connection.peer_common_name.clone());
     let is_reverse = extensions.get() == Some(&OpenedTo(claims.from));
-    Some(PeerCall { claims, client, certificate, is_reverse, remote, method })
+    let has_member_certificate = connection.is_some_and(|connection| connection.is_member);
+    Some(PeerCall {
+        claims,
+        client,
+        certificate,
+        has_member_certificate,
+        is_reverse,
+        remote,
+        method,
+    })
 }
 
 impl Callers {

@@ -67,6 +67,15 @@ impl Roots {
             Err(Invalid::UnknownIssuer(search.hint.unwrap_or_default()))
         }
     }
+
+    /// Whether one of these has the key of `certificate`, or has signed it. Dates and usages do not count.
+    pub(in crate::tls) fn covers(&self, certificate: &Certificate) -> bool {
+        self.0.iter().any(|root| {
+            root.key_info == certificate.key_info
+                || root.subject == certificate.issuer
+                    && certificate.check_signature(root, true).is_ok()
+        })
+    }
 }
 
 struct Search<'a> {

@@ -200,7 +200,8 @@ impl ListenerState {
         let Some(tls) = tls else {
             let http2 = timeout(header_read_timeout, stream.is_http2()).await??;
             let plain = !matches!(stream.seen(), [] | [TLS_HANDSHAKE, ..]);
-            let connection = Connection { remote, local, tls: false, peer_common_name: None };
+            let connection =
+                Connection { remote, local, tls: false, peer_common_name: None, is_member: false };
             let stream: Box<dyn Io> = Box::new(stream);
             return Ok(plain.then_some((stream, http2, connection)));
         };
@@ -236,7 +237,8 @@ impl ListenerState {
             return Err(kept_out(refusal));
         }
         let peer_common_name = outcome.common_name();
-        let connection = Connection { remote, local, tls: true, peer_common_name };
+        let is_member = tls.is_member(&outcome).await;
+        let connection = Connection { remote, local, tls: true, peer_common_name, is_member };
         let mut stream = Sniffed::new(stream);
         let http2 = timeout(header_read_timeout, stream.is_http2()).await??;
         let any = !stream.seen().is_empty();

@@ -150,6 +150,8 @@ pub struct Connection {
     /// The common name in the client's verified certificate. It is etcd's user name if clients
     /// authenticate with certificates.
     pub peer_common_name: Option<String>,
+    /// Whether that certificate is from a CA that the peers do not share with the clients.
+    pub is_member: bool,
 }
 
 /// Serves `routes` on `listener`. When `shutdown` completes, the task stops accepting, waits for

@@ -22,6 +22,7 @@ use self::Who::*;
 use crate::auth::rig::{Caller, WIRE, put, range};
 use crate::auth::stand_in::{StandIn, Voter};
 use crate::auth::users::CHEAP;
+use crate::common::ca::Ca;
 use crate::common::cluster::{Ask as _, Cluster};
 use crate::common::grpc::RawCodec;
 use crate::common::http;
@@ -239,7 +240,7 @@ async fn the_peer_port_allows_each_caller_what_the_table_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_verified_certificate_replaces_neither_the_proof_nor_the_user() {
+async fn a_certificate_of_a_shared_ca_replaces_neither_the_proof_nor_the_user() {
     let (mut rig, cases) = (Rig::start(true).await, cases());
     for who in [NoProof, WrongProof, Member, Client, Itself, Removed, For(""), For("plain")] {
         let allowed = join_all(cases.iter().map(|case| rig.is_allowed(who, case))).await;
@@ -250,6 +251,21 @@ async fn a_verified_certificate_replaces_neither_the_proof_nor_the_user() {
     rig.voter.cluster[0].restart();
     assert!(rig.voter.cluster[0].terminate().success());
     assert!(!rig.voter.cluster[0].log().contains(WARNING));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_of_the_peers_own_ca_replaces_the_proof_but_not_the_user() {
+    let (mut rig, cases) = (Rig::start(true).await, cases());
+    let member = &mut rig.voter.cluster[0];
+    std::fs::write(member.directory().join("clients.pem"), Ca::new("clients").pem).unwrap();
+    member.flags.push("--trusted-ca-file=clients.pem".to_owned());
+    member.restart();
+    for (who, like) in [(Down, Member), (Removed, Removed), (Client, Client), (For(""), For(""))] {
+        let allowed = join_all(cases.iter().map(|case| rig.is_allowed(who, case))).await;
+        for ((method, _, may), is_allowed) in cases.iter().zip(allowed) {
+            assert_eq!(is_allowed, may(like), "{who:?} calls {method}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
