@@ -14,9 +14,12 @@ use super::unused::flag_of_variable;
 use super::url::Url;
 use super::{flag, tidy};
 
-/// With these variables, the start script of Bitnami's image enables authentication. No server reads them.
-const ROOT_PASSWORD: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
-/// That image sets this variable.
+pub(super) const ROOT_PASSWORD: &str = "ETCD_ROOT_PASSWORD";
+/// Names a file with that password, and takes precedence.
+pub(super) const ROOT_PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
+/// The variables that have no flag. They also apply beside a configuration file.
+const WITHOUT_FLAG: [&str; 2] = [ROOT_PASSWORD, ROOT_PASSWORD_FILE];
+/// Bitnami's image sets this variable.
 const BITNAMI: &str = "BITNAMI_APP_NAME";
 
 /// The environment variables of the server.
@@ -24,7 +27,7 @@ const BITNAMI: &str = "BITNAMI_APP_NAME";
 pub(super) struct Environment {
     variables: BTreeMap<String, String>,
     problems: Vec<Problem>,
-    is_in_bitnami_image: bool,
+    pub(super) is_in_bitnami_image: bool,
 }
 
 impl Environment {
@@ -62,25 +65,9 @@ impl Environment {
         (!path.is_empty()).then(|| path.to_owned())
     }
 
-    /// The error for a root password that nothing will use.
-    pub(super) fn unused_root_password(&self) -> Option<Problem> {
-        if self.is_in_bitnami_image {
-            return None;
-        }
-        let is_set = |name: &&str| self.variables.get(*name).is_some_and(|value| !value.is_empty());
-        let name = ROOT_PASSWORD.into_iter().find(is_set)?;
-        Some(Problem {
-            flag: String::new(),
-            value: String::new(),
-            origin: Origin::Environment(name.to_owned()),
-            message: format!(
-                "{name} does not enable authentication: only the start script of Bitnami's image reads it"
-            ),
-            fix: format!(
-                "unset {name}. Unless the data has authentication already, run `etcdctl user add root` and \
-                 `etcdctl auth enable` before clients can reach the server"
-            ),
-        })
+    /// The value of a variable, unless it is empty.
+    pub(super) fn value(&self, variable: &str) -> Option<&str> {
+        self.variables.get(variable).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     /// The variables whose names are wrong spellings of those of critical flags.
@@ -100,15 +87,15 @@ impl Environment {
 
 impl Builder {
     /// Applies the variables. A flag and its variable may both be set if they have the same value.
-    pub(super) fn apply_environment(&mut self, settings: &[Setting], env: Environment) {
+    pub(super) fn apply_environment(&mut self, settings: &[Setting], env: &Environment) {
         self.unused.extend(env.misspelled());
-        self.problems.extend(env.problems);
+        self.problems.extend_from_slice(&env.problems);
         // If a flag is repeated, the last value counts.
         let on_line: BTreeMap<&str, &str> = settings
             .iter()
             .map(|setting| (setting.name.as_str(), tidy::strip(&setting.value)))
             .collect();
-        let mut used: BTreeSet<String> = BTreeSet::new();
+        let mut used = BTreeSet::from(WITHOUT_FLAG.map(str::to_owned));
         // Apply old names first, so that new names override them. Then sort by name.
         let mut names: Vec<&'static str> = names().collect();
         names.sort_by_key(|name| (!DEPRECATED.iter().any(|old| old.name == *name), *name));
@@ -195,6 +182,13 @@ impl Builder {
     /// A builder for a configuration file. It notes the flags and variables that are ignored because of the file.
     pub(super) fn beside_file(settings: &[Setting], env: &Environment) -> Builder {
         let mut builder = Builder { unused: env.misspelled(), ..Builder::default() };
+        for problem in &env.problems {
+            if let Origin::Environment(name) = &problem.origin
+                && WITHOUT_FLAG.contains(&name.as_str())
+            {
+                builder.problems.push(problem.clone());
+            }
+        }
         // The file is given already.
         builder.unused.retain(|unused| unused.flag != "config-file");
         let mut ignore = |what: String, flag, value: &str, origin| {

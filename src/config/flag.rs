@@ -166,6 +166,10 @@ macro_rules! flags {
             /// second. 0 means no limit. etcd has no such flag, so the binary reads it from the
             /// environment variable `KVORUM_SNAPSHOT_SEND_BYTES_PER_SEC`.
             pub snapshot_send_bytes_per_sec: u64,
+            /// Unless this is empty, a store without authentication gets the user `root` with this
+            /// password, and authentication is enabled before clients are served. It has no flag,
+            /// and [`parse`](super::parse()) reads it from the environment variable `ETCD_ROOT_PASSWORD`.
+            pub root_password: String,
         }
 
         impl fmt::Debug for Config {
@@ -173,6 +177,7 @@ macro_rules! flags {
                 let mut fields = f.debug_struct("Config");
                 $($(debug_field(&mut fields, stringify!($field), $name, &self.$field);)*)*
                 fields.field("snapshot_send_bytes_per_sec", &self.snapshot_send_bytes_per_sec);
+                fields.field("root_password", &shown("root-password", &self.root_password));
                 fields.finish()
             }
         }
@@ -180,7 +185,7 @@ macro_rules! flags {
         impl Default for Config {
             /// Returns etcd's defaults.
             fn default() -> Config {
-                Config { $($($field: $default,)*)* snapshot_send_bytes_per_sec: 0 }
+                Config { $($($field: $default,)*)* snapshot_send_bytes_per_sec: 0, root_password: String::new() }
             }
         }
 

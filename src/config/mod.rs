@@ -13,8 +13,8 @@
 //!
 //! Invariants:
 //! - Parsing gets its arguments and environment as values and changes nothing in the process. It
-//!   reads the configuration file, checks whether the data directory has a member, and may
-//!   determine the machine's address.
+//!   reads the configuration file and that of root's password, checks whether the data directory
+//!   has a member, and may determine the machine's address.
 //! - An accepted flag either works or is reported in the log. A setting that restricts access or
 //!   names the data is used, or it prevents the start.
 //! - No notice or error shows a password, a token, or the value of an unknown name.
@@ -44,6 +44,7 @@ mod log_rotation;
 mod parse;
 mod presets;
 mod report;
+mod root_password;
 mod scalar;
 pub(crate) mod secrets;
 mod tidy;

@@ -66,7 +66,7 @@ where
 pub(super) fn parse_with(
     args: impl IntoIterator<Item = OsString>,
     env: impl IntoIterator<Item = (OsString, OsString)>,
-    read_file: impl FnOnce(&Path) -> std::io::Result<Vec<u8>>,
+    read_file: impl Fn(&Path) -> std::io::Result<Vec<u8>>,
     exists: impl Fn(&Path) -> bool,
     default_host: impl FnOnce() -> Option<IpAddr>,
 ) -> Outcome {
@@ -106,14 +106,13 @@ pub(super) fn parse_with(
     }
     let env = Environment::of(env);
     let config_file = line.config_file.or_else(|| env.config_file());
-    let root_password = env.unused_root_password();
     if let Some(path) = config_file {
         builder = Builder::beside_file(&line.settings, &env);
-        builder.apply_file(PathBuf::from(path), read_file);
+        builder.apply_file(PathBuf::from(path), &read_file);
     } else {
-        builder.apply_environment(&line.settings, env);
+        builder.apply_environment(&line.settings, &env);
     }
-    builder.problems.extend(root_password);
+    builder.apply_root_password(&env, &read_file);
     builder.derive(&exists, default_host);
     builder.refuse_unused(&exists);
     let is_new = builder.config.in_memory || !exists(&builder.config.member_dir());

@@ -47,6 +47,7 @@ mod jump;
 mod leader;
 mod read;
 mod response_size;
+mod root_user;
 mod space;
 mod spans;
 mod throttle;

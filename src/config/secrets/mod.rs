@@ -19,6 +19,7 @@ pub(super) fn is_secret(flag: &str) -> bool {
             | "discovery-user"
             | "initial-cluster-token"
             | "join-user"
+            | "root-password"
     )
 }
 

@@ -2,6 +2,7 @@
 
 mod fuzz_tests;
 mod join_tests;
+mod root_password_tests;
 mod unused_tests;
 
 use std::ffi::OsString;
@@ -17,7 +18,13 @@ use super::*;
 
 /// Parses `--config-file=x.yml`, a file with these bytes.
 pub(super) fn run_file(bytes: Vec<u8>) -> Outcome {
-    parse_with([OsString::from("--config-file=x.yml")], [], |_| Ok(bytes), |_| true, || None)
+    parse_with(
+        [OsString::from("--config-file=x.yml")],
+        [],
+        |_| Ok(bytes.clone()),
+        |_| true,
+        || None,
+    )
 }
 
 /// Parses with a file system that `exists` simulates.
@@ -50,8 +57,9 @@ fn run_at(
     let host = || host.map(|host| host.parse().unwrap());
     let env = env.iter().map(|(name, value)| (OsString::from(name), OsString::from(value)));
     let file = file.map(|text| text.as_bytes().to_vec());
-    let read_file =
-        |_: &Path| file.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file"));
+    let read_file = |_: &Path| {
+        file.clone().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no such file"))
+    };
     parse_with(args.iter().map(OsString::from), env, read_file, |_| exists, host)
 }
 
@@ -148,7 +156,7 @@ fn a_flags_name_is_its_fields_name() {
         .filter_map(|line| line.trim().split_once(": ").map(|(field, _)| field))
         .collect();
     let names: Vec<String> = FLAGS.iter().map(|flag| flag.name.replace('-', "_")).collect();
-    let own = ["snapshot_send_bytes_per_sec"];
+    let own = ["snapshot_send_bytes_per_sec", "root_password"];
     let names: Vec<&str> = names.iter().map(String::as_str).chain(own).collect();
     assert_eq!(fields, names);
 }

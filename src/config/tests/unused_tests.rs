@@ -46,16 +46,6 @@ fn assert_starts(words: &str, file: &str, members: &[&str]) {
 }
 
 #[test]
-fn a_root_password_is_refused_unless_bitnamis_script_will_use_it() {
-    for file in ["", "name: a"] {
-        assert_refused("ETCD_ROOT_PASSWORD=p", file, &[], "ETCD_ROOT_PASSWORD does not enable");
-        assert_refused("ETCD_ROOT_PASSWORD_FILE=p", file, &[], "ETCD_ROOT_PASSWORD_FILE");
-        assert_starts("ETCD_ROOT_PASSWORD=p BITNAMI_APP_NAME=etcd", file, &[]);
-        assert_starts("ETCD_ROOT_PASSWORD=", file, &[]);
-    }
-}
-
-#[test]
 fn a_restriction_beside_a_file_is_refused_unless_the_file_has_it() {
     for words in ["--client-cert-auth", "ETCD_TRUSTED_CA_FILE=ca"] {
         assert_refused(words, "name: a", &["a.etcd"], "in the section client-transport-security");

@@ -20,8 +20,8 @@ use crate::runtime::published::Published;
 use crate::server::advertised::{Advertised, store_peer_urls};
 use crate::server::{StartError, events, join};
 
-/// Pause before the member publishes its name and client URLs again after a failure.
-const PUBLISH_PAUSE: Duration = Duration::from_millis(100);
+/// Pause before the member enables authentication, or publishes its name and client URLs, again after a failure.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Interval between log messages while the member is not ready.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 /// A member that has no leader after so many election timeouts is not just waiting for an election.
@@ -73,7 +73,8 @@ impl Member {
             members.iter().any(|member| member.id == id && !member.client_urls.is_empty());
         // The snapshot of a member that has lost its directory would be empty, and could replace a good backup. And
         // an `auth enable` may have been acknowledged, although this member has not recorded its commit.
-        if !has_served || self.may_enable_auth {
+        let awaits_auth = !config.root_password.is_empty() && !self.engine.auth_status().enabled;
+        if !has_served || self.may_enable_auth || awaits_auth {
             std::future::pending::<()>().await;
         }
     }
@@ -96,6 +97,34 @@ pub(in crate::server) struct Readiness {
 }
 
 impl Readiness {
+    /// Retries without a time limit until authentication is enabled, by this member or another one.
+    async fn ensure_auth(&self, root_password: &str) -> Result<(), StartError> {
+        let mut tell_at = Instant::now() + TELL_EVERY;
+        loop {
+            let Err(error) = self.engine.ensure_auth(root_password).await else { return Ok(()) };
+            if error == Error::PasswordTooLong {
+                let text =
+                    "the password of root has more than 72 bytes; shorten ETCD_ROOT_PASSWORD";
+                self.fatal.raise("start", text);
+            }
+            if let Some(fatal) = self.fatal.get() {
+                return Err(fatal.into());
+            }
+            if error == Error::Stopped {
+                return Err(StartError::Publish(error));
+            }
+            if Instant::now() >= tell_at {
+                tracing::warn!(
+                    %error,
+                    "failed to enable authentication for ETCD_ROOT_PASSWORD; retrying. Check that a \
+                     majority of the voting members is running"
+                );
+                tell_at = Instant::now() + TELL_EVERY;
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+
     /// Waits without a time limit until the member has a leader and data, and has published its name and
     /// client URLs. A member that the CORRUPT alarm names then compares its data with its peers'
     /// before it is ready.
@@ -128,6 +157,10 @@ impl Readiness {
                 },
             }
         }
+        // This comes first, because the peer port lets nodes join as soon as the member has published.
+        if !config.root_password.is_empty() {
+            self.ensure_auth(&config.root_password).await?;
+        }
         // A failure soon after the start is not logged: it is expected when the member starts from
         // a snapshot, because the result of its proposal is then lost.
         let mut tell_at = Instant::now() + TELL_EVERY;
@@ -156,7 +189,7 @@ impl Readiness {
                         );
                         tell_at = Instant::now() + TELL_EVERY;
                     }
-                    sleep(PUBLISH_PAUSE).await;
+                    sleep(RETRY_BACKOFF).await;
                 }
                 Err(error) => {
                     return Err(self.fatal.get().map_or(StartError::Publish(error), Into::into));

@@ -11,6 +11,7 @@ mod peers;
 mod permissions;
 mod revoked;
 pub(crate) mod rig;
+mod root_password;
 mod stand_in;
 mod streams;
 mod users;

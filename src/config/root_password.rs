@@ -1,0 +1,59 @@
+//! Reads the password with which a store without authentication enables it. The variables are those of Bitnami's image.
+
+use std::io;
+use std::path::Path;
+
+use super::builder::Builder;
+use super::environment::{Environment, ROOT_PASSWORD, ROOT_PASSWORD_FILE};
+use super::report::{Origin, Problem};
+
+impl Builder {
+    /// Sets `root_password`, also beside a configuration file. Call it after all other settings are applied.
+    pub(super) fn apply_root_password(
+        &mut self,
+        env: &Environment,
+        read_file: impl FnOnce(&Path) -> io::Result<Vec<u8>>,
+    ) {
+        // The image's script enables authentication itself. It does so without a login, and fails if it is too late.
+        if env.is_in_bitnami_image {
+            return;
+        }
+        let (variable, password) = match (env.value(ROOT_PASSWORD_FILE), env.value(ROOT_PASSWORD)) {
+            (Some(path), _) => (ROOT_PASSWORD_FILE, read_password(read_file(Path::new(path)))),
+            (None, Some(password)) => (ROOT_PASSWORD, Ok(password.to_owned())),
+            (None, None) => return,
+        };
+        // These servers serve clients before they are ready.
+        let is_for_tests =
+            self.config.test_members > 0 || !self.config.listen_control_url.is_empty();
+        match password {
+            Ok(_) if is_for_tests => self.problems.push(problem(
+                variable,
+                format!("{variable} cannot be used with --test-members or --listen-control-url"),
+                format!("unset {variable}, and let the test enable authentication"),
+            )),
+            Ok(password) => self.config.root_password = password,
+            // The path is not shown, because it may be the password.
+            Err(reason) => self.problems.push(problem(
+                variable,
+                format!("cannot read the password from the file that {variable} names: {reason}"),
+                format!("write root's password into that file, or unset {variable}"),
+            )),
+        }
+    }
+}
+
+/// Like a shell's `$(< file)`, removes the line breaks at the end.
+fn read_password(content: io::Result<Vec<u8>>) -> Result<String, String> {
+    let bytes = content.map_err(|error| error.to_string())?;
+    let text = String::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
+    match text.trim_end_matches('\n') {
+        "" => Err("it is empty".to_owned()),
+        password => Ok(password.to_owned()),
+    }
+}
+
+fn problem(variable: &str, message: String, fix: String) -> Problem {
+    let origin = Origin::Environment(variable.to_owned());
+    Problem { flag: String::new(), value: String::new(), origin, message, fix }
+}
