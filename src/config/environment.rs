@@ -75,7 +75,7 @@ impl Environment {
         let mut found = Vec::new();
         for (variable, value) in &self.variables {
             if names().all(|name| flag::env_name(name) != *variable)
-                && let Some(flag) = flag_of_variable(variable)
+                && let Some(flag) = flag_of_variable(variable, value)
             {
                 let origin = Origin::Environment(variable.clone());
                 found.push(Unused { flag, value: value.clone(), origin, cause: Cause::WrongName });

@@ -12,6 +12,7 @@ use super::builder::{Builder, Cause, Unused};
 use super::flag::{Config, DEFAULT_NAME, Flag, env_name};
 use super::report::{Origin, Problem};
 use super::secrets::{HIDDEN, shown};
+use super::value::Kind;
 use super::{scalar, tidy};
 
 /// What happens if a flag is ignored.
@@ -48,9 +49,23 @@ const CRITICAL: [(&str, Harm); 16] = [
 const LETTERS_PER_TYPO: usize = 7;
 
 /// The critical flag that an unknown environment variable is meant for.
-pub(super) fn flag_of_variable(variable: &str) -> Option<&'static str> {
+pub(super) fn flag_of_variable(variable: &str, value: &str) -> Option<&'static str> {
     let name = variable.get("ETCD_".len()..)?;
-    CRITICAL.iter().map(|(flag, _)| *flag).find(|flag| is_spelling_of(name, flag))
+    // A client's certificate, as in `ETCD_CLIENT_CRT_FILE`, is no misspelled revocation list.
+    if name.to_ascii_uppercase().ends_with("CRT_FILE") {
+        return None;
+    }
+    let flag = CRITICAL.iter().map(|(flag, _)| *flag).find(|flag| is_spelling_of(name, flag))?;
+    // A path, as in `ETCD_CLIENT_CERT_PATH`, is not meant for a boolean flag.
+    if Flag::named(flag)?.kind() == Kind::Bool && truth(tidy::strip(value)).is_none() {
+        return None;
+    }
+    Some(flag)
+}
+
+/// Reads a boolean as a flag or a configuration file can have it.
+fn truth(value: &str) -> Option<bool> {
+    tidy::parse_bool(value).or_else(|| scalar::truth(value))
 }
 
 /// The critical flag that an unknown key of a configuration file is meant for. It may be in any section.
@@ -112,8 +127,7 @@ impl Builder {
     }
 
     fn admits_more_without(&mut self, flag: &str, value: &str) -> bool {
-        let is_off = tidy::parse_bool(value).or_else(|| scalar::truth(value)) == Some(false);
-        if is_off || value == "*" {
+        if truth(value) == Some(false) || value == "*" {
             return false;
         }
         match flag {

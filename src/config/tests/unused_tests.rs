@@ -102,6 +102,11 @@ fn a_misspelled_variable_is_refused_but_not_that_of_another_program() {
     assert_starts("etcd_data_dir=v --data-dir=v", "", &[]);
     let others = "ETCD_HOST=h ETCD_DATA=d ETCD_LOG_DIR=l ETCD_CONF_FILE=f ETCD_CLIENT_PORT=1";
     assert_starts(others, "", &[]);
+    for name in ["CLIENT_CERT_PATH", "PEER_CLIENT_CERT_PATH", "CLIENT_CRT_FILE", "PEER_CRT_FILE"] {
+        assert_starts(&format!("ETCD_{name}=/pki/client.crt"), "", &[]);
+    }
+    assert_refused("ETCD_CLIENT_CRT_AUTH=yes", "", &[], "write ETCD_CLIENT_CERT_AUTH instead");
+    assert_refused("ETCD_CLIENT_CLR_FILE=l", "", &[], "write ETCD_CLIENT_CRL_FILE instead");
 }
 
 #[test]
@@ -121,12 +126,9 @@ fn certificates_are_not_demanded_of_a_listener_without_tls() {
     let peers = "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=ca";
     assert_starts(peers, "", &[]);
     for flag in ["--peer-client-cert-auth", "--peer-cert-allowed-cn=a"] {
-        assert_refused(
-            &format!("{peers} {flag}"),
-            "",
-            &[],
-            "cannot apply to http://localhost:2380",
-        );
+        assert_starts(&format!("{peers} {flag}"), "", &[]);
+        let open = format!("{peers} {flag} --listen-peer-urls=http://0.0.0.0:2380");
+        assert_refused(&open, "", &[], "cannot apply to http://0.0.0.0:2380");
     }
 }
 

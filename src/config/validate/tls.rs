@@ -203,18 +203,18 @@ impl Check<'_> {
             "client-crl-file",
             "client-cert-allowed-hostname",
         ];
+        // Beside a listener with TLS, a plain one for this machine is taken as intended.
         self.refuse_plain(&of_clients, &for_clients, self.clients_use_tls());
         // A member needs the CA and the revocation list to call the others while they change to TLS one by one.
         let of_peers =
             ["peer-client-cert-auth", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
-        let has_tls = config.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
-        self.refuse_plain(&of_peers, &config.listen_peer_urls, has_tls);
+        // A single server often keeps the default peer URL. That port still serves nobody whom the client port refuses.
+        self.refuse_plain(&of_peers, &config.listen_peer_urls, true);
     }
 
-    /// Beside a listener with TLS, a plain one for this machine is taken as intended.
-    fn refuse_plain(&mut self, restrictions: &[&'static str], urls: &[Url], has_tls: bool) {
+    fn refuse_plain(&mut self, restrictions: &[&'static str], urls: &[Url], allows_local: bool) {
         let mut plain = urls.iter().filter(|url| !url.scheme().is_tls());
-        let Some(url) = plain.find(|url| !has_tls || !is_local(url)) else { return };
+        let Some(url) = plain.find(|url| !allows_local || !is_local(url)) else { return };
         let Some(name) = restrictions.iter().find(|name| self.value(name).1) else { return };
         if self.problems.iter().any(|problem| problem.flag == *name) {
             return;
@@ -224,7 +224,7 @@ impl Check<'_> {
             format!("--{name} cannot apply to {url}, which has no TLS and would admit everybody"),
             format!(
                 "use https in that listen URL, or remove --{name}. Only a URL for localhost or a Unix socket \
-                 may stay without TLS, beside one with TLS"
+                 may stay without TLS, and for clients only beside one with TLS"
             ),
         );
     }
