@@ -12,8 +12,9 @@ use axum::Router;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse as _, Response};
-use http::header::{HOST, HeaderName, HeaderValue, ORIGIN};
+use http::header::{HOST, HeaderName, HeaderValue, ORIGIN, SEC_WEBSOCKET_KEY};
 use http::{Method, StatusCode};
+use url::{Origin, Url};
 
 use super::clean_path::cleaned;
 use super::error;
@@ -38,7 +39,9 @@ impl AccessControl {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = origin?;
-        self.cors.contains(origin.to_str().ok()?).then(|| origin.clone())
+        let page = parse_origin(origin.to_str().ok()?)?;
+        let mut listed = self.cors.iter().filter_map(|listed| parse_origin(listed));
+        listed.any(|listed| listed == page).then(|| origin.clone())
     }
 
     fn allows_host(&self, host: &str) -> bool {
@@ -48,18 +51,41 @@ impl AccessControl {
 
     /// Whether `origin` is this server. Some WebSocket libraries send that origin.
     fn is_own_origin(&self, origin: &HeaderValue, request: &Request) -> bool {
-        let site = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-        if site.is_none_or(|(_, site)| site != authority(request)) {
+        let Some(page) = origin.to_str().ok().and_then(parse_origin) else { return false };
+        let Origin::Tuple(scheme, ..) = &page else { return false };
+        let is_https = scheme == "https";
+        // No page can set this header. It also holds if a proxy has replaced `Host`.
+        if is_https && has_header(request, "sec-fetch-site", "same-origin") {
+            return true;
+        }
+        if parse_origin(&format!("{scheme}://{}", authority(request))).as_ref() != Some(&page) {
             return false;
         }
         // With DNS rebinding, a foreign page gives its own name this server's address. TLS would reject that name.
         let host = hostname(request);
         is_tls(request)
+            || is_https && was_sent_with_tls(request)
             || host == "localhost"
             || host.parse::<IpAddr>().is_ok()
             || self.own_hosts.contains(host)
             || self.host_whitelist.contains(host)
     }
+}
+
+/// The scheme, host and port of a URL. Capitals, a default port and a path make no difference.
+fn parse_origin(url: &str) -> Option<Origin> {
+    Url::parse(url).ok().map(|url| url.origin())
+}
+
+/// Whether the request of an https page has come through a proxy that ends TLS. The origin alone does not show that,
+/// because such a page can submit a form to an http URL. But it cannot add a header, or open a WebSocket without TLS.
+fn was_sent_with_tls(request: &Request) -> bool {
+    has_header(request, "x-forwarded-proto", "https")
+        || request.headers().contains_key(SEC_WEBSOCKET_KEY)
+}
+
+fn has_header(request: &Request, name: &str, value: &str) -> bool {
+    request.headers().get(name).is_some_and(|found| found == value)
 }
 
 /// `router` for a port that no web page may use.

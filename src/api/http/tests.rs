@@ -348,6 +348,46 @@ async fn by_default_no_foreign_page_is_served_even_if_its_name_leads_here() {
 }
 
 #[tokio::test]
+async fn listed_origins_are_compared_as_origins() {
+    let cors = set(&["https://a.example/", "https://B.example:443", "http://c.example:80/app"]);
+    let router = guarded(fixture().router, AccessControl { cors, ..Default::default() });
+    for origin in ["https://a.example", "https://b.example", "http://c.example"] {
+        assert_eq!(from(&router, "GET", "h", Some(origin)).await, (200, Some(origin.to_owned())));
+    }
+    for origin in ["http://a.example", "https://a.example:8443", "https://c.example", "null"] {
+        assert_eq!(from(&router, "GET", "h", Some(origin)).await, (403, None), "{origin}");
+    }
+}
+
+#[tokio::test]
+async fn the_own_origin_is_served_behind_a_proxy_with_tls() {
+    let router = guarded(fixture().router, AccessControl::default());
+    let proxy = ("x-forwarded-proto", "https");
+    let browser = ("sec-fetch-site", "same-origin");
+    let websocket = ("sec-websocket-key", "a");
+    let form = ("content-type", "text/plain");
+    for (host, origin, (name, value), status) in [
+        ("store.example", "https://store.example", proxy, 200),
+        ("store.example:443", "https://store.example", proxy, 200),
+        ("store.example", "https://store.example", websocket, 200),
+        ("upstream:2379", "https://store.example", browser, 200),
+        ("store.example", "https://news.example", proxy, 403),
+        ("store.example", "https://store.example:8443", proxy, 403),
+        ("store.example", "https://news.example", websocket, 403),
+        ("store.example", "https://www.store.example", ("sec-fetch-site", "same-site"), 403),
+        ("rebound.example:2379", "https://rebound.example:2379", form, 403),
+        ("rebound.example", "http://rebound.example", proxy, 403),
+        ("rebound.example", "http://rebound.example", browser, 403),
+        ("rebound.example", "http://rebound.example", websocket, 403),
+    ] {
+        let request = Request::builder().uri("/health").header(HOST, host).header(ORIGIN, origin);
+        let request = request.header(name, value).body(Body::empty()).unwrap();
+        let response = router.clone().oneshot(request).await.unwrap();
+        assert_eq!(response.status(), status, "{origin} at {host} with {name}");
+    }
+}
+
+#[tokio::test]
 async fn a_host_that_is_not_named_is_misdirected_unless_there_is_tls() {
     let access = AccessControl { host_whitelist: set(&["a", "::1"]), ..Default::default() };
     let router = guarded(fixture().router, access);
