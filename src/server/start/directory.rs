@@ -36,7 +36,7 @@ pub(super) async fn read(
     let mut bootstrap = bootstrap(config);
     if prepared.is_new {
         discover(config, &mut bootstrap).await?;
-    } else if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
+    } else if has_discovery(config) {
         tracing::info!(
             "ignored the --discovery-* flags, because the cluster is already initialized"
         );
@@ -106,7 +106,15 @@ fn flags(config: &Config, bootstrap: &Bootstrap) -> Flags {
         flags
     };
     flags.has_wal_dir = config.wal_dir.is_some();
+    let default_urls = texts(&Config::default().initial_advertise_peer_urls);
+    if has_discovery(config) && flags.own.urls != default_urls {
+        flags.urls_before_discovery = Some(default_urls);
+    }
     flags
+}
+
+fn has_discovery(config: &Config) -> bool {
+    !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty()
 }
 
 /// Whether the member has run with its directory.

@@ -323,10 +323,10 @@ impl Planner<'_> {
             )),
             Refusal::NoPeerAnswered => OpenError::NoPeerAnswered,
             Refusal::Standalone => OpenError::CorrectFlags(format!(
-                "cannot create the cluster of --initial-cluster: {} has the data of a cluster of one, for example \
-                 from the start after a package's installation. To create the new cluster without that data, move \
-                 the directory away. To keep the data, list only this node in --initial-cluster, check its peer URL \
-                 with `etcdctl member list`, and add the other nodes with `etcdctl member add`",
+                "cannot become a node of the cluster that the flags describe: {} has the data of a cluster of one, \
+                 for example from the start after a package's installation. To continue without that data, move the \
+                 directory away. To keep the data, start without other nodes in --initial-cluster and without \
+                 discovery, check the peer URL with `etcdctl member list`, and add the nodes with `etcdctl member add`",
                 config.data_dir.display()
             )),
             Refusal::OtherCluster(url) => {

@@ -46,6 +46,8 @@ pub(crate) struct Flags {
     /// `--force-new-cluster`.
     pub(crate) is_forced: bool,
     pub(crate) has_wal_dir: bool,
+    /// With discovery: the default peer URLs, if the node advertises others. A member with them predates these flags.
+    pub(crate) urls_before_discovery: Option<Vec<String>>,
     pub(crate) own: Node,
     pub(crate) others: Vec<Node>,
     /// `None` if `--initial-cluster` lacks `--name`.
@@ -67,7 +69,15 @@ impl Flags {
             }
         }
         let is_forced = bootstrap.force_new_cluster;
-        Flags { mode, is_forced, has_wal_dir: false, own, others, founder }
+        Flags {
+            mode,
+            is_forced,
+            has_wal_dir: false,
+            urls_before_discovery: None,
+            own,
+            others,
+            founder,
+        }
     }
 
     /// The flags of a node that has these URLs in `--join`. All nodes can have the same list, with their own URLs in it.

@@ -47,6 +47,13 @@ pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decis
     if flags.mode == Mode::New && own.is_standalone() && flags.lists_several_nodes() {
         return Decision::Refuse(Refusal::Standalone);
     }
+    // Discovery can create a cluster of one too, but with the URL that the node advertises.
+    if let Some(urls) = &flags.urls_before_discovery
+        && own.is_standalone()
+        && own.members.iter().all(|member| member.peer_urls == *urls)
+    {
+        return Decision::Refuse(Refusal::Standalone);
+    }
     // This field is set only for the learner of an interrupted join that the cluster has removed since.
     if answers.was_removed {
         return Decision::Discard;

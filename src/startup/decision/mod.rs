@@ -27,6 +27,7 @@
 //! | `auto`, `--join` | a node has another cluster, which this one would join without data    | refuse   |
 //! | forced           | any others                                                            | force    |
 //! | `new`            | it is standalone, and `--initial-cluster` has several nodes           | refuse   |
+//! | with discovery   | it is standalone, and was created before the node had its peer URL    | refuse   |
 //! | `existing`       | it is standalone, and a node has another cluster                      | refuse   |
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir` | discard  |
 //! | `auto`           | it was restored, and a listed node that is not its peer is silent     | wait     |

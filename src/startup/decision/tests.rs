@@ -20,7 +20,15 @@ fn node(id: u64) -> Node {
 fn flags(mode: Mode, listed: &[u64]) -> Flags {
     let others = listed[1..].iter().copied().map(node).collect();
     let founder = Some(Founder { identity: IDENTITY, first_index: 1, snapshot_id: None });
-    Flags { mode, is_forced: false, has_wal_dir: false, own: node(1), others, founder }
+    Flags {
+        mode,
+        is_forced: false,
+        has_wal_dir: false,
+        urls_before_discovery: None,
+        own: node(1),
+        others,
+        founder,
+    }
 }
 
 fn forced(mode: Mode, listed: &[u64]) -> Flags {
@@ -269,6 +277,20 @@ fn a_standalone_member_does_not_serve_as_a_node_of_another_cluster() {
     }
     assert_eq!(nodes_to_ask(&flags(Mode::Existing, &THREE), &standalone).len(), 2);
     assert!(nodes_to_ask(&forced(Mode::Existing, &THREE), &standalone).is_empty());
+}
+
+#[test]
+fn with_discovery_only_a_standalone_member_from_default_flags_is_refused() {
+    for (default_url, usage, expected) in [
+        ("u1", Usage::Alone, Decision::Refuse(Refusal::Standalone)),
+        ("u1", Usage::Used, Decision::Restart),
+        ("another", Usage::Alone, Decision::Restart),
+    ] {
+        let urls_before_discovery = Some(vec![default_url.to_owned()]);
+        let flags = Flags { urls_before_discovery, ..flags(Mode::New, &[1]) };
+        let decision = decided(&flags, &Directory::Member(own(&[1], "1=a", usage)), vec![]);
+        assert_eq!(decision, expected, "{default_url} {usage:?}");
+    }
 }
 
 #[test]
