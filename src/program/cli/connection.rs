@@ -38,8 +38,9 @@ const NO_PINGS: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 const SERVER_VARIABLES: [&str; 2] = [ENDPOINTS, DOMAIN];
 const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 const DOMAIN: &str = "ETCDCTL_DISCOVERY_SRV";
-/// The variables that are no flags. `ETCDCTL_API` has no effect.
-const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+/// The variables that only some commands read, and `ETCDCTL_API`, which has no effect.
+const OTHER_VARIABLES: [&str; 4] =
+    ["ETCDCTL_API", "ETCDCTL_CLUSTER", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
 /// The flags that select a server and a user.
 #[derive(Args, Clone)]

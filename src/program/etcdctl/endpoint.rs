@@ -27,8 +27,8 @@ use crate::program::cli::table::{human_bytes, table};
 #[derive(Args, Default)]
 pub(super) struct Targets {
     /// Run on every member; --endpoints is only used to find them
-    #[arg(long)]
-    cluster: bool,
+    #[arg(long, env = "ETCDCTL_CLUSTER")]
+    pub(super) cluster: bool,
 }
 
 #[derive(Subcommand)]

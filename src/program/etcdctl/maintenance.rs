@@ -139,6 +139,15 @@ impl Reply for AlarmResponse {
     }
 }
 
+/// `defrag`. As in etcd, only the flag extends it to all members, and `ETCDCTL_CLUSTER` does not.
+pub(super) fn defrag(call: &Call, cluster: bool) -> Result<(), Failure> {
+    if !cluster && std::env::var_os("ETCDCTL_CLUSTER").is_some() {
+        let warning = "ETCDCTL_CLUSTER has no effect on defrag; give --cluster for all members";
+        let _ = writeln!(io::stderr(), "Warning: {warning}");
+    }
+    defragment_each(call, &call.connect()?, Targets { cluster })
+}
+
 /// Defragments one member after the other.
 pub(super) fn defragment_each(
     call: &Call,

@@ -101,7 +101,11 @@ enum Command {
     #[command(subcommand)]
     Alarm(maintenance::Alarm),
     /// Frees unused disk space, on one server after the other
-    Defrag(endpoint::Targets),
+    Defrag {
+        /// Run on every member; --endpoints is only used to find them
+        #[arg(long)]
+        cluster: bool,
+    },
     /// Changes the version that the cluster reports
     #[command(subcommand)]
     Downgrade(maintenance::Downgrade),
@@ -171,9 +175,7 @@ impl Command {
             Command::User(command) => command.run(call),
             Command::Role(command) => command.run(call),
             Command::Check(command) => command.run(call),
-            Command::Defrag(targets) => {
-                maintenance::defragment_each(call, &call.connect()?, targets)
-            }
+            Command::Defrag { cluster } => maintenance::defrag(call, cluster),
             Command::MoveLeader => maintenance::move_leader(call),
             Command::Elect { listen } => lock::elect(call, listen),
             Command::Lock { ttl } => lock::lock(call, ttl),

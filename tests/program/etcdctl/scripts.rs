@@ -93,6 +93,28 @@ fn a_misspelled_variable_with_another_server_stops_the_command() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_variable_for_all_members_applies_to_the_endpoint_commands() {
+    let cluster = Cluster::start(&[]).await;
+    let urls: Vec<String> = cluster.members.iter().map(|member| member.client_url()).collect();
+    let mut shell = Shell::new(&urls[0]);
+    shell.set("ETCDCTL_CLUSTER", true);
+    until_output(&shell, "etcdctl member list", |list| urls.iter().all(|url| list.contains(url)));
+    for (command, members, has_warning) in [
+        ("endpoint health", 3, false),
+        ("endpoint status", 3, false),
+        ("endpoint hashkv", 3, false),
+        ("endpoint health --cluster=false", 1, false),
+        ("defrag", 1, true),
+        ("defrag --cluster", 3, false),
+    ] {
+        let output = shell.ok(&format!("etcdctl {command}"));
+        let named = urls.iter().filter(|url| output.contains(*url)).count();
+        assert_eq!(named, members, "{command}: {output}");
+        assert_eq!(output.contains("Warning"), has_warning, "{command}: {output}");
+    }
+}
+
 #[test]
 fn output_that_is_lost_is_an_error_unless_the_reader_has_left() {
     let (_server, shell) = single(&[]);
