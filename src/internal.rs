@@ -91,6 +91,7 @@ pub mod tally {
 }
 pub mod testing {
     pub use crate::testing::error::GIVE_ENDPOINTS;
+    pub use crate::testing::explore::known::Known;
     pub use crate::testing::explore::trial::Test;
     pub use crate::testing::members::directory::Directory;
     pub use crate::testing::schedule::replay::RecordedStep;

@@ -1,4 +1,4 @@
-//! The file with accepted symptoms and earlier failures.
+//! The file with accepted symptoms and earlier failures. `kvorum run` uses its `accept` lines for its findings.
 //!
 //! ```text
 //! # `*` stands for any text.
@@ -8,6 +8,7 @@
 //! failed at the 1st put below jobs/: lose-response
 //! ```
 
+use std::collections::BTreeSet;
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -20,14 +21,16 @@ use crate::testing::actions::selector::unknown;
 use crate::testing::error::Error;
 use crate::testing::rules::Kind;
 use crate::testing::rules::explore::TestSymptom;
+use crate::testing::timeline::Timeline;
 
 const HEAD: &str = "# For `kvorum explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 
 /// A line that ends with this and a name applies only to that test.
 const IN_TEST: &str = " in test ";
 
-#[derive(Default)]
-pub(super) struct Known {
+/// The lines of the file that apply to one test.
+#[derive(Debug, Default)]
+pub struct Known {
     test: String,
     text: String,
     /// The kinds and subjects, and whether a `*` in the subject stands only for itself.
@@ -37,7 +40,10 @@ pub(super) struct Known {
 
 impl Known {
     /// A file that is missing is empty, but its directory must exist.
-    pub(super) fn read(path: &Path, test: &str) -> Result<Known, Error> {
+    ///
+    /// # Errors
+    /// [`Error::Invalid`].
+    pub fn read(path: &Path, test: &str) -> Result<Known, Error> {
         let invalid =
             |reason: String| Error::Invalid(format!("cannot read {}: {reason}", path.display()));
         let bytes = match read_file(path, SETTINGS_BYTES_MAX) {
@@ -67,7 +73,8 @@ impl Known {
                 _ if line.is_empty() || line.starts_with('#') => {}
                 ("accept", (kind, subject)) if !subject.is_empty() => {
                     let kind = kind.to_lowercase();
-                    let kinds = Kind::OF_EXPLORE.map(Kind::name);
+                    let kinds = Kind::OF_EXPLORE.into_iter().chain(Kind::OF_LASTING_LOSS);
+                    let kinds: Vec<&str> = kinds.map(Kind::name).collect();
                     if !kinds.iter().any(|known| matches(&kind, known)) {
                         return Err(format!(
                             "line {number}: {}",
@@ -95,9 +102,26 @@ impl Known {
     }
 
     pub(super) fn accepts(&self, symptom: &TestSymptom) -> bool {
-        self.accepted.iter().any(|(kind, subject, is_exact)| {
-            matches(kind, symptom.kind)
-                && (*subject == symptom.subject || !is_exact && matches(subject, &symptom.subject))
+        self.has_line_for(symptom.kind, &symptom.subject)
+    }
+
+    /// Removes the accepted findings from the timeline of a run, and returns their number.
+    pub fn remove_accepted(&self, timeline: &mut Timeline) -> usize {
+        let before = timeline.findings().len();
+        timeline.retain_findings(|finding| !self.has_line_for(finding.kind, &finding.subject));
+        before - timeline.findings().len()
+    }
+
+    /// The lines that would accept the findings of a run.
+    pub fn lines_that_accept(timeline: &Timeline) -> BTreeSet<String> {
+        let findings = timeline.findings().into_iter();
+        findings.map(|one| format!("accept exactly {} {}", one.kind, one.subject)).collect()
+    }
+
+    fn has_line_for(&self, kind: &str, subject: &str) -> bool {
+        self.accepted.iter().any(|(kind_pattern, pattern, is_exact)| {
+            matches(kind_pattern, kind)
+                && (pattern == subject || !is_exact && matches(pattern, subject))
         })
     }
 

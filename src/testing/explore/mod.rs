@@ -31,7 +31,7 @@
 //! | `trial` | one run on a new cluster, and the reader of its trace |
 //! | `panic` | whether a test in Rust has failed an assertion |
 //! | `plan` | which faults to try at which requests |
-//! | `known` | the file with accepted symptoms and earlier failures |
+//! | `known` | the file with accepted symptoms and earlier failures, which `kvorum run` reads too |
 //! | `results`, `outcome` | group the verdicts; the result |
 //! | `document`, `json` | its formats |
 //!
@@ -48,7 +48,7 @@
 mod clean;
 mod document;
 mod json;
-mod known;
+pub(crate) mod known;
 mod outcome;
 mod panic;
 mod plan;

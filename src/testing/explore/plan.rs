@@ -30,7 +30,7 @@ const EXPIRY: Duration = Duration::from_secs(3);
 const EVENT_TIME: Duration = Duration::from_millis(100);
 
 /// One fault at one request.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) schedule: Schedule,
     pub(super) point: Point,

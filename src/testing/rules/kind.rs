@@ -53,6 +53,15 @@ impl Kind {
         Kind::OtherData,
     ];
 
+    /// Those that `run` reports beyond these, if a member stays lost.
+    pub(crate) const OF_LASTING_LOSS: [Kind; 5] = [
+        Kind::WatchOnLostMember,
+        Kind::RequestsToLostMember,
+        Kind::NoRequests,
+        Kind::Storm,
+        Kind::LeaseLost,
+    ];
+
     pub(crate) fn of(symptom: &Symptom) -> Kind {
         match symptom {
             Symptom::WatchOnLostMember(_) => Kind::WatchOnLostMember,

@@ -302,6 +302,12 @@ impl Timeline {
         self.command = Some((command.into(), output.into()));
     }
 
+    pub(crate) fn retain_findings(&mut self, is_kept: impl Fn(&Finding) -> bool) {
+        for client in &mut self.clients.all {
+            client.hints.retain(&is_kept);
+        }
+    }
+
     /// What clients did that is nearly always a bug, in the order of time.
     pub fn findings(&self) -> Vec<&Finding> {
         let mut all: Vec<_> = self.clients().iter().flat_map(|client| &client.hints).collect();

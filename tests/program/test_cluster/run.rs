@@ -135,7 +135,8 @@ fn the_exit_code_tells_whether_the_command_was_tested() {
         (&["--member-flags=--log-level=debug"], "true", 2, "for a whole process"),
         (&["--timeout=100ms", "--quiet-time=0s"], "sleep 600", 124, "within --timeout"),
         (&["--start=request"], locked, 1, "bug former-lock-holder"),
-        (&["--start=request", "--strict"], locked, 1, "its requests show a bug"),
+        (&["--start=request", "--known="], locked, 1, "its requests show a bug"),
+        (&["--known=/nonexistent/known"], "true", 2, "cannot read /nonexistent/known"),
         (
             &["--members=2", "--member-flags=--listen-metrics-urls=http://127.0.0.1:1"],
             "true",
@@ -398,6 +399,37 @@ fn a_server_with_test_members_loses_its_leader_behind_one_url() {
             "{output:?}"
         );
     }
+}
+
+/// Takes two numbers with a compare-and-swap. After a lost response it skips one, which a sequence may do.
+const GENERATOR: &str = r#"ctl put ids/7 1
+    for _ in 1 2; do
+        answer=
+        until [ "${answer%%ESS*}" = SUCC ]; do
+            id=$(ctl get ids/7 --print-value-only)
+            until answer=$(printf 'value("ids/7") = "%s"\n\nput ids/7 %s\n\n\n' $id $((id + 1)) | ctl txn); do :; done
+        done
+    done"#;
+
+#[test]
+fn a_bug_is_accepted_by_the_line_that_the_run_prints() {
+    const LINE: &str = "accept exactly applied-twice ids/*";
+    let others = "accept applied-twice orders/*\naccept no-requests *";
+    let cases = [
+        ("kvorum-explore.txt", others, None, 1, LINE),
+        ("kvorum-explore.txt", LINE, None, 0, "(1 accepted bug)"),
+        ("other.txt", "accept applied-twice *", Some("--known=other.txt"), 0, "(1 accepted bug)"),
+        ("kvorum-explore.txt", "accept applied-twic *", None, 2, "did you mean applied-twice"),
+    ];
+    side_by_side(cases, |(file, content, flag, code, part)| {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join(file), content).unwrap();
+        let mut flags = vec!["--members=1", "--schedule=at the 1st txn below ids/: lose-response"];
+        flags.extend(flag);
+        let output = run(directory.path(), &flags, GENERATOR);
+        assert_eq!(output.status.code(), Some(code), "{content}: {output:?}");
+        assert!(text(&output.stderr).contains(part), "{content}: {output:?}");
+    });
 }
 
 #[test]

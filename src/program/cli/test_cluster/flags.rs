@@ -43,9 +43,9 @@ pub(crate) struct Run {
     /// after a failure, find the few faults that cause it
     #[arg(long)]
     pub(super) shrink: bool,
-    /// has no effect: a bug in the requests always fails the run
-    #[arg(long)]
-    strict: bool,
+    /// the file of accepted bugs (default kvorum-explore.txt)
+    #[arg(long, value_hint = AnyPath)]
+    pub(super) known: Option<String>,
     /// only these groups or kinds; -KIND leaves one out
     #[arg(long)]
     pub(super) faults: Vec<String>,

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum::internal::failover::{Failover, Scenario, Summary};
+use kvorum::internal::testing::Known;
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Exploration, Explorer, Schedule};
 
@@ -46,7 +47,11 @@ pub(crate) fn run(flags: flags::Run, arguments: &Arguments) -> Result<(), Failur
         return Err(excluded("ready", "says when faults begin", "start"));
     }
     let faults = faults(&flags.faults).map(|list| list.parse()).transpose();
+    let known_file = known_file(flags.known.as_deref());
+    let known = known_file.map(|file| Known::read(Path::new(file), "")).transpose();
     let runs = Runs {
+        known: known.map_err(Failure::usage)?.unwrap_or_default(),
+        known_file: known_file.unwrap_or(KNOWN).to_owned(),
         count: flags.runs,
         seed: flags.seed.or(schedule.as_ref().map(Schedule::seed)).unwrap_or(base.seed),
         faults: faults.map_err(wrong_faults)?.unwrap_or_default(),
@@ -94,8 +99,7 @@ pub(crate) fn explore(flags: flags::Explore, arguments: &Arguments) -> Result<()
     if let Some(timeout) = flags.timeout {
         explorer = explorer.timeout(timeout);
     }
-    let known = flags.known.as_deref().or(Path::new(KNOWN).exists().then_some(KNOWN));
-    if let Some(file) = known.filter(|file| !file.is_empty()) {
+    if let Some(file) = known_file(flags.known.as_deref()) {
         explorer = explorer.known(file);
     }
     let same = ["check", "known", "parallel", "start", "strict", "test-name", "timeout"];
@@ -203,9 +207,20 @@ fn runs(
         quiet_time: QUIET_TIME,
         timeout: None,
         shrinks: false,
+        known: Known::default(),
+        known_file: KNOWN.to_owned(),
         explore: None,
         failover: None,
     })
+}
+
+/// The file of `--known`, or the default one if it exists. An empty name selects none.
+fn known_file(given: Option<&str>) -> Option<&str> {
+    match given {
+        Some("") => None,
+        None if Path::new(KNOWN).exists() => Some(KNOWN),
+        _ => given,
+    }
 }
 
 fn schedule(

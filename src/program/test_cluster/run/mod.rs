@@ -23,7 +23,7 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvorum::internal::testing::RecordedStep;
+use kvorum::internal::testing::{Known, RecordedStep};
 use kvorum::internal::text::{Layout, Line, Tone};
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Error, Schedule, Timeline};
@@ -69,6 +69,9 @@ pub(crate) struct Runs {
     pub(crate) quiet_time: Duration,
     pub(crate) timeout: Option<Duration>,
     pub(crate) shrinks: bool,
+    /// The findings that do not fail a run, and the name of the file that lists them.
+    pub(crate) known: Known,
+    pub(crate) known_file: String,
     /// Only the command, its clients, its variable, its start and its check count then.
     pub(crate) explore: Option<Explore>,
     pub(crate) failover: Option<Scenarios>,
@@ -209,6 +212,14 @@ impl Runner<'_> {
             hidden.lines().for_each(|line| say(&format!("| {line}")));
         }
         timeline.summary_lines().into_iter().for_each(tell);
+        let lines = Known::lines_that_accept(timeline);
+        if !lines.is_empty() {
+            let file = &self.runs.known_file;
+            say(&format!(
+                "to accept a bug that is harmless in your program, add its line to {file}:"
+            ));
+            lines.into_iter().for_each(|line| tell(Line::new(Layout::Command, line)));
+        }
     }
 
     /// Says how to repeat a failure.

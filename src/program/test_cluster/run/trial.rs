@@ -109,6 +109,11 @@ impl Trial<'_> {
             1 => " after 1 fault".to_owned(),
             count => format!(" after {count} faults"),
         });
+        match runs.known.remove_accepted(timeline) {
+            0 => {}
+            1 => reason.push_str(" (1 accepted bug)"),
+            count => reason.push_str(&format!(" ({count} accepted bugs)")),
+        }
         timeline.set_verdict(code == 0, &reason);
         check_limit(timeline, options.max_unavailable);
         let findings = timeline.findings().len();

@@ -11,10 +11,11 @@ use bytes::Bytes;
 
 use crate::invariant::Must as _;
 use crate::testing::actions::Meets;
+use crate::testing::comparison::mask::without_numbers;
 use crate::testing::model::{FAULT_EFFECT_DELAY, Model, Problem, Symptom};
 use crate::testing::rules::Kind;
 use crate::testing::rules::run::{self, LastingLoss, Trigger};
-use crate::testing::trace::seen::{Seen, quoted, stem};
+use crate::testing::trace::seen::{Seen, quoted};
 use crate::testing::trace::{Event, Reader};
 
 /// The most findings.
@@ -43,13 +44,13 @@ pub struct Finding {
     /// The usual fix.
     pub fix: &'static str,
     pub(crate) symptom: Symptom,
-    /// Findings of a kind and a client are the same if their keys begin so.
-    stem: Vec<u8>,
+    /// What similar keys have in common, such as `jobs/*/owner`. It names the finding in the file of accepted bugs.
+    pub(crate) subject: String,
 }
 
 impl Finding {
     fn is_same_as(&self, other: &Finding) -> bool {
-        self.kind == other.kind && self.client == other.client && self.stem == other.stem
+        self.kind == other.kind && self.client == other.client && self.subject == other.subject
     }
 }
 
@@ -213,7 +214,15 @@ impl Findings {
             key: quoted(&problem.key),
             fault: problem.since.fault.as_deref().map(str::to_owned),
             fix: hints.first().must("each problem has a hint").trim_end_matches('.'),
-            stem: stem(&problem.key).to_vec(),
+            subject: subject(&problem.key),
         }
+    }
+}
+
+/// See [`Finding::subject`]. A finding without a key has the subject `*`, because a line of that file needs one.
+fn subject(key: &[u8]) -> String {
+    match quoted(key).trim_matches('"').trim() {
+        "" => "*".to_owned(),
+        key => without_numbers(key),
     }
 }

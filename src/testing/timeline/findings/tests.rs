@@ -190,3 +190,20 @@ fn a_timeline_has_the_same_findings_after_a_long_loss() {
         assert_eq!(kinds.join(" "), expected, "{}", steps.replace("wait, ", ""));
     }
 }
+
+/// Otherwise the line that accepts the first finding would hide the second.
+#[test]
+fn only_findings_with_the_same_subject_are_merged() {
+    let mut findings = Findings::default();
+    for key in ["shop/1/next-id", "shop/2/next-id", "shop/3/balance", ""] {
+        findings.add(&Problem {
+            client: "a".into(),
+            symptom: Symptom::SwappedTwice,
+            key: key.into(),
+            since: findings.model.faults.moment(Duration::ZERO),
+            is_certain: true,
+        });
+    }
+    let found = Vec::from_iter(findings.found.iter().map(|one| (&*one.subject, one.count)));
+    assert_eq!(found, [("shop/*/next-id", 2), ("shop/*/balance", 1), ("*", 1)]);
+}
