@@ -45,7 +45,7 @@ pub mod mvcc {
     pub use crate::mvcc::{KeyRange, Restore, Revision};
 }
 pub mod os {
-    pub use crate::os::{atomic_file, backoff, input, same_user, shell};
+    pub use crate::os::{atomic_file, backoff, input, same_user, session, shell};
 }
 pub mod peer {
     pub use crate::peer::{
@@ -90,7 +90,7 @@ pub mod tally {
     pub use crate::engine::tally::{INTERVAL_MAX, ROWS_MAX, Tally, load_of};
 }
 pub mod testing {
-    pub use crate::testing::error::GIVE_ENDPOINTS;
+    pub use crate::testing::error::advice_without_requests;
     pub use crate::testing::explore::known::Known;
     pub use crate::testing::explore::trial::Test;
     pub use crate::testing::members::directory::Directory;

@@ -16,6 +16,7 @@ pub(crate) mod memory;
 pub(crate) mod paused_clock;
 pub(crate) mod runtime;
 pub mod same_user;
+pub mod session;
 pub mod shell;
 pub(crate) mod task;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Admits to a port of 127.0.0.1 only the user of this process, root, and the users of its descendants.
 //!
 //! Linux names the owner of a connection's other end (`sock_diag(7)`). That is one lookup in a hash table, whereas
-//! reading `/proc/net/tcp` takes longer with each socket of the machine. Other systems cannot tell, so they admit
-//! everybody.
+//! reading `/proc/net/tcp` takes longer with each socket of the machine. Other systems, and kernels without that
+//! interface, cannot tell, so they admit everybody.
 //!
 //! Descendants count because a service under test may change its user.
 
@@ -16,6 +16,8 @@ use std::sync::Once;
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use socket2::{Domain, Protocol, Socket, Type};
+
+use super::session::session_of;
 
 const AF_NETLINK: i32 = 16;
 const NETLINK_SOCK_DIAG: i32 = 4;
@@ -34,6 +36,7 @@ const UID_AT: usize = 80;
 const INODE_AT: usize = 84;
 
 const ROOT: u32 = 0;
+const FIRST_PROCESS: u32 = 1;
 /// Limit of the generations between a process and a descendant.
 const GENERATIONS_MAX: usize = 64;
 
@@ -46,13 +49,32 @@ pub enum Ancestor {
     Parent,
 }
 
+/// Why a connection is not served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// Its owner is unknown, usually because the client has closed it.
+    UnknownUser,
+    /// It belongs to the user with this ID.
+    OtherUser(u32),
+}
+
+/// The cause and the next step after a [`Refusal::OtherUser`].
+pub fn explain_refusal(uid: u32) -> String {
+    let own = geteuid().as_raw();
+    format!(
+        "kvorum refused a connection of user {uid}, because a port that it has chosen admits no other user. \
+         Run that client as user {own}, for example with `docker run --user {own}`, or open the endpoints to \
+         all users with --client-ports"
+    )
+}
+
 /// Checks the connections of one listener.
 #[derive(Debug)]
 pub struct SameUser {
     address: SocketAddrV4,
     /// The process ID of the [`Ancestor`].
     ancestor: u32,
-    warning: Once,
+    report: Once,
 }
 
 impl SameUser {
@@ -71,28 +93,32 @@ impl SameUser {
             ),
         };
         let ancestor = match ancestor {
-            // An orphan's parent is the first process, from which all others descend.
-            Ancestor::Parent if parent_id() > 1 => parent_id(),
+            Ancestor::Parent if has_original_parent() => parent_id(),
             Ancestor::Parent | Ancestor::Own => std::process::id(),
         };
-        can_tell.then(|| SameUser { address, ancestor, warning: Once::new() })
+        can_tell.then(|| SameUser { address, ancestor, report: Once::new() })
     }
 
-    /// Whether the accepted connection from `remote` may be served.
-    pub fn admits(&self, remote: SocketAddr) -> bool {
-        let Some(uid) = self.owner(remote) else { return false };
+    /// Checks whether the accepted connection from `remote` may be served. Logs the first refusal of another user.
+    ///
+    /// # Errors
+    /// The caller must close the connection.
+    pub fn check(&self, remote: SocketAddr) -> Result<(), Refusal> {
+        let uid = self.owner(remote).ok_or(Refusal::UnknownUser)?;
         if uid == ROOT || uid == geteuid().as_raw() || has_descendant(self.ancestor, uid) {
-            return true;
+            return Ok(());
         }
-        self.warning.call_once(|| {
-            tracing::warn!(
+        // The client sees only a reset, and the test tools hide warnings by default.
+        self.report.call_once(|| {
+            tracing::error!(
                 address = %self.address,
                 uid,
-                "refused a connection of another user to a port that kvorum has chosen. To admit other \
-                 users, choose the port yourself, for example with --client-ports or listen_client_urls"
+                "refused a connection of another user to a port that kvorum has chosen. Run that client \
+                 as the user of kvorum, or choose the port yourself, for example with --client-ports or \
+                 listen_client_urls"
             );
         });
-        false
+        Err(Refusal::OtherUser(uid))
     }
 
     /// The user of the socket at `remote`. `None` if it was closed, because the kernel then reports root.
@@ -100,6 +126,18 @@ impl SameUser {
         let SocketAddr::V4(remote) = remote else { return None };
         let found = find_socket(remote, self.address).ok()??;
         (found.inode != 0 && found.state != TCP_LISTEN).then_some(found.uid)
+    }
+}
+
+/// Whether the parent has started this process. Process 1 is also the parent of orphans and system services, and all
+/// processes of a machine descend from it. Those have other sessions, unlike the child of a test in a container.
+fn has_original_parent() -> bool {
+    match parent_id() {
+        // The parent is outside the container.
+        0 => false,
+        FIRST_PROCESS => session_of(FIRST_PROCESS)
+            .is_some_and(|session| session_of(std::process::id()) == Some(session)),
+        _ => true,
     }
 }
 
@@ -188,13 +226,13 @@ mod tests {
         let client = TcpStream::connect(address).unwrap();
         let (_accepted, remote) = listener.accept().unwrap();
         assert_eq!(same_user.owner(remote), Some(geteuid().as_raw()));
-        assert!(same_user.admits(remote));
-        assert!(!same_user.admits(address), "a listener is no client");
+        assert_eq!(same_user.check(remote), Ok(()));
+        assert_eq!(same_user.check(address), Err(Refusal::UnknownUser), "a listener is no client");
 
         drop(client);
         // A process that another test starts has a copy of the socket until it runs its program.
         let began = Instant::now();
-        while same_user.admits(remote) {
+        while same_user.check(remote).is_ok() {
             assert!(began.elapsed() < Duration::from_secs(20), "a closed socket is admitted");
             std::thread::yield_now();
         }

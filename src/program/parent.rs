@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use kvorum::internal::os::session::session_of;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 
 /// Time between two looks at the ID of the parent.
@@ -55,36 +56,17 @@ pub(crate) fn exit_with(Parent(parent): Parent) -> io::Result<()> {
 /// it only by creating a session of its own, and then this remains unknown. It also remains unknown
 /// if the adopting process is in the same session: the system keeps no record of the first parent.
 fn is_stranger(parent: Pid) -> bool {
-    match (session(getpid()), session(parent)) {
-        (Some(ours), Some(its)) => ours != getpid().as_raw_pid() && ours != its,
+    let own = std::process::id();
+    match (session_of(own), session_of(parent.as_raw_pid().unsigned_abs())) {
+        (Some(ours), Some(its)) => ours != own && ours != its,
         // Without /proc, or if the parent has ended just now, which the next look shows.
         _ => false,
     }
 }
 
-/// The session of a process.
-fn session(process: Pid) -> Option<i32> {
-    // QEMU, which runs containers of other processors, makes up `/proc/self/stat` with the session 0.
-    let stat = std::fs::read_to_string(format!("/proc/{process}/task/{process}/stat")).ok()?;
-    session_in(&stat)
-}
-
-/// `pid (name) state ppid pgrp session …`; the name may contain anything.
-fn session_in(stat: &str) -> Option<i32> {
-    stat.rsplit_once(") ")?.1.split(' ').nth(3)?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_session_is_found_behind_any_name() {
-        assert_eq!(session_in("7 (a) b 1 (2) S 4 5 6 0 -1"), Some(6));
-        assert_eq!(session_in(""), None);
-        let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-        assert_eq!(session(getpid()).unwrap(), session_in(&stat).unwrap());
-    }
 
     #[test]
     fn the_process_that_started_this_one_is_no_stranger() {

@@ -3,11 +3,16 @@
 use std::time::Duration;
 
 use crate::client::remote::error_of;
+use crate::os::same_user::explain_refusal;
 use crate::server::{Fatal, StartError};
 
-/// The next step if a program sends no request.
-pub const GIVE_ENDPOINTS: &str = "let it use the URLs in $ETCDCTL_ENDPOINTS, or give --endpoints-variable or --client-ports. \
+const GIVE_ENDPOINTS: &str = "let it use the URLs in $ETCDCTL_ENDPOINTS, or give --endpoints-variable or --client-ports. \
     The packages for Python, Node.js and Go need the option attach, and a closure in Rust can use `Cluster::connect`";
+
+/// The next step if no request of a program has arrived.
+pub fn advice_without_requests(refused_user: Option<u32>) -> String {
+    refused_user.map_or(GIVE_ENDPOINTS.to_owned(), explain_refusal)
+}
 
 /// Why an operation on a [`Cluster`](crate::testing::Cluster) fails. Each text names the member and the next
 /// step.

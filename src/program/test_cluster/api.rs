@@ -190,7 +190,7 @@ impl Control {
     ) -> Result<Control, String> {
         let listen =
             |error| format!("cannot listen on 127.0.0.1:{port}: {error}; choose another port");
-        let listener = ControlPort::bind(port).await.map_err(listen)?;
+        let listener = ControlPort::bind(port, cluster.journal().clone()).await.map_err(listen)?;
         let url = format!("http://{}", listener.local_addr().map_err(listen)?);
         let (cluster, told) = (Arc::downgrade(&cluster), Arc::default());
         let context =

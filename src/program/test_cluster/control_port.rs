@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::serve::Listener;
 use kvorum::internal::os::same_user::{Ancestor, SameUser};
+use kvorum::internal::testing::Journal;
 use tokio::net::{TcpListener, TcpStream};
 
 /// A listener on 127.0.0.1.
@@ -12,18 +13,19 @@ pub(super) struct ControlPort {
     listener: TcpListener,
     /// `None` if everybody may connect.
     same_user: Option<SameUser>,
+    journal: Journal,
 }
 
 impl ControlPort {
     /// Port 0 chooses a free port, which refuses other users of the machine.
-    pub(super) async fn bind(port: u16) -> io::Result<ControlPort> {
+    pub(super) async fn bind(port: u16, journal: Journal) -> io::Result<ControlPort> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let same_user = if port == 0 {
             SameUser::of_listener(listener.local_addr()?, Ancestor::Own)
         } else {
             None
         };
-        Ok(ControlPort { listener, same_user })
+        Ok(ControlPort { listener, same_user, journal })
     }
 }
 
@@ -34,8 +36,9 @@ impl Listener for ControlPort {
     async fn accept(&mut self) -> (TcpStream, SocketAddr) {
         loop {
             let (stream, remote) = Listener::accept(&mut self.listener).await;
-            if self.same_user.as_ref().is_none_or(|same_user| same_user.admits(remote)) {
-                return (stream, remote);
+            match self.same_user.as_ref().map(|same_user| same_user.check(remote)) {
+                Some(Err(refusal)) => self.journal.refused(refusal),
+                _ => return (stream, remote),
             }
         }
     }

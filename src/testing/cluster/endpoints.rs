@@ -264,8 +264,10 @@ impl Endpoint {
                 && let Ok(accepted) = timeout(STATE_INTERVAL, open.accept()).await
             {
                 match accepted {
-                    Ok((_, from)) if same_user.as_ref().is_some_and(|only| !only.admits(from)) => {}
-                    Ok((caller, _)) => drop(task::spawn(Arc::clone(&self).carry(caller))),
+                    Ok((caller, from)) => match same_user.as_ref().map(|only| only.check(from)) {
+                        Some(Err(refusal)) => self.journal.refused(refusal),
+                        _ => drop(task::spawn(Arc::clone(&self).carry(caller))),
+                    },
                     // There are too many open files, or the caller has hung up.
                     Err(_) => sleep(POLL_INTERVAL).await,
                 }

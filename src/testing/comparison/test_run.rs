@@ -38,6 +38,8 @@ pub(crate) struct TestRun {
     pub(crate) deleted: Facts,
     /// When a lease with keys first expired after the fault.
     pub(crate) expiry: Option<Duration>,
+    /// The first user whose connection was refused.
+    pub(crate) refused_user: Option<u32>,
     /// What the rules for any program have found.
     pub(crate) client_bugs: Vec<ClientBug>,
 }

@@ -5,10 +5,11 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use crate::os::same_user::explain_refusal;
 use crate::testing::comparison::baseline::{Baseline, Variation};
 use crate::testing::comparison::calls::{BYTES_MAX, CALLS_MAX};
 use crate::testing::comparison::test_run::TestRun;
-use crate::testing::error::{Error, GIVE_ENDPOINTS};
+use crate::testing::error::{Error, advice_without_requests};
 
 /// The least number of clean runs at the usual pace.
 const CLEAN_RUNS: usize = 3;
@@ -166,7 +167,9 @@ fn checked(run: TestRun, passed: usize) -> Result<TestRun, Error> {
     };
     if run.calls.is_empty() && passed == 0 && run.code != Some(127) && !run.has_framework {
         let start = if why.is_empty() { "the test" } else { ". It" };
-        why += &format!("{start} sent no request; {GIVE_ENDPOINTS}");
+        why += &format!("{start} sent no request; {}", advice_without_requests(run.refused_user));
+    } else if let Some(uid) = run.refused_user {
+        why += &format!("; {}", explain_refusal(uid));
     }
     let output: String = run.output.shown().lines().map(|line| format!("\n| {line}")).collect();
     Err(Error::Untested(why + &output))

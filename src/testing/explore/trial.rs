@@ -177,6 +177,7 @@ impl TrialReader {
         }
         run.length = now.saturating_sub(began.unwrap_or_default());
         run.is_too_long |= calls.is_full();
+        run.refused_user = timeline.refused_user();
         run.client_bugs = timeline.findings().into_iter().map(client_bug).collect();
         let Calls { mut calls, written, leased, .. } = calls;
         for call in calls.iter().filter(|call| call.is_removal() && !call.has_failed_comparison) {

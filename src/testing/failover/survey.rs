@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::scenario::MEMBERS;
 use super::texts::{exited, quote_last_lines};
-use crate::testing::error::GIVE_ENDPOINTS;
+use crate::os::same_user::explain_refusal;
+use crate::testing::error::advice_without_requests;
 use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
 use crate::testing::rules::failover::busy_machine;
 use crate::testing::trace::download::DOWNLOAD_WAIT_MAX;
@@ -134,9 +135,15 @@ fn holds_as_usual(service: &ServiceModel) -> bool {
 
 /// Why the service cannot be judged, even though there was no fault yet.
 pub(super) fn obstacle(service: &ServiceModel, now: Duration) -> Option<String> {
-    let reason = exits_early(service)
+    let mut reason = exits_early(service)
         .or_else(|| has_bad_probe(service))
         .or_else(|| does_not_start(service, now))?;
+    // The reason has the refusal already if no request has arrived.
+    if let Some(refusal) = service.model.process.refused_user.map(explain_refusal)
+        && !reason.contains(&refusal)
+    {
+        reason = format!("{reason}; {refusal}");
+    }
     Some(match busy_machine(service) {
         Some(busy) => format!("{reason}; or {busy}"),
         None => reason,
@@ -151,7 +158,8 @@ fn exits_early(service: &ServiceModel) -> Option<String> {
         if process.downloads.has_failed {
             return Some(format!("the {exited} after its download of Kubernetes had failed"));
         }
-        return Some(format!("the {exited} before its first request; {GIVE_ENDPOINTS}"));
+        let advice = advice_without_requests(process.refused_user);
+        return Some(format!("the {exited} before its first request; {advice}"));
     }
     let advice = if exit.code == 0 { ". Test a short script with `kvorum explore`" } else { "" };
     Some(format!("the {exited} before any fault; it must keep running{advice}"))
@@ -178,6 +186,7 @@ fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
         return None;
     }
     let output = quote_last_lines(&probes.failure_output);
+    let advice = advice_without_requests(process.refused_user);
     Some(match process.first_answer {
         None if !process.is_operator() && process.downloads.is_running() => format!(
             "the download of Kubernetes did not end within {DOWNLOAD_WAIT_MAX:?}; check the network and the mirror"
@@ -185,12 +194,14 @@ fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
         None if !process.is_operator() && process.downloads.has_failed => {
             "the download of Kubernetes has failed; check the network and the mirror".to_owned()
         }
-        None if !process.is_operator() && !expected.has_probe => format!(
-            "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \
-             give a --probe that asks it. Otherwise {GIVE_ENDPOINTS}"
-        ),
+        None if !process.is_operator() && !expected.has_probe && process.refused_user.is_none() => {
+            format!(
+                "the service sent no request within {limit:?}{output}. If it uses the store only when it is asked, \
+             give a --probe that asks it. Otherwise {advice}"
+            )
+        }
         None if !process.is_operator() => {
-            format!("the service sent no request within {limit:?}{output}; {GIVE_ENDPOINTS}")
+            format!("the service sent no request within {limit:?}{output}; {advice}")
         }
         None if !expected.has_probe => format!(
             "the operator wrote no Lease within {limit:?}, so nothing shows that it works; give a --probe, or turn on its leader election"

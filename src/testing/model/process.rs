@@ -24,6 +24,8 @@ pub(crate) struct Process {
     pub(crate) last_exit: Option<ProcessExit>,
     /// When a member that is not lost first answered it after its last start.
     pub(crate) first_answer: Option<Duration>,
+    /// The first user whose connection was refused. A container often has a user of its own.
+    pub(crate) refused_user: Option<u32>,
     /// The numbers of its control planes that have begun to start, and that have become ready.
     pub(crate) planes_started: usize,
     pub(crate) planes_ready: usize,
@@ -91,6 +93,7 @@ impl Process {
             // Only the start of the program gets more time for a download.
             Event::Download(event) if self.ready.is_none() => self.downloads.read(now, *event),
             Event::Ready => self.ready = Some(now),
+            Event::UserRefused(uid) => _ = self.refused_user.get_or_insert(*uid),
             Event::Ended { code: Some(code), instance, .. } => {
                 let instance = InstanceExit { name: instance.clone(), code: *code };
                 self.last_exit = Some(ProcessExit { at: now, instance });

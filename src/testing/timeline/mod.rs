@@ -315,6 +315,12 @@ impl Timeline {
         all
     }
 
+    /// The ID of the first user whose connection was refused.
+    #[doc(hidden)]
+    pub fn refused_user(&self) -> Option<u32> {
+        self.clients.findings.model.process.refused_user
+    }
+
     /// The members and their states.
     pub fn members(&self) -> &[Member] {
         &self.members

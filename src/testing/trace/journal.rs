@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::download::DownloadEvent;
 use super::{Event, Exception, InstanceExit, Reader, Situation};
+use crate::os::same_user::Refusal;
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]
@@ -68,6 +69,13 @@ impl Journal {
     /// A number for an action or a request that no other one has.
     pub(crate) fn next_number(&self) -> u64 {
         self.0.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Records that a port has refused a connection, if it is that of another user.
+    pub fn refused(&self, refusal: Refusal) {
+        if let Refusal::OtherUser(uid) = refusal {
+            self.write(&Event::UserRefused(uid));
+        }
     }
 
     /// Records that the program under test has started.

@@ -44,6 +44,8 @@ pub(crate) enum Event {
         library: Option<Library>,
         seen: Seen,
     },
+    /// A port has refused a connection of the user with this ID.
+    UserRefused(u32),
     /// A lease has ended, and no client has asked for that.
     Expired(i64),
     /// The store has gone back to a snapshot.

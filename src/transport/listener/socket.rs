@@ -263,7 +263,8 @@ impl Listener {
             Socket::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
                 let remote = canonical(remote);
-                if self.same_user.as_ref().is_some_and(|same_user| !same_user.admits(remote)) {
+                if self.same_user.as_ref().is_some_and(|same_user| same_user.check(remote).is_err())
+                {
                     return Err(io::ErrorKind::ConnectionRefused.into());
                 }
                 let keepalive =

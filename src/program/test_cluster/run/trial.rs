@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use kvorum::internal::testing::GIVE_ENDPOINTS;
+use kvorum::internal::os::same_user::explain_refusal;
+use kvorum::internal::testing::advice_without_requests;
 use kvorum::testing::{Cluster, Timeline};
 use rustix::process::Signal;
 
@@ -94,11 +95,14 @@ impl Trial<'_> {
         let has_scripts = runs.ready.is_some() || runs.check.is_some();
         let has_client =
             timeline.clients().iter().any(|one| !has_scripts || runs.clients.contains(&one.name));
+        let refused_user = timeline.refused_user();
         reason.push_str(&match faults {
             _ if !has_client && environment.has_failed_download() => {
                 " after the download of Kubernetes had failed".to_owned()
             }
-            _ if !has_client => format!(", but sent no request; {GIVE_ENDPOINTS}"),
+            _ if !has_client => {
+                format!(", but sent no request; {}", advice_without_requests(refused_user))
+            }
             0 if runs.waits_for_start => {
                 " before any fault; `kvorum test-cluster start` begins them".to_owned()
             }
@@ -113,6 +117,12 @@ impl Trial<'_> {
             0 => {}
             1 => reason.push_str(" (1 accepted bug)"),
             count => reason.push_str(&format!(" ({count} accepted bugs)")),
+        }
+        if has_client
+            && code != 0
+            && let Some(uid) = refused_user
+        {
+            reason.push_str(&format!("; {}", explain_refusal(uid)));
         }
         timeline.set_verdict(code == 0, &reason);
         check_limit(timeline, options.max_unavailable);
