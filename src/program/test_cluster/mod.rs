@@ -17,6 +17,7 @@ mod balanced;
 pub(crate) mod certificate_link;
 mod control_port;
 pub(crate) mod other_clusters;
+mod other_stores;
 pub(crate) mod process;
 mod report;
 pub(crate) mod request;

@@ -1,4 +1,4 @@
-//! Keeps a test away from the user's real stores and Kubernetes clusters, which its environment variables can name.
+//! Keeps a test away from the user's real Kubernetes clusters, which its environment variables can name.
 
 use std::env;
 use std::path::Path;
@@ -40,19 +40,6 @@ const OF_KUBERNETES: &[&str] = &[
     "KUBE_USER",
 ];
 
-/// The beginnings of the variables with which etcdctl, Patroni and many services select a store.
-const OF_STORES: &[&str] = &[
-    "ETCDCTL_ENDPOINT",
-    "ETCDCTL_DISCOVERY",
-    "ETCDCTL_PEERS",
-    "ETCD_ENDPOINT",
-    "ETCD_HOST",
-    "ETCD_URL",
-    "ETCD_SERVERS",
-    "ETCD_ADDR",
-    "PATRONI_ETCD",
-];
-
 /// Removes the variables that some clients of Kubernetes prefer to `KUBECONFIG`.
 pub(crate) fn without_kubernetes() -> Variables {
     without(OF_KUBERNETES)
@@ -65,9 +52,9 @@ pub(crate) fn without(prefixes: &[&str]) -> Variables {
     removed.map(|name| (name, None)).collect()
 }
 
-/// The changes after which a client finds no store, and no Kubernetes cluster except a control plane of kvorum.
+/// The changes after which a client finds no cluster except a control plane of kvorum.
 pub(super) fn hide_all() -> Variables {
-    let mut variables = without(OF_STORES);
+    let mut variables = Variables::new();
     if !is_inside_control_plane() {
         variables.extend(without_kubernetes());
         variables.extend(KUBECONFIGS.map(|name| (name.to_owned(), Some(NO_KUBECONFIG.into()))));

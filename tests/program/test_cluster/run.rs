@@ -444,6 +444,29 @@ fn the_command_gets_no_variable_that_selects_another_cluster() {
     let variables = String::from_utf8(output.stdout).unwrap();
     assert!(!variables.contains("real.invalid"), "{variables}");
     assert!(variables.contains("ETCDCTL_API=3\n") && variables.contains("ETCD_URLS=http://"));
+    for name in ["ETCDCTL_ENDPOINTS", "ETCD_HOST"] {
+        assert!(variables.contains(&format!("{name}=kvorum-hides-your-store.invalid\n")), "{name}");
+    }
+}
+
+#[test]
+fn each_tool_keeps_a_variable_that_names_its_ports() {
+    side_by_side(["run", "explore", "failover"], |tool| {
+        let directory = tempfile::tempdir().unwrap();
+        let [first, second, third] = [(); 3].map(|()| free_port());
+        let own = format!("127.0.0.1:{first}");
+        let mut command = Command::new(kvorum());
+        command.args([tool, &format!("--client-ports={first},{second},{third}")]);
+        if tool == "explore" {
+            command.arg("--members=3");
+        }
+        command.args(["--", "sh", "-c", r#"echo "$ETCD_ENDPOINTS $ETCD_URL" >seen"#]);
+        command.env("ETCD_ENDPOINTS", &own).env("ETCD_URL", "http://127.0.0.1:2379");
+        let output = command.current_dir(directory.path()).output().unwrap();
+        let seen = std::fs::read_to_string(directory.path().join("seen")).unwrap_or_default();
+        let expected = format!("{own} http://kvorum-hides-your-store.invalid:2379\n");
+        assert_eq!(seen, expected, "{tool}: {output:?}");
+    });
 }
 
 #[test]

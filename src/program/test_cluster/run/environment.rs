@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::super::api::Control;
 use super::super::certificate_link::remove_link_into;
+use super::super::other_stores::{self, ETCDCTL_ENDPOINTS};
 use super::super::process::{INTERVAL, Variables};
 use super::super::store::{CERTIFICATES, DIRECTORY, ENDPOINTS, FOR_SCRIPTS, INSTANCE, SUPERVISED};
 use super::super::{Options, other_clusters, request};
@@ -21,9 +22,6 @@ use super::Runs;
 
 /// How often the first member is asked to lead. A transfer can time out on a busy machine.
 const TRANSFERS_MAX: usize = 5;
-
-/// The variable that other tools read.
-const ETCDCTL_ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 
 /// The numbers that runs have now.
 pub(super) type Slots = RefCell<BTreeSet<usize>>;
@@ -177,13 +175,15 @@ impl Environment<'_> {
             let paths = [files.ca, files.cert, files.key].map(OsString::from);
             common.extend(CERTIFICATES.into_iter().zip(paths));
         }
+        let mut hidden = other_stores::hide(&runs.ports);
+        hidden.extend(other_clusters::hide_all());
         let variables = |client: &str, endpoints: Vec<String>| -> Variables {
             let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
             let own = names
                 .map(|name| (name, endpoints.join(",").into()))
                 .chain([(INSTANCE, client.into())]);
             let all = own.chain(common.clone()).map(|(name, value)| (name.to_owned(), Some(value)));
-            other_clusters::hide_all().into_iter().chain(all).collect()
+            hidden.iter().cloned().chain(all).collect()
         };
         let mut clients = Vec::new();
         for name in &runs.clients {
