@@ -1,13 +1,25 @@
 // Keeps the code in this process and its children away from the developer's real Kubernetes cluster.
 
+const { randomUUID } = require('node:crypto');
 const fs = require('node:fs');
 const net = require('node:net');
 const { homedir } = require('node:os');
 const path = require('node:path');
 const { KvorumError } = require('./process.js');
 
-// Nobody can read or create this file, and errors show its name.
-const NO_KUBECONFIG = '/dev/null/kvorum-hides-your-cluster/use-the-kubeconfig-of-the-test';
+// A kubeconfig whose server cannot exist. After a missing file, some clients would read ~/.kube/config.
+const NO_CLUSTER = `
+apiVersion: v1
+kind: Config
+current-context: none
+contexts: [{name: none, context: {cluster: none, user: none}}]
+clusters: [{name: none, cluster: {server: "http://kvorum-hides-your-cluster.invalid"}}]
+users: [{name: none, user: {token: none}}]
+`;
+// KUBECONFIG if that cannot be written. The first file exists. The second stops those that skip it.
+const UNREADABLE = '/dev/null:/dev/null/kvorum-hides-your-cluster';
+// Other names for KUBECONFIG. Without them, a program could fall back to ~/.kube/config too.
+const ALIASES = ['KUBE_CONFIG', 'KUBE_CONFIG_PATH'];
 // The beginnings of the variables that select a cluster without KUBECONFIG.
 const OF_OTHER_CLUSTERS = [
   'KUBERNETES_SERVICE_HOST',
@@ -53,6 +65,7 @@ function hide() {
   // A module may have created a client when it was imported.
   if (realServers.size > 0) refuseRealServers();
   for (const name of Object.keys(process.env)) {
+    if (ALIASES.includes(name)) continue;
     if (OF_OTHER_CLUSTERS.some((prefix) => name.startsWith(prefix))) delete process.env[name];
   }
   direct();
@@ -76,7 +89,27 @@ function removePlane(kubeconfig) {
 }
 
 function direct() {
-  process.env.KUBECONFIG = kubeconfigs.size === 1 ? [...kubeconfigs][0] : NO_KUBECONFIG;
+  const kubeconfig = kubeconfigs.size === 1 ? [...kubeconfigs][0] : writeNoCluster();
+  process.env.KUBECONFIG = kubeconfig;
+  for (const name of ALIASES) {
+    if (name in process.env) process.env[name] = kubeconfig;
+  }
+}
+
+// Returns the path of NO_CLUSTER. It is in the cache, because a child process can outlive this one.
+function writeNoCluster() {
+  try {
+    const directory = path.resolve(process.env.XDG_CACHE_HOME || path.join(homedir(), '.cache'), 'kvorum');
+    const file = path.join(directory, 'no-cluster.kubeconfig');
+    fs.mkdirSync(directory, { recursive: true });
+    // Other tests may read the file at this time.
+    const draft = `${file}.${randomUUID()}`;
+    fs.writeFileSync(draft, NO_CLUSTER, { mode: 0o444 });
+    fs.renameSync(draft, file);
+    return file;
+  } catch {
+    return UNREADABLE;
+  }
 }
 
 /** @param {string} file */

@@ -4,6 +4,15 @@ use std::fs;
 
 use crate::sources::root;
 
+const OF_PROGRAM: &str = "src/program/test_cluster/other_clusters.rs";
+
+/// The lines of the kubeconfig that leads to no cluster.
+fn kubeconfig(file: &str) -> Vec<String> {
+    let text = fs::read_to_string(root().join(file)).unwrap();
+    let lines = text.split_once("\napiVersion: v1\n").unwrap().1.lines();
+    lines.take_while(|line| line.contains(": ")).map(str::to_owned).collect()
+}
+
 /// The quoted names in the list that begins with `name`.
 fn list(file: &str, name: &str) -> Vec<String> {
     let text = fs::read_to_string(root().join(file)).unwrap();
@@ -11,10 +20,10 @@ fn list(file: &str, name: &str) -> Vec<String> {
     lines.map_while(|line| line.split(['"', '\'']).nth(1)).map(str::to_owned).collect()
 }
 
-/// A package hides them before any program runs, so each has its own list.
+/// A package hides them before any program runs, so each has its own list and its own kubeconfig.
 #[test]
 fn all_packages_hide_the_same_variables_of_real_clusters() {
-    let expected = list("src/program/test_cluster/other_clusters.rs", "const OF_KUBERNETES");
+    let expected = list(OF_PROGRAM, "const OF_KUBERNETES");
     assert!(expected.iter().any(|name| name == "KUBERNETES_SERVICE_HOST"));
     for (file, name) in [
         ("clients/go/controlplane/realcluster.go", "var ofOtherClusters"),
@@ -23,5 +32,6 @@ fn all_packages_hide_the_same_variables_of_real_clusters() {
         ("clients/rust/src/real_cluster.rs", "const OF_OTHER_CLUSTERS"),
     ] {
         assert_eq!(list(file, name), expected, "{file}");
+        assert_eq!(kubeconfig(file), kubeconfig(OF_PROGRAM), "{file}");
     }
 }

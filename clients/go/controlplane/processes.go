@@ -30,8 +30,8 @@ import (
 // To end the API server, New writes a script to kvorum/envtest in your cache directory, and sets APIServer.Path
 // to it. envtest's temporary directories remain after a panic.
 //
-// Code that looks for a cluster by itself, as ctrl.GetConfig does, finds none after New, unless the environment uses
-// an existing cluster. So it cannot reach your real one.
+// Code that looks for a cluster by itself, as ctrl.GetConfig does, gets a server that does not exist after New, unless
+// the environment uses an existing cluster. So it cannot reach your real one.
 func New(environment *envtest.Environment) *Plane {
 	hideRealCluster(environment)
 	plane := &Plane{environment: environment, program: command.Binary()}

@@ -3,6 +3,7 @@ package controlplane
 // This file keeps the code under test away from the developer's real cluster.
 
 import (
+	"crypto/rand"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,8 +12,21 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 )
 
-// Nobody can read or create this file, and errors show its name.
-const noKubeconfig = "/dev/null/kvorum-hides-your-cluster/use-the-kubeconfig-of-the-test"
+// A kubeconfig whose server cannot exist. After a missing file, some clients would read ~/.kube/config.
+const noCluster = `
+apiVersion: v1
+kind: Config
+current-context: none
+contexts: [{name: none, context: {cluster: none, user: none}}]
+clusters: [{name: none, cluster: {server: "http://kvorum-hides-your-cluster.invalid"}}]
+users: [{name: none, user: {token: none}}]
+`
+
+// KUBECONFIG if that cannot be written. The first file exists. The second stops those that skip it.
+const unreadable = "/dev/null:/dev/null/kvorum-hides-your-cluster"
+
+// Other names for KUBECONFIG. Without them, a program could fall back to ~/.kube/config too.
+var aliases = []string{"KUBE_CONFIG", "KUBE_CONFIG_PATH"}
 
 // The beginnings of the variables that select a cluster without KUBECONFIG.
 var ofOtherClusters = []string{
@@ -39,7 +53,7 @@ var ofOtherClusters = []string{
 	"KUBE_USER",
 }
 
-// hideRealCluster lets ctrl.GetConfig and its like fail for the rest of the process.
+// hideRealCluster lets ctrl.GetConfig and its like find no server for the rest of the process.
 func hideRealCluster(environment *envtest.Environment) {
 	usesExisting := strings.EqualFold(os.Getenv("USE_EXISTING_CLUSTER"), "true")
 	if environment.UseExistingCluster != nil {
@@ -49,12 +63,33 @@ func hideRealCluster(environment *envtest.Environment) {
 	if usesExisting || isInsidePlane {
 		return
 	}
+	kubeconfig := writeNoCluster()
+	// Setenv and Unsetenv fail only for an invalid name.
 	for _, variable := range os.Environ() {
-		if slices.ContainsFunc(ofOtherClusters, func(prefix string) bool { return strings.HasPrefix(variable, prefix) }) {
-			name, _, _ := strings.Cut(variable, "=")
-			// These fail only for an invalid name.
+		name, _, _ := strings.Cut(variable, "=")
+		if slices.Contains(aliases, name) {
+			_ = os.Setenv(name, kubeconfig)
+		} else if slices.ContainsFunc(ofOtherClusters, func(prefix string) bool { return strings.HasPrefix(name, prefix) }) {
 			_ = os.Unsetenv(name)
 		}
 	}
-	_ = os.Setenv("KUBECONFIG", noKubeconfig)
+	_ = os.Setenv("KUBECONFIG", kubeconfig)
+}
+
+// writeNoCluster returns the path of noCluster. It is in the cache, because nothing could remove a temporary file.
+func writeNoCluster() string {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return unreadable
+	}
+	file := filepath.Join(cache, "kvorum", "no-cluster.kubeconfig")
+	// Other tests may read the file at this time.
+	draft := file + "." + rand.Text()
+	if os.MkdirAll(filepath.Dir(file), 0o700) != nil || os.WriteFile(draft, []byte(noCluster), 0o444) != nil {
+		return unreadable
+	}
+	if os.Rename(draft, file) != nil {
+		return unreadable
+	}
+	return file
 }

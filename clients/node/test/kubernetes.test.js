@@ -15,11 +15,12 @@ test('a test reaches only its control plane, and gets nothing of the last one', 
   t.after(() => real.close());
   const url = `https://127.0.0.1:${Object(real.address()).port}`;
   fs.writeFileSync('real', `clusters:\n- cluster:\n    server: ${url}\n`);
-  Object.assign(process.env, { KUBECONFIG: 'real', KUBERNETES_SERVICE_HOST: 'pod.invalid' });
+  Object.assign(process.env, { KUBECONFIG: 'real', KUBE_CONFIG: 'real', KUBERNETES_SERVICE_HOST: 'pod.invalid' });
 
   const plane = await startKubernetes({ members: 3 });
   t.after(() => plane.close());
   assert.equal(process.env.KUBECONFIG, plane.kubeconfig);
+  assert.equal(process.env.KUBE_CONFIG, plane.kubeconfig);
   assert.equal(process.env.KUBERNETES_SERVICE_HOST, undefined);
   const [error] = await once(https.get(url), 'error');
   assert.match(error.message, /your real Kubernetes cluster/);
@@ -41,5 +42,5 @@ test('a test reaches only its control plane, and gets nothing of the last one', 
   await plane.store.advanceClock('2h');
   await assert.rejects(plane.reset(), /a reset cannot undo `advance-clock/);
   await plane.close();
-  assert.match(String(process.env.KUBECONFIG), /^\/dev\/null\//);
+  assert.match(fs.readFileSync(String(process.env.KUBECONFIG), 'utf8'), /kvorum-hides-your-cluster\.invalid/);
 });

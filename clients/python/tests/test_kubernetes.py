@@ -63,10 +63,17 @@ PORT = int(os.environ["PORT"])
 
 @pytest.fixture(scope="session")
 def early():
-    assert os.environ["KUBECONFIG"].startswith("/dev/null/") and "KUBERNETES_SERVICE_HOST" not in os.environ
-    for host in ["localhost", "127.0.0.1"]:
-        with pytest.raises(kvorum.KvorumError, match="your real Kubernetes cluster"):
-            socket.create_connection((host, PORT))
+    assert "KUBERNETES_SERVICE_HOST" not in os.environ
+    for name in ["KUBECONFIG", "KUBE_CONFIG"]:
+        with open(os.environ[name]) as file:
+            assert "kvorum-hides-your-cluster.invalid" in file.read()
+    for host in ["localhost", "127.0.0.1", b"localhost", "LocalHost."]:
+        for port in [PORT, str(PORT), str(PORT).encode()]:
+            with pytest.raises(kvorum.KvorumError, match="your real Kubernetes cluster"):
+                socket.getaddrinfo(host, port)
+    for host in ["127.0.0.1", b"127.0.0.1"]:
+        with socket.socket() as client, pytest.raises(kvorum.KvorumError, match="your real"):
+            client.connect((host, PORT))
     pytest.exit("all is hidden", 0)
 
 def test_with_plane(early, kvorum_kubernetes):
@@ -102,7 +109,7 @@ def test_only_a_session_with_a_control_plane_loses_the_real_cluster(
         port = str(real.getsockname()[1])
         (tmp_path / "real").write_text(f"clusters:\n- cluster:\n    server: https://localhost:{port}\n")
         pod = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": port}
-        variables = {**os.environ, **pod, "KUBECONFIG": "real", "PORT": port}
+        variables = {**os.environ, **pod, "KUBECONFIG": "real", "KUBE_CONFIG": "real", "PORT": port}
         command = [sys.executable, "-m", "pytest", test]
         assert result in subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
 

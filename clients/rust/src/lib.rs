@@ -20,8 +20,8 @@
 //! # Your real cluster
 //!
 //! A program that uses this crate cannot reach the cluster of your kubeconfig, or that of the pod in which it runs.
-//! Before `main`, the crate points `KUBECONFIG` to a file that does not exist, and removes `KUBERNETES_SERVICE_HOST`
-//! and similar variables. Put tests that need a real cluster into another file of `tests`.
+//! Before `main`, the crate points `KUBECONFIG` to a file whose server does not exist, and removes
+//! `KUBERNETES_SERVICE_HOST` and similar variables. Put tests that need a real cluster into another file of `tests`.
 //!
 //! # Blocking
 //!

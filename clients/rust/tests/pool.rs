@@ -151,17 +151,22 @@ fn the_tests_find_no_cluster_except_a_control_plane_that_has_started_them() {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["--ignored", "--exact", "--nocapture", "print_variables"]);
         command.env("KVORUM_KUBERNETES_DIRECTORY", "/plane").env("KUBERNETES_SERVICE_HOST", "pod");
-        output(command.env("KUBECONFIG", kubeconfig))
+        output(command.env("KUBECONFIG", kubeconfig).env("KUBE_CONFIG", kubeconfig))
     };
     let outside = seen("/real/config");
-    assert!(outside.contains("KUBECONFIG=/dev/null/") && !outside.contains("=pod"), "{outside}");
+    assert!(!outside.contains("=pod"), "{outside}");
+    for name in ["KUBECONFIG=", "KUBE_CONFIG="] {
+        let path = outside.split_once(name).unwrap().1.lines().next().unwrap();
+        let kubeconfig = std::fs::read_to_string(path).unwrap();
+        assert!(kubeconfig.contains("kvorum-hides-your-cluster.invalid"), "{outside}");
+    }
     assert!(seen("/plane/kubeconfig").contains("KUBECONFIG=/plane/kubeconfig"));
 }
 
 #[test]
 #[ignore = "started by another test"]
 fn print_variables() {
-    for name in ["KUBECONFIG", "KUBERNETES_SERVICE_HOST"] {
+    for name in ["KUBECONFIG", "KUBE_CONFIG", "KUBERNETES_SERVICE_HOST"] {
         println!("{name}={}", env::var(name).unwrap_or_default());
     }
 }

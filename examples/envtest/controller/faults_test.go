@@ -183,8 +183,10 @@ func TestAManagerThatEndsFailsTheTestAndIsReplaced(t *testing.T) {
 }
 
 func TestCodeThatLooksForAClusterFindsNone(t *testing.T) {
-	if _, err := config.GetConfig(); err == nil || !strings.Contains(err.Error(), "kvorum-hides-your-cluster") {
-		t.Errorf("the error is %v", err)
+	found, err := config.GetConfig()
+	must(t, err)
+	if found.Host != "http://kvorum-hides-your-cluster.invalid" {
+		t.Errorf("the server is %s", found.Host)
 	}
 }
 

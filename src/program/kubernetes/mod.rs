@@ -56,7 +56,7 @@ use self::webhooks::{Ports, Webhooks};
 use crate::program::failure::Failure;
 use crate::program::parent;
 use crate::program::terminal::{say, warn};
-use crate::program::test_cluster::other_clusters::KUBECONFIGS;
+use crate::program::test_cluster::other_clusters::kubeconfig_variables;
 use crate::program::test_cluster::process::{Output, Process, Variables};
 use crate::program::test_cluster::store::{
     FOR_SCRIPTS, INSTANCE, SUPERVISED, Store, for_scripts_of, is_cut_off, refuse_web_pages,
@@ -252,9 +252,10 @@ async fn set_up(
                 "there is no service account {namespace}/{name}; check --service-account, unless the command creates it"
             ));
         }
-        variables.retain(|(name, _)| !KUBECONFIGS.contains(&&**name));
-        variables
-            .extend(KUBECONFIGS.map(|name| set(name, directory.join(OF_SERVICE_ACCOUNT).into())));
+        for name in kubeconfig_variables() {
+            variables.retain(|(other, _)| other != name);
+            variables.push(set(name, directory.join(OF_SERVICE_ACCOUNT).into()));
+        }
         variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join(OF_ADMINISTRATOR).into()));
     }
     store.ready().map(|()| variables)

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::program::terminal::command_line;
-use crate::program::test_cluster::other_clusters::{self, KUBECONFIGS, PLANE_DIRECTORY};
+use crate::program::test_cluster::other_clusters::{self, PLANE_DIRECTORY, kubeconfig_variables};
 use crate::program::test_cluster::process::Variables;
 use crate::program::test_cluster::request;
 use crate::program::test_cluster::store::{CERTIFICATES, Store};
@@ -30,8 +30,9 @@ pub(super) fn is_of_service(address: Ipv4Addr) -> bool {
 pub(super) fn of_plane(directory: &Path, store: &Store) -> Result<Variables, env::JoinPathsError> {
     let path = env::var_os("PATH").unwrap_or_default();
     let path = env::join_paths([directory.join("bin")].into_iter().chain(env::split_paths(&path)))?;
+    let kubeconfig = OsString::from(directory.join(OF_ADMINISTRATOR));
     let mut set =
-        Vec::from(KUBECONFIGS.map(|name| (name, directory.join(OF_ADMINISTRATOR).into())));
+        Vec::from_iter(kubeconfig_variables().into_iter().map(|name| (name, kubeconfig.clone())));
     set.extend([
         (PLANE_DIRECTORY, directory.into()),
         ("KUBECACHEDIR", directory.join(KUBECTL_CACHE).into()),

@@ -1,18 +1,27 @@
 //! Keeps a test away from the user's real Kubernetes clusters, which its environment variables can name.
 
-use std::env;
 use std::path::Path;
+use std::{env, fs, io};
 
 use super::process::Variables;
 
 /// The variable with the directory of a control plane. A kubeconfig in it leads to no real cluster.
 pub(crate) const PLANE_DIRECTORY: &str = "KVORUM_KUBERNETES_DIRECTORY";
-/// Nobody can read or create this file, and errors show its name. After a file that is merely missing, clients would go
-/// on to try localhost:8080.
-const NO_KUBECONFIG: &str = "/dev/null/kvorum-hides-your-cluster/use-the-kubeconfig-of-the-test";
+/// A kubeconfig whose server cannot exist. A missing or empty file would not do: Kubernetes' client for Java then reads
+/// `~/.kube/config`, and others try localhost:8080. With `http`, the packages do not take it for a real cluster.
+const NO_CLUSTER: &str = r#"
+apiVersion: v1
+kind: Config
+current-context: none
+contexts: [{name: none, context: {cluster: none, user: none}}]
+clusters: [{name: none, cluster: {server: "http://kvorum-hides-your-cluster.invalid"}}]
+users: [{name: none, user: {token: none}}]
+"#;
 
 /// The variables with the path of the kubeconfig. Terraform and OpenTofu read only the second.
-pub(crate) const KUBECONFIGS: [&str; 2] = ["KUBECONFIG", "KUBE_CONFIG_PATH"];
+const KUBECONFIGS: [&str; 2] = ["KUBECONFIG", "KUBE_CONFIG_PATH"];
+/// Another name for it. A program that reads this one could fall back to `~/.kube/config` if it were removed.
+const KUBE_CONFIG: &str = "KUBE_CONFIG";
 
 /// The beginnings of the variables that some clients prefer to `KUBECONFIG`: those of a pod, and those of fabric8,
 /// helm, Ansible and Terraform.
@@ -52,14 +61,27 @@ pub(crate) fn without(prefixes: &[&str]) -> Variables {
     removed.map(|name| (name, None)).collect()
 }
 
-/// The changes after which a client finds no cluster except a control plane of kvorum.
-pub(super) fn hide_all() -> Variables {
-    let mut variables = Variables::new();
-    if !is_inside_control_plane() {
-        variables.extend(without_kubernetes());
-        variables.extend(KUBECONFIGS.map(|name| (name.to_owned(), Some(NO_KUBECONFIG.into()))));
+/// The names of the variables that must have the path of the test's kubeconfig.
+pub(crate) fn kubeconfig_variables() -> Vec<&'static str> {
+    let mut names = Vec::from(KUBECONFIGS);
+    if env::var_os(KUBE_CONFIG).is_some() {
+        names.push(KUBE_CONFIG);
     }
-    variables
+    names
+}
+
+/// Writes a kubeconfig to `path`, and returns the changes after which a client finds no cluster except a control plane
+/// of kvorum.
+pub(super) fn hide(path: &Path) -> io::Result<Variables> {
+    if is_inside_control_plane() {
+        return Ok(Variables::new());
+    }
+    fs::write(path, NO_CLUSTER)?;
+    let mut variables = without_kubernetes();
+    for name in kubeconfig_variables() {
+        variables.push((name.to_owned(), Some(path.into())));
+    }
+    Ok(variables)
 }
 
 fn is_inside_control_plane() -> bool {

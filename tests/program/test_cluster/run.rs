@@ -437,13 +437,16 @@ fn the_command_gets_no_variable_that_selects_another_cluster() {
     let mut command = Command::new(kvorum());
     command.args(["run", "--members=1", "--schedule=end at 1s", "--endpoints-variable=ETCD_URLS"]);
     let of_stores = ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS", "ETCD_HOST", "ETCD_URLS"];
-    for name in of_stores.into_iter().chain(["KUBECONFIG", "KUBERNETES_SERVICE_HOST"]) {
+    for name in
+        of_stores.into_iter().chain(["KUBECONFIG", "KUBE_CONFIG", "KUBERNETES_SERVICE_HOST"])
+    {
         command.env(name, "real.invalid");
     }
     let output = command.env("ETCDCTL_API", "3").args(["--", "env"]).output().unwrap();
     let variables = String::from_utf8(output.stdout).unwrap();
     assert!(!variables.contains("real.invalid"), "{variables}");
     assert!(variables.contains("ETCDCTL_API=3\n") && variables.contains("ETCD_URLS=http://"));
+    assert!(variables.contains("\nKUBE_CONFIG=/"), "{variables}");
     for name in ["ETCDCTL_ENDPOINTS", "ETCD_HOST"] {
         assert!(variables.contains(&format!("{name}=kvorum-hides-your-store.invalid\n")), "{name}");
     }
@@ -472,10 +475,10 @@ fn each_tool_keeps_a_variable_that_names_its_ports() {
 #[test]
 fn scripts_find_no_kubernetes_cluster_before_there_is_a_control_plane() {
     let directory = tempfile::tempdir().unwrap();
-    let flags = ["--members=1", "--schedule=end at 1s", r#"--ready=echo "$KUBECONFIG" >seen"#];
+    let flags = ["--members=1", "--schedule=end at 1s", r#"--ready=cat "$KUBECONFIG" >seen 2>&1"#];
     let output = run(directory.path(), &flags, "until [ -s seen ]; do sleep 0.1; done");
     let seen = std::fs::read_to_string(directory.path().join("seen")).unwrap();
-    assert!(seen.starts_with("/dev/null/"), "{seen}: {output:?}");
+    assert!(seen.contains("kvorum-hides-your-cluster.invalid"), "{seen}: {output:?}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import uuid
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -12,8 +13,19 @@ from urllib.parse import urlsplit
 
 from ._process import KvorumError
 
-# Nobody can read or create this file, and errors show its name.
-NO_KUBECONFIG = "/dev/null/kvorum-hides-your-cluster/use-the-kubeconfig-of-the-test"
+# A kubeconfig whose server cannot exist. After a missing file, some clients would read ~/.kube/config.
+NO_CLUSTER = """
+apiVersion: v1
+kind: Config
+current-context: none
+contexts: [{name: none, context: {cluster: none, user: none}}]
+clusters: [{name: none, cluster: {server: "http://kvorum-hides-your-cluster.invalid"}}]
+users: [{name: none, user: {token: none}}]
+"""
+# KUBECONFIG if that cannot be written. The first file exists. The second stops those that skip it.
+UNREADABLE = "/dev/null:/dev/null/kvorum-hides-your-cluster"
+# Other names for KUBECONFIG. Without them, a program could fall back to ~/.kube/config too.
+ALIASES = ("KUBE_CONFIG", "KUBE_CONFIG_PATH")
 # The beginnings of the variables that select a cluster without KUBECONFIG.
 OF_OTHER_CLUSTERS = (
     "KUBERNETES_SERVICE_HOST",
@@ -42,7 +54,7 @@ OF_OTHER_CLUSTERS = (
 CLIENTS = ("kubernetes", "kubernetes.aio", "kubernetes_asyncio")
 SERVER = re.compile(r"""\bserver["']?\s*:\s*["']?(https://[^\s"',}]+)""")
 
-Address = tuple[str, int]
+Address = tuple[str, str]
 
 
 class _State:
@@ -66,13 +78,14 @@ def hide() -> None:
         files += kubeconfig.split(os.pathsep)
     servers = {server for file in files for server in _servers_in(file)}
     if host := os.environ.get("KUBERNETES_SERVICE_HOST"):
-        servers |= {(host, int(os.environ.get("KUBERNETES_SERVICE_PORT") or 443))}
+        servers |= {_address(host, os.environ.get("KUBERNETES_SERVICE_PORT") or 443)}
     _State.real_servers = frozenset(servers)
     if servers:
         # A module may have created a client when it was imported.
         sys.addaudithook(_refuse_real_servers)
-    for name in [name for name in os.environ if name.startswith(OF_OTHER_CLUSTERS)]:
-        del os.environ[name]
+    for name in list(os.environ):
+        if name.startswith(OF_OTHER_CLUSTERS) and name not in ALIASES:
+            del os.environ[name]
     _direct()
 
 
@@ -101,24 +114,50 @@ def direct_imported_clients(kubeconfig: str) -> None:
 
 
 def _direct() -> None:
-    kubeconfig = _State.kubeconfigs[0] if len(_State.kubeconfigs) == 1 else NO_KUBECONFIG
+    kubeconfig = _State.kubeconfigs[0] if len(_State.kubeconfigs) == 1 else _write_no_cluster()
     os.environ["KUBECONFIG"] = kubeconfig
+    for name in ALIASES:
+        if name in os.environ:
+            os.environ[name] = kubeconfig
     direct_imported_clients(kubeconfig)
+
+
+def _write_no_cluster() -> str:
+    """Returns the path of NO_CLUSTER. It is in the cache, because a child process can outlive this one."""
+    try:
+        directory = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "kvorum").absolute()
+        directory.mkdir(parents=True, exist_ok=True)
+        # Other tests may read the file at this time.
+        draft = directory / f"no-cluster.{uuid.uuid4()}"
+        draft.write_text(NO_CLUSTER)
+        draft.chmod(0o444)
+        return str(draft.replace(directory / "no-cluster.kubeconfig"))
+    except (OSError, RuntimeError):
+        return UNREADABLE
 
 
 def _servers_in(file: str) -> set[Address]:
     # No client can use a file or a URL that is broken.
     with suppress(OSError, ValueError):
         urls = map(urlsplit, SERVER.findall(Path(file).read_text(errors="replace")))
-        return {(url.hostname or "", url.port or 443) for url in urls}
+        return {_address(url.hostname, url.port or 443) for url in urls}
     return set()
+
+
+def _address(host: object, port: object) -> Address:
+    """One form for all that `getaddrinfo` accepts. anyio, for example, passes the host as bytes."""
+    host, port = (
+        part.decode(errors="replace") if isinstance(part, (bytes, bytearray)) else part
+        for part in (host, port)
+    )
+    return str(host).lower().rstrip("."), "443" if port == "https" else str(port)
 
 
 def _refuse_real_servers(event: str, arguments: tuple[Any, ...]) -> None:
     if event == "socket.getaddrinfo":
-        address = arguments[:2]
-    elif event == "socket.connect" and isinstance(arguments[1], tuple):
-        address = arguments[1][:2]
+        address = _address(*arguments[:2])
+    elif event == "socket.connect" and isinstance(arguments[1], tuple) and len(arguments[1]) >= 2:
+        address = _address(*arguments[1][:2])
     else:
         return
     if address in _State.real_servers:

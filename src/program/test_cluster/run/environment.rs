@@ -176,7 +176,13 @@ impl Environment<'_> {
             common.extend(CERTIFICATES.into_iter().zip(paths));
         }
         let mut hidden = other_stores::hide(&runs.ports);
-        hidden.extend(other_clusters::hide_all());
+        // It is removed with the cluster, and the directory of the command stays empty.
+        let kubeconfig = directory.with_file_name("no-cluster.kubeconfig");
+        hidden.extend(other_clusters::hide(&kubeconfig).map_err(|error| Error::Io {
+            what: "write a kubeconfig",
+            error,
+            next: "check the free space",
+        })?);
         let variables = |client: &str, endpoints: Vec<String>| -> Variables {
             let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
             let own = names
