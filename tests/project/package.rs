@@ -81,19 +81,32 @@ fn one_package_of_the_repository_has_binaries() {
     assert!(found.len() > 1, "the benchmarks are a package too");
 }
 
+/// The packages that cargo compiles for a selection, each with its features.
+fn packages(selection: &[&str]) -> BTreeSet<String> {
+    let mut tree = cargo(root());
+    tree.args(["tree", "--prefix=none", "--format={p} {f}", "--color=never"]).args(selection);
+    output(&mut tree).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
 /// `cargo bench` builds the server and the benchmarks with two commands. If a dependency of the library had other
 /// features in the second, it would compile the library again.
 #[test]
 fn the_benchmarks_add_no_feature_to_the_dependencies_of_the_server() {
-    let packages = |selection: &[&str]| -> BTreeSet<String> {
-        let mut tree = cargo(root());
-        tree.args(["tree", "--prefix=none", "--format={p} {f}", "--color=never"]).args(selection);
-        output(&mut tree).lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
-    };
     let server = packages(&["--package=kvorum", "--edges=no-dev"]);
     let benchmarks = packages(&["--package=kvorum-bench", "--no-default-features"]);
     let changed: Vec<_> = server.difference(&benchmarks).collect();
     assert!(changed.is_empty(), "bench/Cargo.toml adds features to {changed:?}");
+}
+
+/// Otherwise `cargo test --workspace` compiles the library and the program again after `cargo run`.
+#[test]
+fn the_tests_add_no_feature_to_the_dependencies_of_the_server() {
+    let (run, tests) = (packages(&["--edges=no-dev"]), packages(&["--workspace"]));
+    let changed: Vec<_> = run.difference(&tests).collect();
+    assert!(
+        changed.is_empty(),
+        "add the tests' features of {changed:?} to `test-features` in bench/Cargo.toml"
+    );
 }
 
 /// The README's commands would take a minute longer.
