@@ -19,39 +19,66 @@ use super::Store;
 use super::restore::NUMBER_MAX;
 use crate::pb::kvorumpb::RevisionJump;
 
-impl Store {
-    /// The last jump. All its fields are 0 if there was none.
-    pub fn jump(&self) -> RevisionJump {
-        self.jump
+impl RevisionJump {
+    /// Whether only a lost history can have had `revision`.
+    fn has_lost(self, revision: i64) -> bool {
+        self.after < revision && revision < self.next - 1
     }
 
-    /// Sets the jump that a checkpoint or an entry of protocol version 3 has. Ignores one that is out of range.
-    pub(crate) fn set_jump(&mut self, jump: RevisionJump) {
+    /// The oldest revision from which a client can watch that wants to begin at `start`, if the store is compacted at
+    /// `compact_revision`. A client that has seen a lost revision must read the keys again.
+    pub(crate) fn oldest_for_watch(self, start: i64, compact_revision: i64) -> i64 {
+        let has_seen_lost =
+            compact_revision <= self.after && self.has_lost(start.saturating_sub(1));
+        if has_seen_lost { self.next - 1 } else { compact_revision }
+    }
+}
+
+impl Store {
+    /// The jumps since the store was created or restored, in ascending order.
+    pub fn jumps(&self) -> &[RevisionJump] {
+        &self.jumps
+    }
+
+    /// All its fields are 0 if there was none.
+    pub fn last_jump(&self) -> RevisionJump {
+        self.jumps.last().copied().unwrap_or_default()
+    }
+
+    /// Adds a jump of a checkpoint, or of an entry of protocol version 3. Ignores one that is out of range.
+    pub(crate) fn add_jump(&mut self, jump: RevisionJump) {
         let next_max = if jump.is_compacted { self.revision + 1 } else { NUMBER_MAX };
-        if 0 < jump.after && jump.after < jump.next && jump.next <= next_max {
-            self.jump = jump;
+        if self.last_jump().after < jump.after && jump.after < jump.next && jump.next <= next_max {
+            self.jumps.push(jump);
         }
     }
 
     /// Raises the revision to `revision`, which must be in the future.
     pub(crate) fn jump_to(&mut self, revision: i64) {
-        self.jump = RevisionJump { after: self.revision, next: revision + 1, is_compacted: true };
+        // A jump of protocol version 3 that no write has followed is part of this one.
+        self.jumps.retain(|jump| jump.after < self.revision);
+        self.jumps.push(RevisionJump {
+            after: self.revision,
+            next: revision + 1,
+            is_compacted: true,
+        });
         self.put_empty_record(revision);
     }
 
     /// The compact revision that clients see, which is the oldest revision that can be watched. It is above
     /// [`Store::compact_revision`] from a jump until the next compaction.
     pub fn reported_compact_revision(&self) -> i64 {
-        if self.jump.is_compacted {
-            self.compact_revision.max(self.jump.next - 1)
+        let jump = self.last_jump();
+        if jump.is_compacted {
+            self.compact_revision.max(jump.next - 1)
         } else {
             self.compact_revision
         }
     }
 
-    /// Whether `revision` is not compacted, but only a lost history can have had it.
+    /// Whether only a lost history can have had `revision`. The result of a transaction depends on this, so it must be
+    /// the same as in protocol version 3, which could compact to such a revision.
     pub(crate) fn is_lost(&self, revision: i64) -> bool {
-        let RevisionJump { after, next, .. } = self.jump;
-        self.compact_revision <= after && after < revision && revision < next - 1
+        revision != self.compact_revision && self.jumps.iter().any(|jump| jump.has_lost(revision))
     }
 }

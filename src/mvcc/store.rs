@@ -58,7 +58,7 @@ pub struct Store {
     pub(super) tree: Tree<Chain>,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
-    pub(super) jump: RevisionJump,
+    pub(super) jumps: Vec<RevisionJump>,
     history: History,
     size_bytes: u64,
     /// The part of `size_bytes` that no reader can see: see [`Store::size_in_use_bytes`].
@@ -89,7 +89,7 @@ impl Store {
             tree: Tree::new(),
             revision: 1,
             compact_revision: -1,
-            jump: RevisionJump::default(),
+            jumps: Vec::new(),
             history: History::new(),
             size_bytes: 0,
             spared_bytes: 0,
@@ -358,7 +358,7 @@ impl Store {
 
     /// Starts a write. All its changes get the same main revision.
     pub fn write(&mut self) -> WriteTxn<'_> {
-        let main = self.jump.next.max(self.revision + 1);
+        let main = self.last_jump().next.max(self.revision + 1);
         WriteTxn { main, next_sub: 0, changes: Vec::new(), store: self }
     }
 

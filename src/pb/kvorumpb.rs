@@ -281,9 +281,9 @@ pub struct CheckpointHead {
     /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
     #[prost(uint64, tag = "14")]
     pub versions_set_at: u64,
-    /// The last jump. Protocol version 3 wrote a list here, of which protobuf keeps the last item.
-    #[prost(message, optional, tag = "15")]
-    pub jump: ::core::option::Option<RevisionJump>,
+    /// In ascending order.
+    #[prost(message, repeated, tag = "15")]
+    pub jumps: ::prost::alloc::vec::Vec<RevisionJump>,
     /// The revision of the snapshot from which the member was restored, if a jump is to follow it; otherwise 0.
     #[prost(int64, tag = "16")]
     pub restored_revision: i64,

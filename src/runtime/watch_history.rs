@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::mvcc::watch::{Compacted, History, Page, Watched};
 use crate::os::memory::{Reservation, TooLarge};
+use crate::pb::kvorumpb::RevisionJump;
 use crate::snapshot::state_lock::StateLock;
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
@@ -36,6 +37,10 @@ impl History for StateHistory {
 
     fn compact_revision(&self) -> i64 {
         self.state.outline().reported_compact_revision
+    }
+
+    fn last_jump(&self) -> RevisionJump {
+        self.state.outline().last_jump
     }
 
     fn changes_of(

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::lease::Lessor;
 use crate::log::LogId;
 use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
-use crate::pb::kvorumpb::Identity;
+use crate::pb::kvorumpb::{Identity, RevisionJump};
 use crate::state::auth::access;
 use crate::state::members::Members;
 use crate::state::{Access, AuthStore, StateMachine};
@@ -22,6 +22,7 @@ pub(crate) struct Outline {
     pub revision: i64,
     pub compact_revision: i64,
     pub reported_compact_revision: i64,
+    pub last_jump: RevisionJump,
     pub pending_jump: Option<i64>,
     pub keys_total: u64,
     pub size_in_use_bytes: u64,
@@ -49,6 +50,7 @@ impl Outline {
             revision: store.revision(),
             compact_revision: store.compact_revision(),
             reported_compact_revision: store.reported_compact_revision(),
+            last_jump: store.last_jump(),
             pending_jump: state.pending_jump(),
             keys_total: store.keys_total(),
             size_in_use_bytes: state.size_in_use_bytes(),

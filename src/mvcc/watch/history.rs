@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::mvcc::{Change, KeyRange, RangeEnd, Store};
 use crate::os::memory::{Reservation, TooLarge};
+use crate::pb::kvorumpb::RevisionJump;
 use crate::values::{Kv, read_into};
 
 /// Number of examined changes, watched or not, after which a page ends. This limits how long the state is locked.
@@ -26,6 +27,11 @@ pub(crate) trait History {
 
     /// The oldest revision that can be watched; less than 1 before the first compaction.
     fn compact_revision(&self) -> i64;
+
+    /// The store's last jump.
+    fn last_jump(&self) -> RevisionJump {
+        RevisionJump::default()
+    }
 
     /// The changes from revision `from` on: all of them, or as many whole revisions as
     /// `max_changes` and `max_bytes` allow, but at least one. `from` may be one more than the
@@ -78,12 +84,10 @@ impl History for Store {
         max_changes: usize,
         max_bytes: usize,
     ) -> Result<Page, Compacted> {
-        let has_seen_lost_revision = self.is_lost(from - 1);
-        let compact_revision = if has_seen_lost_revision {
-            self.jump().next - 1
-        } else {
-            self.reported_compact_revision()
-        };
+        let compact_revision =
+            self.jumps().iter().fold(self.reported_compact_revision(), |oldest, jump| {
+                jump.oldest_for_watch(from, oldest)
+            });
         if from < compact_revision {
             return Err(Compacted { compact_revision });
         }

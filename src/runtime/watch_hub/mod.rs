@@ -406,7 +406,11 @@ impl<H: History + Send + 'static> WatchHub<H> {
                         self.progress_timers.insert((at, id));
                     }
                     let revision = self.history.revision();
-                    let compacted = self.history.compact_revision();
+                    // Until the first write after a jump of protocol version 3, its lost revisions are in the future.
+                    let compacted = self
+                        .history
+                        .last_jump()
+                        .oldest_for_watch(create.start_revision, self.history.compact_revision());
                     self.watchers.create(id, create, revision, compacted);
                 }
                 Some(RequestUnion::CancelRequest(cancel)) => {

@@ -167,7 +167,7 @@ impl NewMember {
             token_key: bytes::Bytes::new(),
             downgrade_target: String::new(),
             versions_set_at: 0,
-            jump: None,
+            jumps: Vec::new(),
             restored_revision,
             bumped_revision,
         }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::StateMachine;
 use super::leases::attach_lease;
 use super::versions::Versions;
+use super::{JUMP_REVISION_MAX, StateMachine};
 use crate::lease::Lessor;
 use crate::log::LogId;
 use crate::mvcc::{KeyRange, RangeEnd, Revision, Store};
@@ -82,7 +82,7 @@ impl StateMachine {
     /// Restores the state from a checkpoint.
     pub fn restore(restored: Restored) -> StateMachine {
         let Restored { head, members, leases, auth, mut store } = restored;
-        store.set_jump(head.jump.unwrap_or_default());
+        head.jumps.into_iter().for_each(|jump| store.add_jump(jump));
         let mut lessor = Lessor::restore(leases);
         // A stored lease does not list its keys, so attach them from the store.
         let everything = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
@@ -104,7 +104,7 @@ impl StateMachine {
             alarms: head.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect(),
             auth,
             restored_revision: head.restored_revision,
-            bumped_revision: head.bumped_revision,
+            bumped_revision: head.bumped_revision.min(JUMP_REVISION_MAX),
             applied: LogId { index: head.applied_index, term: head.applied_term },
             rolling: RollingHash(head.rolling_hash),
             dirty: Dirty::default(),
@@ -157,7 +157,7 @@ impl StateMachine {
             token_key: self.auth.token_key().clone(),
             downgrade_target: self.versions.downgrade_target.clone(),
             versions_set_at: self.versions.set_at,
-            jump: Some(self.store.jump()).filter(|jump| jump.next > 0),
+            jumps: self.store.jumps().to_vec(),
             restored_revision: self.restored_revision,
             bumped_revision: self.bumped_revision,
         }

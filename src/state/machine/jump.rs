@@ -24,21 +24,15 @@ impl StateMachine {
     }
 
     fn has_jumped_since(&self, revision: i64) -> bool {
-        self.store.jump().after >= revision
+        self.store.last_jump().after >= revision
     }
 
     pub(super) fn jump(&mut self, request: JumpRequest, effects: &mut Effects) -> Outcome {
         if self.has_jumped_since(request.unless_jumped_since) {
             return Ok(Response::Done);
         }
-        let clock_revision = request.clock_revision.min(JUMP_REVISION_MAX);
-        let by_default = if clock_revision > self.store.revision() {
-            clock_revision
-        } else {
-            self.store.revision() + DISTANCE_WITHOUT_CLOCK
-        };
         let bumped_revision = std::mem::take(&mut self.bumped_revision);
-        let revision = by_default.max(bumped_revision);
+        let revision = target(self.store.revision(), request.clock_revision, bumped_revision);
         self.store.jump_to(revision);
         self.record_version(Revision::new(revision, 0), false, Bytes::new());
         self.dirty.rest = true;
@@ -51,8 +45,19 @@ impl StateMachine {
         if !self.has_jumped_since(jump.after) {
             let after = self.store.revision();
             let next = jump.next.max(after + 1);
-            self.store.set_jump(RevisionJump { after, next, is_compacted: false });
+            self.store.add_jump(RevisionJump { after, next, is_compacted: false });
             self.dirty.rest = true;
         }
     }
+}
+
+/// The revision to which a store at `revision` jumps.
+fn target(revision: i64, clock_revision: i64, bumped_revision: i64) -> i64 {
+    let clock_ahead = clock_revision.clamp(0, JUMP_REVISION_MAX) - revision;
+    if clock_ahead <= 0 {
+        return bumped_revision.max(revision + DISTANCE_WITHOUT_CLOCK);
+    }
+    // A bump beyond the clock must grow with the time too, or a second restore of the file would repeat the revisions of
+    // the first. It grows more slowly, so that the clock overtakes it.
+    (revision + clock_ahead).max(bumped_revision + clock_ahead / 2)
 }

@@ -36,7 +36,7 @@ impl StateMachine {
 
     /// The protocol version in use, which a member must support to apply the log.
     pub fn protocol(&self) -> ProtocolVersion {
-        if self.store.jump().is_compacted {
+        if self.store.last_jump().is_compacted {
             ProtocolVersion::JUMPS
         } else {
             ProtocolVersion::OLDEST

@@ -144,7 +144,7 @@ async fn a_bump_is_a_minimum_and_only_0_keeps_the_revision() {
     site.save(&first, "backup");
     let by_default = revision(&site.start("default", &["--initial-snapshot=backup"])).await;
     assert!(by_default > 1_000_000_000_000);
-    for (bump, expected) in [(0, 2..=2), (100, by_default..=HIGH), (HIGH, HIGH + 2..=HIGH + 2)] {
+    for (bump, expected) in [(0, 2..=2), (100, by_default..=HIGH), (HIGH, HIGH + 2..=2 * HIGH)] {
         let compacts = bump > 0;
         site.snapshot(&format!(
             "restore backup --data-dir=restored-{bump} --bump-revision={bump} --mark-compacted={compacts}"

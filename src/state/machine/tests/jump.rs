@@ -48,16 +48,46 @@ fn alarms_do_not_prevent_the_jump() {
 }
 
 #[test]
+fn a_bump_beyond_the_clock_is_higher_at_each_later_restore() {
+    let revisions = [1000, 2000, 20_000].map(|clock_revision| {
+        let mut member = restored();
+        member.state.bumped_revision = 5003;
+        member.done(jump(3, clock_revision));
+        member.revision()
+    });
+    assert_eq!(revisions, [5501, 6001, 20_000]);
+}
+
+fn jump_as_version_3(member: &mut Member, after: i64, next: i64) {
+    let gap = Some(RevisionJump { after, next, is_compacted: false });
+    let header = Some(CommandHeader { gap, ..CommandHeader::default() });
+    member.index += 1;
+    let entry = LogId { index: member.index, term: TERM };
+    let command = Command { header, ..Command::default() };
+    member.state.apply(entry, command, &mut member.effects).expect("it is applied");
+}
+
+#[test]
+fn a_transaction_reads_no_lost_revision_of_protocol_version_3() {
+    let mut member = restored();
+    for (after, next) in [(3, 1000), (1000, 2000)] {
+        jump_as_version_3(&mut member, after, next);
+        member.done(put("k", 0));
+    }
+    member.done(compact(500));
+    let reads = [500, 501, 999, 1500].map(|revision| {
+        let range = RangeRequest { key: "k".into(), revision, ..RangeRequest::default() };
+        member.apply(txn(request_op::Request::RequestRange(range))).is_ok()
+    });
+    assert_eq!(reads, [true, false, true, false]);
+}
+
+#[test]
 fn a_jump_of_protocol_version_3_is_applied_as_that_version_does() {
     let mut member = restored();
-    for next in [1000, 2000] {
-        let gap = Some(RevisionJump { after: 3, next, is_compacted: false });
-        let header = Some(CommandHeader { gap, ..CommandHeader::default() });
-        member.index += 1;
-        let entry = LogId { index: member.index, term: TERM };
-        let command = Command { header, ..Command::default() };
-        member.state.apply(entry, command, &mut member.effects).expect("it is applied");
-    }
+    jump_as_version_3(&mut member, 3, 1000);
+    jump_as_version_3(&mut member, 3, 2000);
+    assert_eq!(member.state.store().last_jump().oldest_for_watch(50, -1), 999);
     assert_eq!((member.revision(), member.state.pending_jump()), (3, None));
     assert_eq!(member.state.protocol(), ProtocolVersion::OLDEST);
     member.done(put("k", 0));
