@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use super::builder::Builder;
+use super::encoding;
 use super::environment::{Environment, ROOT_PASSWORD, ROOT_PASSWORD_FILE};
 use super::report::{Origin, Problem};
 
@@ -46,8 +47,8 @@ impl Builder {
 /// Like a shell's `$(< file)`, removes the line breaks at the end.
 fn read_password(content: io::Result<Vec<u8>>) -> Result<String, String> {
     let bytes = content.map_err(|error| error.to_string())?;
-    let text = String::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
-    match text.trim_end_matches('\n') {
+    let text = encoding::decode(&bytes)?;
+    match text.trim_end_matches(['\r', '\n']) {
         "" => Err("it is empty".to_owned()),
         password => Ok(password.to_owned()),
     }
@@ -56,4 +57,16 @@ fn read_password(content: io::Result<Vec<u8>>) -> Result<String, String> {
 fn problem(variable: &str, message: String, fix: String) -> Problem {
     let origin = Origin::Environment(variable.to_owned());
     Problem { flag: String::new(), value: String::new(), origin, message, fix }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_was_saved_on_windows_has_the_same_password() {
+        for content in [&b"p w\n"[..], b"p w\r\n", b"\xef\xbb\xbfp w\r\n", b"\xff\xfep\0 \0w\0"] {
+            assert_eq!(read_password(Ok(content.to_vec())).unwrap(), "p w");
+        }
+    }
 }

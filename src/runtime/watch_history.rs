@@ -35,6 +35,7 @@ impl History for StateHistory {
         self.state.outline().revision
     }
 
+    #[expect(clippy::misnamed_getters, reason = "watches know only the revision that clients see")]
     fn compact_revision(&self) -> i64 {
         self.state.outline().reported_compact_revision
     }

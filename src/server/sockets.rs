@@ -14,7 +14,9 @@ use crate::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
 use crate::transport::connector::{
     CONNECT_TIMEOUT, Dial, PING_INTERVAL, PING_TIMEOUT, Wire, lazy_connector,
 };
-use crate::transport::listener::{Listener, ServeOptions, SocketOptions};
+use crate::transport::listener::{
+    Listener, MEMBER_STREAM_WINDOW_BYTES, ServeOptions, SocketOptions,
+};
 
 /// Interval between keepalive pings on a connection from a peer, and the time limit for the answer.
 /// A peer that vanished opens a new connection when it returns; its old ones must not accumulate.
@@ -343,7 +345,7 @@ pub(super) fn peer_serve_options(config: &Config) -> ServeOptions {
         handshake_timeout: timeouts.exchange(usual.handshake_timeout),
         // Each frame costs system calls on both sides.
         frame_bytes_max: CHUNK_BYTES as u32,
-        stream_window_bytes: crate::transport::listener::MEMBER_STREAM_WINDOW_BYTES,
+        stream_window_bytes: MEMBER_STREAM_WINDOW_BYTES,
         watches_progress: true,
         ..usual
     }

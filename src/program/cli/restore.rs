@@ -59,7 +59,9 @@ pub(crate) struct Flags {
 pub(crate) fn run(flags: Flags, arguments: &Arguments) -> Result<String, Failure> {
     let file = PathBuf::from(arguments.only("snapshot restore requires exactly one argument")?);
     if (flags.bump_revision.unwrap_or(0) > 0) != flags.mark_compacted {
-        return Err(Failure::usage("--mark-compacted required if --revision-bump > 0"));
+        return Err(Failure::usage(
+            "--mark-compacted required if --revision-bump > 0, and not allowed otherwise: give both flags, or leave out --mark-compacted",
+        ));
     }
     let (name, advertised) = (flags.name, &flags.initial_advertise_peer_urls);
     refuse_users("initial-cluster", &flags.initial_cluster)?;
