@@ -296,13 +296,15 @@ async fn one_of_three_goes_on_alone_and_gets_new_members() {
     cluster[2].kill();
     cluster[1].put("last", "v").await.unwrap();
     cluster.equal().await;
-    let before = cluster[1].hash().await;
+    let all = pb::RangeRequest { key: "k".into(), range_end: "m".into(), ..Default::default() };
+    let before = cluster[1].kv().range(all.clone()).await.unwrap().into_inner().kvs;
     for member in &mut cluster.members {
         member.kill();
     }
     cluster[1].spawn_with(&["--force-new-cluster"]);
     cluster[1].wait_until_healthy();
-    assert_eq!(cluster[1].hash().await, before);
+    let after = cluster[1].kv().range(all).await.unwrap().into_inner().kvs;
+    assert_eq!((after.len(), after), (51, before));
     let members = |cluster: &Cluster| {
         let mut members = cluster[1].members();
         async move {

@@ -30,9 +30,10 @@ async fn save(cluster: &Cluster, file: &str) {
 }
 
 /// Makes the data directory of a member that was not started yet.
-async fn restore(cluster: &Cluster, at: usize, file: PathBuf) {
+async fn restore(cluster: &Cluster, at: usize, file: PathBuf, more: &[&str]) {
     let (name, initial) = (cluster[at].name.clone(), cluster.initial());
     let mut arguments = vec!["restore".to_owned(), file.display().to_string()];
+    arguments.extend(more.iter().map(|flag| flag.to_string()));
     for (flag, value) in [
         ("name", name.clone()),
         ("data-dir", name),
@@ -56,7 +57,7 @@ async fn members_that_were_restored_from_different_files_refuse_each_other() {
     let file = |name| source.directory.path().join(name);
     let mut cluster = Cluster::new(&server::kvorum(), 3, &[], false);
     for (at, name) in ["older", "newer", "newer"].into_iter().enumerate() {
-        restore(&cluster, at, file(name)).await;
+        restore(&cluster, at, file(name), &[]).await;
     }
     (0..2).for_each(|at| cluster[at].spawn());
     for at in 0..2 {
@@ -73,7 +74,7 @@ async fn members_that_were_restored_from_different_files_refuse_each_other() {
 
     cluster[0].kill();
     fs::remove_dir_all(cluster[0].data_dir()).unwrap();
-    restore(&cluster, 0, file("newer")).await;
+    restore(&cluster, 0, file("newer"), &[]).await;
     cluster[0].spawn();
     for at in 0..3 {
         let found = until("a read", || async { cluster[at].read("k").await.ok() }).await;
@@ -126,7 +127,7 @@ async fn what_a_follower_or_a_learner_saves_under_load_is_restored() {
         let file = format!("saved by {}", cluster[at].name);
         cluster.etcdctl_until(at, &["snapshot", "save", &file]).await;
         let mut restored = Cluster::new(&server::kvorum(), 1, &[], false);
-        restore(&restored, 0, cluster.directory.path().join(&file)).await;
+        restore(&restored, 0, cluster.directory.path().join(&file), &["--bump-revision=0"]).await;
         restored.start_all().await;
         let answer = restored[0].kv().range(get("before")).await.unwrap().into_inner();
         let revision = answer.header.unwrap().revision;
@@ -161,7 +162,7 @@ async fn certificates_and_signed_tokens_work_after_a_restart_and_a_restore() {
     source.members.iter_mut().for_each(|member| member.kill());
     let restored = Cluster::new(&server::kvorum(), 3, &flags, true);
     for at in 0..3 {
-        restore(&restored, at, source.directory.path().join("saved")).await;
+        restore(&restored, at, source.directory.path().join("saved"), &[]).await;
     }
     for mut cluster in [source, restored] {
         for member in &mut cluster.members {
@@ -188,7 +189,7 @@ async fn a_restored_member_that_is_copied_over_the_old_one_has_the_data_of_the_b
     cluster[0].terminate();
     let (restored, volume) = (cluster[0].data_dir(), cluster.directory.path().join("volume"));
     fs::rename(&restored, &volume).unwrap();
-    restore(&cluster, 0, "backup".into()).await;
+    restore(&cluster, 0, "backup".into(), &[]).await;
     let member = volume.join("member");
     for name in ["diverged", "wal/0000000000000007-00000000000186a0.segment"] {
         fs::write(member.join(name), "of the old member").unwrap();

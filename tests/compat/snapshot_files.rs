@@ -183,6 +183,7 @@ fn restored_by(restorer: &Path, program: &Path, file: &Path) -> TestServer {
                 "snapshot",
                 "restore",
                 file.to_str().unwrap(),
+                "--bump-revision=0",
                 "--data-dir",
                 data_dir.to_str().unwrap(),
                 "--name",

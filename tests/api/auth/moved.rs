@@ -61,7 +61,7 @@ fn users_move_with_snapshots_in_both_directions() {
         assert!(refused.is_err(), "{user}");
     }
 
-    run(&server::kvorum(), directory, "snapshot restore etcds --data-dir kvorum");
+    run(&server::kvorum(), directory, "snapshot restore etcds --data-dir kvorum --bump-revision=0");
     let mut kvorum = serve(&server::kvorum(), "kvorum");
     assert_eq!(shown(client, &kvorum), before);
     for line in ["user add later:secret", "user grant-role later app", "put app/k 2"] {

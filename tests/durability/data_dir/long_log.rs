@@ -85,7 +85,13 @@ async fn changes_of_the_members_in_a_long_log_take_effect() {
     copy_dir(&config.data_dir, &forced.data_dir);
     for (config, count) in [(config, 2), (forced, 1)] {
         let server = soon("a start", Server::start(config)).await.unwrap();
-        assert_eq!(hash(&server).await, before);
+        if count == 2 {
+            assert_eq!(hash(&server).await, before);
+        } else {
+            // The revision of a forced member jumps, which changes the hash.
+            let last = server.client().get("key 9").await.unwrap().unwrap();
+            assert_eq!((last.mod_revision, last.value.len()), (before.1, VALUE_BYTES));
+        }
         let list = server.engine().member_list(pb::MemberListRequest { linearizable: true }).await;
         let members = list.unwrap().members;
         assert_eq!(members.len(), count);

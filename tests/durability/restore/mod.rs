@@ -281,7 +281,10 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
         let ours = stage.succeeds(&server::kvorum(), &arguments);
         assert_eq!(ours, stage.succeeds(&stage.judges.etcdutl, &arguments));
     }
-    stage.restore(&["saved", "--data-dir", "from-saved"]);
+    let by_default = stage.kvorum("by-default", &["--initial-snapshot=saved"]);
+    assert!(by_default.history(first, last).await == history, "the history differs");
+    assert_eq!(by_default.leases().await, leases);
+    stage.restore(&["saved", "--data-dir", "from-saved", "--bump-revision=0"]);
     stage.restore(&[
         "etcd/member/snap/db",
         "--data-dir=from-db",
@@ -290,16 +293,14 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
     ]);
     for data in ["from-saved", "from-db"] {
         let mut kvorum = stage.kvorum(data, &[]);
-        if data == "from-db" {
-            assert_eq!(kvorum.hash_kv(0).await, hash);
-            assert_eq!(kvorum.hash_kv((first + last) / 2).await, half);
-        }
+        assert_eq!(kvorum.hash_kv(0).await, hash);
+        assert_eq!(kvorum.hash_kv((first + last) / 2).await, half);
         assert!(kvorum.history(first, last).await == history, "{data}: the history differs");
         assert_eq!(kvorum.leases().await, leases);
         let mut kv = KvClient::new(kvorum.channel());
         let put = PutRequest { key: "new".into(), ..PutRequest::default() };
         let header = kv.put(put).await.unwrap().into_inner().header.unwrap();
-        assert_eq!(header.revision == last + 1, data == "from-db", "{}", header.revision);
+        assert_eq!(header.revision, last + 1);
         assert!(kvorum.started.terminate().success());
         let again = stage.kvorum(data, &[]);
         assert_eq!(again.hash_kv(last).await.0, hash.0);
@@ -309,7 +310,7 @@ async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
         let saved = format!("{data}-saved");
         stage.succeeds(&server::kvorum(), &["snapshot", "save", &saved, &endpoints]);
         let (ours, theirs) = (format!("{data}-ours"), format!("{data}-theirs"));
-        stage.restore(&[&saved, "--data-dir", &ours]);
+        stage.restore(&[&saved, "--data-dir", &ours, "--bump-revision=0"]);
         let restore = ["snapshot", "restore", &saved, "--data-dir", &theirs];
         stage.succeeds(&stage.judges.etcdutl, &restore);
         let (kvorum, etcd) = (stage.kvorum(&ours, &[]), stage.etcd(&theirs, &[]));
@@ -335,7 +336,8 @@ fn in_common(data_dir: &Path) -> (u64, LogId, u64, u32) {
 async fn three_members_are_restored_from_one_file_whoever_restores_them() {
     let mut stage = Stage::new("three members");
     let minors = judge::find_minors(&["v3.5"]);
-    let (hash, ..) = stage.saved("saved").await;
+    let (_, last, _) = stage.saved("saved").await;
+    let keys = stage.etcd("etcd-saved", &[]).history(last, last).await;
     let names = ["a", "b", "c"];
     let programs = [server::kvorum(), minors[0].1.etcdutl.clone(), minors[1].1.etcdutl.clone()];
     let urls = names.map(|_| format!("http://127.0.0.1:{}", free_port()));
@@ -362,7 +364,7 @@ async fn three_members_are_restored_from_one_file_whoever_restores_them() {
         until_blocking("a member of three", || {
             http::get(&address, "/health").is_ok_and(|answer| answer.status == 200).then_some(())
         });
-        assert_eq!(node.hash_kv(0).await.0, hash);
+        assert!(node.history(last, last).await == keys);
     }
     let mut kv = KvClient::new(nodes[1].channel());
     let put = PutRequest { key: "new".into(), ..PutRequest::default() };
@@ -522,7 +524,7 @@ async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
         ("four", &kvorum, "./four/member/log/"),
     ] {
         let restore = ["snapshot", "restore", "saved", "--data-dir", data, "--wal-dir", wal];
-        stage.succeeds(program, &restore);
+        stage.succeeds(program, &[&restore[..], &["--bump-revision=0"]].concat());
         for _ in 0..2 {
             let mut node = stage.kvorum(data, &["--wal-dir", wal]);
             assert_eq!(node.hash_kv(0).await, hash, "{wal}");
@@ -546,7 +548,7 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
     let (mut other, mut etcd) = (spawn("b", &urls[1]), stage.etcd("a", &flags("a", &urls[0])));
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
     KvClient::new(etcd.channel()).put(put).await.unwrap();
-    let (hash, id) = (etcd.hash_kv(0).await, member_id(&stage, &etcd));
+    let (history, id) = (etcd.history(1, 2).await, member_id(&stage, &etcd));
     etcd.started.kill();
     other.started.kill();
 
@@ -557,7 +559,7 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
     }
     assert!(stage.path("a/member/snap/db").exists() && !stage.path("a/member.etcd").exists());
     let mut alone = stage.kvorum("a", &["--force-new-cluster"]);
-    assert_eq!((alone.hash_kv(0).await, member_id(&stage, &alone)), (hash, id));
+    assert_eq!((alone.history(1, 2).await, member_id(&stage, &alone)), (history, id));
     alone.started.terminate();
     let alone = stage.kvorum("a", &[]);
     let endpoints = format!("--endpoints=127.0.0.1:{}", alone.port);

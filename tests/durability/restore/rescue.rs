@@ -109,7 +109,7 @@ async fn a_stopped_member_is_saved_completely_and_is_not_changed() {
     for dir in ["data", "wal"] {
         fs::remove_dir_all(stage.path(dir)).unwrap();
     }
-    stage.restore(&["saved", "--data-dir=data", "--wal-dir=wal"]);
+    stage.restore(&["saved", "--data-dir=data", "--wal-dir=wal", "--bump-revision=0"]);
     assert!(stage.kvorum("data", &["--wal-dir=wal"]).started.terminate().success());
     fs::remove_dir_all(stage.path("wal")).unwrap();
     assert!(stage.refused("data", &["--wal-dir=wal"]).contains("kvorum snapshot rescue"));
@@ -123,7 +123,13 @@ async fn a_stopped_member_is_saved_completely_and_is_not_changed() {
         assert!(code == 0 && text.contains(&format!("\"Revision\" : {}\n", hash.1)), "{text}");
         assert!(text.contains("has no raft log"), "{text}");
     }
-    stage.restore(&["data/member/snap/db", "--data-dir", "new", "--skip-hash-check"]);
+    stage.restore(&[
+        "data/member/snap/db",
+        "--data-dir",
+        "new",
+        "--skip-hash-check",
+        "--bump-revision=0",
+    ]);
     let restored = stage.kvorum("new", &[]);
     assert_eq!((restored.hash_kv(0).await, restored.leases().await), (hash, leases));
 }
