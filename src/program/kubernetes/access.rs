@@ -1,9 +1,11 @@
 //! How clients reach the API server, if the user's flags choose its address, its certificate or further tokens.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kvorum::internal::config::decode_text;
 use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
+use socket2::{Domain, Socket, Type};
 
 use super::user_flags::values_of;
 
@@ -17,6 +19,8 @@ pub(super) struct Access {
     pub(super) server_name: Option<&'static str>,
     /// The lines of the user's `--token-auth-file`. The API server reads only one such file.
     pub(super) tokens_of_user: String,
+    /// Keeps other programs from getting the chosen port while the API server starts.
+    _reservation: Option<Socket>,
 }
 
 impl Access {
@@ -29,12 +33,16 @@ impl Access {
             }
             None => IpAddr::V4(Ipv4Addr::LOCALHOST),
         };
-        let port = match value("secure-port") {
+        let (port, reservation) = match value("secure-port") {
             Some(text) => match text.parse() {
-                Ok(port @ 1..) => port,
+                Ok(port @ 1..) => (port, None),
                 _ => return Err(invalid("secure-port", text, "a port from 1 to 65535")),
             },
-            None => free_port(bound)?,
+            None => reserve_port(bound).map_err(|error| {
+                format!(
+                    "the API server cannot listen on {bound}: {error}; check --api-server-flags"
+                )
+            })?,
         };
         let ip = match bound {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) | IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
@@ -47,6 +55,7 @@ impl Access {
             address: SocketAddr::new(ip, port),
             server_name: needs_name.then_some(SERVER_NAME),
             tokens_of_user: value("token-auth-file").map_or(Ok(String::new()), read_tokens)?,
+            _reservation: reservation,
         })
     }
 }
@@ -55,11 +64,15 @@ fn invalid(name: &str, text: &str, expected: &str) -> String {
     format!("--api-server-flags has --{name}={text}; give {expected}")
 }
 
-fn free_port(ip: IpAddr) -> Result<u16, String> {
-    let address = TcpListener::bind((ip, 0)).and_then(|listener| listener.local_addr());
-    address.map(|address| address.port()).map_err(|error| {
-        format!("the API server cannot listen on {ip}: {error}; check --api-server-flags")
-    })
+/// Chooses a free port. While the socket exists, Linux assigns that port to nobody, but lets the API server listen on it.
+/// macOS would not let it, so there the port is only chosen.
+fn reserve_port(ip: IpAddr) -> io::Result<(u16, Option<Socket>)> {
+    let any_port = SocketAddr::new(ip, 0);
+    let socket = Socket::new(Domain::for_address(any_port), Type::STREAM, None)?;
+    socket.bind(&any_port.into())?;
+    socket.set_reuse_address(true)?;
+    let port = socket.local_addr()?.as_socket().map_or(0, |address| address.port());
+    Ok((port, cfg!(target_os = "linux").then_some(socket)))
 }
 
 fn read_tokens(path: &str) -> Result<String, String> {
@@ -78,6 +91,17 @@ mod tests {
     fn access(flags: &str) -> Result<(String, bool), String> {
         let flags: Vec<String> = flags.split(' ').map(str::to_owned).collect();
         Access::of(&flags).map(|access| (access.address.to_string(), access.server_name.is_some()))
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_chosen_port_stays_taken_until_a_server_listens_on_it() {
+        let access = Access::of(&[]).unwrap();
+        let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+        let refused = other.bind(&access.address.into()).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
+        // Like Go's listeners, this one sets SO_REUSEADDR.
+        std::net::TcpListener::bind(access.address).unwrap();
     }
 
     #[test]
