@@ -107,8 +107,14 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     // A restored member has all values on disk, and none in its raft log.
     server.terminate();
     let (old, new) = (server.data_dir(), directory.join("restored"));
-    let restore =
-        ["snapshot", "restore", old.to_str().unwrap(), "--data-dir", new.to_str().unwrap()];
+    let restore = [
+        "snapshot",
+        "restore",
+        old.to_str().unwrap(),
+        "--data-dir",
+        new.to_str().unwrap(),
+        "--bump-revision=0",
+    ];
     namespaces::run(kvorum().to_str().unwrap(), &restore);
     server.move_to(&new);
     server.serve();
