@@ -96,6 +96,11 @@ func restoreUnderAnInformer(t *testing.T, restartsAPIServer bool) {
 	if restartsAPIServer {
 		must(apiServer.Start())
 	}
+	// The API server fills its cache before anybody writes, as in a quiet cluster.
+	must(wait.PollUntilContextTimeout(ctx, 50*time.Millisecond, 2*time.Minute, true, func(context.Context) (bool, error) {
+		cached, err := api.ConfigMaps("default").List(ctx, metav1.ListOptions{ResourceVersion: "0"})
+		return err == nil && len(cached.Items) == 1, nil
+	}))
 	create("later")
 	expect("default/kept", "default/later")
 }
