@@ -38,6 +38,9 @@ pub mod log {
         BOOTSTRAP, Entry, HardState, Identity, Log, LogError, LogId, LogStore, Options, Recovered,
     };
 }
+pub mod log_event {
+    pub use crate::log_event::*;
+}
 pub mod metrics {
     pub use crate::metrics::Metrics;
 }

@@ -181,6 +181,7 @@ mod etcd_files;
 mod invariant;
 mod lease;
 mod log;
+mod log_event;
 mod metrics;
 mod mvcc;
 mod os;

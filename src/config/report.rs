@@ -1,5 +1,6 @@
 //! The results of parser and checks: mistakes that prevent the start, and notices for the log.
 
+use crate::log_event::NOTICE;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -190,29 +191,35 @@ impl Notice {
     pub fn log(&self) {
         match self {
             Notice::EnvironmentUsed { name, value } => {
-                tracing::info!("variable-name" = name, "variable-value" = value, "{self}");
+                tracing::info!(name: NOTICE, "variable-name" = name, "variable-value" = value, "{self}");
             }
             Notice::EnvironmentUnknown { variable } => {
-                tracing::warn!("environment-variable" = variable, "{self}");
+                tracing::warn!(name: NOTICE, "environment-variable" = variable, "{self}");
             }
             Notice::EnvironmentSpecial { value } => {
-                tracing::warn!(key = "ETCD_VERSION", value, "{self}")
+                tracing::warn!(name: NOTICE, key = "ETCD_VERSION", value, "{self}")
             }
-            Notice::IgnoredBesideFile { what } => tracing::warn!(ignored = what, "{self}"),
-            Notice::FileLoaded { path } => tracing::info!(path = %path.display(), "{self}"),
-            Notice::FileKeyUsed { flag } => tracing::debug!("flag-name" = flag, "{self}"),
-            Notice::FileKeyUnknown { key } => tracing::warn!(key, "{self}"),
+            Notice::IgnoredBesideFile { what } => {
+                tracing::warn!(name: NOTICE, ignored = what, "{self}")
+            }
+            Notice::FileLoaded { path } => {
+                tracing::info!(name: NOTICE, path = %path.display(), "{self}")
+            }
+            Notice::FileKeyUsed { flag } => {
+                tracing::debug!(name: NOTICE, "flag-name" = flag, "{self}")
+            }
+            Notice::FileKeyUnknown { key } => tracing::warn!(name: NOTICE, key, "{self}"),
             Notice::Deprecated { flag, detail } => {
-                tracing::warn!("flag-name" = flag, detail, "{self}")
+                tracing::warn!(name: NOTICE, "flag-name" = flag, detail, "{self}")
             }
             Notice::NoEffect { flag, value, reason } => {
-                tracing::info!("flag-name" = flag, value, reason, "{self}");
+                tracing::info!(name: NOTICE, "flag-name" = flag, value, reason, "{self}");
             }
             Notice::Advice { warning: true, flag, .. } => {
-                tracing::warn!("flag-name" = flag, "{self}")
+                tracing::warn!(name: NOTICE, "flag-name" = flag, "{self}")
             }
             Notice::Advice { warning: false, flag, .. } => {
-                tracing::info!("flag-name" = flag, "{self}")
+                tracing::info!(name: NOTICE, "flag-name" = flag, "{self}")
             }
         }
     }

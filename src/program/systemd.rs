@@ -1,19 +1,20 @@
 //! Tells systemd that the server is ready, for units with `Type=notify`. The crate sd-notify lacks abstract
 //! sockets, which etcd supports.
 
+use kvorum::internal::log_event::DETAIL;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::UnixDatagram;
 
 /// Says that the server is ready. etcd logs these lines without systemd too, and scripts wait for them.
 pub(crate) fn notify_ready() {
-    tracing::info!("notifying init daemon");
+    tracing::info!(name: DETAIL, "notifying init daemon");
     match std::env::var_os("NOTIFY_SOCKET").map(|socket| notify(&socket, "READY=1")) {
         Some(Err(error)) => tracing::warn!(
             %error,
             "failed to notify systemd that the server is ready; check NOTIFY_SOCKET"
         ),
-        _ => tracing::info!("successfully notified init daemon"),
+        _ => tracing::info!(name: DETAIL, "successfully notified init daemon"),
     }
 }
 

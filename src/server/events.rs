@@ -1,11 +1,11 @@
 //! Logs the start and the shutdown of a server with etcd's messages and fields, because scripts and
-//! container entrypoints wait for them. docs/logging.md lists them. The program's shortest log has
-//! only the events that are named `milestone`.
+//! container entrypoints wait for them. docs/logging.md lists them.
 
 use tracing::info;
 
 use crate::config::{Config, Url};
 use crate::engine::Engine;
+use crate::log_event::{MILESTONE, STEP};
 use crate::transport::listener::Listener;
 use crate::version;
 
@@ -15,7 +15,7 @@ fn texts(urls: &[Url]) -> Vec<&str> {
 
 pub(super) fn starting(config: &Config) {
     info!(
-        name: "milestone",
+        name: MILESTONE,
         name = config.name,
         "etcd-version" = version::ETCD_VERSION,
         "kvorum-version" = version::KVORUM_VERSION,
@@ -32,17 +32,17 @@ pub(super) fn starting(config: &Config) {
 }
 
 pub(super) fn serving_peers(listener: &Listener) {
-    info!(address = listener.address(), url = %listener.local_url(), "serving peer traffic");
+    info!(name: STEP, address = listener.address(), url = %listener.local_url(), "serving peer traffic");
 }
 
 pub(super) fn serving_metrics(listener: &Listener) {
     let url = listener.local_url().as_str();
-    info!(address = url.trim_end_matches('/'), url, "serving metrics");
+    info!(name: STEP, address = url.trim_end_matches('/'), url, "serving metrics");
 }
 
 /// All listeners are bound. The member may have no leader yet.
 pub(super) fn listening(config: &Config, engine: &Engine, client_urls: &[String]) {
-    info!(
+    info!(name: STEP,
         "local-member-id" = format!("{:x}", engine.member_id()),
         "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
         "listen-peer-urls" = ?texts(&config.listen_peer_urls),
@@ -55,7 +55,7 @@ pub(super) fn listening(config: &Config, engine: &Engine, client_urls: &[String]
 
 pub(super) fn published(engine: &Engine, name: &str, client_urls: &[String]) {
     let attributes = format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" "));
-    info!(
+    info!(name: STEP,
         "local-member-id" = format!("{:x}", engine.member_id()),
         "local-member-attributes" = attributes,
         "cluster-id" = format!("{:x}", engine.header().cluster_id),
@@ -69,7 +69,7 @@ pub(super) fn serving_clients(listener: &Listener, traffic: &str) {
     for is_tls in listener.uses_tls() {
         let how = if *is_tls { "securely" } else { "insecurely; this is strongly discouraged!" };
         let (address, url) = (listener.address(), listener.local_url());
-        info!(traffic, address, %url, "serving client traffic {how}");
+        info!(name: STEP, traffic, address, %url, "serving client traffic {how}");
     }
 }
 
@@ -92,7 +92,7 @@ impl Closing {
     }
 
     pub(super) fn log(&self, message: &str) {
-        info!(
+        info!(name: STEP,
             name = self.name,
             "data-dir" = self.data_dir,
             "advertise-peer-urls" = ?texts(&self.peer_urls),
@@ -104,7 +104,7 @@ impl Closing {
 
 /// The member serves clients. Its start was at `began`.
 pub(super) fn ready(began: std::time::Instant) {
-    info!(name: "milestone", took = ?began.elapsed(), "ready to serve client requests");
+    info!(name: MILESTONE, took = ?began.elapsed(), "ready to serve client requests");
     // The status of the health service, which never changes afterwards.
-    info!(service = "", status = "SERVING", "grpc service status changed");
+    info!(name: STEP, service = "", status = "SERVING", "grpc service status changed");
 }

@@ -24,7 +24,7 @@ const LEVELS: &[&[&str]] = &[
     &["peer", "raft", "state"],
     &["mvcc", "lease"],
     &["auth", "config", "metrics", "log", "storage", "tls"],
-    &["error", "pb", "random", "trace", "values", "version"],
+    &["error", "log_event", "pb", "random", "trace", "values", "version"],
     &["os"],
     &["invariant"],
 ];

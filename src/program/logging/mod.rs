@@ -41,6 +41,8 @@ pub(crate) use self::readable::Style;
 const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a thread that panics waits for its log lines. The process may be about to end.
 const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
+/// The names of all crates of kvorum begin with this, and so do the targets of their events.
+const CRATE_PREFIX: &str = "kvorum";
 
 /// etcd's two formats, and that for a terminal.
 #[derive(Clone, Copy, PartialEq)]
@@ -130,7 +132,7 @@ fn filter(level: LogLevel, style: Style) -> FilterFn<impl Fn(&tracing::Metadata<
         LogLevel::Error | LogLevel::DPanic | LogLevel::Panic | LogLevel::Fatal => Level::ERROR,
     };
     let keep = move |metadata: &tracing::Metadata<'_>| {
-        let ours = metadata.target() == "kvorum" || metadata.target().starts_with("kvorum::");
+        let ours = metadata.target().starts_with(CRATE_PREFIX);
         let most_detailed = if ours { level } else { level.min(Level::WARN) };
         *metadata.level() <= most_detailed && style.shows_event(metadata)
     };
@@ -162,8 +164,8 @@ where
         if metadata.module_path() != Some(metadata.target()) {
             others.insert("logger".to_owned(), metadata.target().into());
         }
-        if self.format == Format::Readable && *metadata.level() == Level::INFO {
-            readable::shorten(metadata.target(), &mut others);
+        if self.format == Format::Readable {
+            readable::shorten(metadata, &mut others);
         }
         write_line(&mut out, self.format, *metadata.level(), &caller, &message, others)
     }
@@ -342,7 +344,7 @@ mod tests {
     fn the_level_decides_and_libraries_are_quieter() {
         let log = || {
             tracing::debug!("d");
-            tracing::info!("i");
+            tracing::info!(target: "kvorum_server::server", "i");
             tracing::error!("e");
             tracing::info!(target: "h2::proto", "library i");
             tracing::warn!(target: "h2::proto", "library w");

@@ -11,8 +11,9 @@ use std::io::{self, IsTerminal as _};
 use std::ops::Range;
 
 use kvorum::config::Notice;
+use kvorum::internal::log_event::{DETAIL, MILESTONE, NOTICE, STEP};
 use serde_json::{Map, Value};
-use tracing::{Level, Metadata};
+use tracing::Metadata;
 use url::Url;
 
 use crate::program::terminal::{command_line, without_escapes};
@@ -21,19 +22,8 @@ use crate::program::terminal::{command_line, without_escapes};
 const FLAGS: [&str; 2] = ["log", "enable-log-rotation"];
 /// The time of day in a timestamp.
 const CLOCK: Range<usize> = 11..19;
-/// The `info` lines of these modules repeat the configuration, so they have only these fields.
-const OF_START: [&str; 2] = ["kvorum::server::events", "kvorum::server::start::data"];
-const FIELDS_OF_START: [&str; 4] = ["address", "data-dir", "data_dir", "status"];
-/// A [brief](Style::Brief) log leaves out the `info` lines of these modules, unless the event has the name `milestone`.
-const OF_DETAILS: [&str; 5] = [
-    "kvorum::server::events",
-    "kvorum::server::member",
-    "kvorum::server::start::data",
-    "kvorum::runtime::raft_thread",
-    "kvorum::program::systemd",
-];
-/// It leaves out the warnings of this module too. Without any flag, they only concern the default name and directory.
-const OF_NOTICES: &str = "kvorum::config::report";
+/// What a terminal shows of a [`STEP`] or a [`MILESTONE`].
+const FIELDS_OF_STEP: [&str; 4] = ["address", "data-dir", "data_dir", "status"];
 /// etcdctl needs no flag for these.
 const DEFAULT_URLS: [&str; 2] = ["http://localhost:2379", "http://127.0.0.1:2379"];
 
@@ -69,16 +59,7 @@ impl Style {
     }
 
     pub(super) fn shows_event(self, event: &Metadata<'_>) -> bool {
-        if self != Style::Brief {
-            return true;
-        }
-        if event.target() == OF_NOTICES {
-            return false;
-        }
-        if *event.level() != Level::INFO || event.name() == "milestone" {
-            return true;
-        }
-        !OF_DETAILS.iter().any(|module| event.target().starts_with(module))
+        self != Style::Brief || ![DETAIL, STEP, NOTICE].contains(&event.name())
     }
 }
 
@@ -86,10 +67,10 @@ fn is_flag_of_log(name: &str) -> bool {
     FLAGS.iter().any(|beginning| name.starts_with(beginning))
 }
 
-/// Removes the fields that say nothing new from an `info` line of this module.
-pub(super) fn shorten(module: &str, fields: &mut Map<String, Value>) {
-    if OF_START.contains(&module) {
-        fields.retain(|name, _| FIELDS_OF_START.contains(&name.as_str()));
+/// Removes the fields that only repeat the configuration.
+pub(super) fn shorten(event: &Metadata<'_>, fields: &mut Map<String, Value>) {
+    if [STEP, MILESTONE].contains(&event.name()) {
+        fields.retain(|name, _| FIELDS_OF_STEP.contains(&name.as_str()));
     }
 }
 
@@ -158,19 +139,7 @@ fn from_any_directory(program: OsString) -> OsString {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-
-    /// The compiler does not notice if a module moves.
-    #[test]
-    fn the_named_modules_exist() {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-        for module in OF_START.iter().chain(&OF_DETAILS).chain([&OF_NOTICES]) {
-            let path = source.join(module.trim_start_matches("kvorum::").replace("::", "/"));
-            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{module}");
-        }
-    }
 
     #[test]
     fn the_suggested_program_is_found_from_any_directory() {

@@ -57,6 +57,7 @@ use super::shared::MemberHandles;
 use super::stop_file::StopFile;
 use crate::error::Error;
 use crate::log::{LogError, LogId};
+use crate::log_event::DETAIL;
 use crate::pb::kvorumpb::Refusal;
 use crate::peer::snapshot::Arrived;
 use crate::raft::{
@@ -708,21 +709,21 @@ impl RaftThread {
         // The term must be new, because a leader that a transfer has elected can fail later in the same term.
         let is_transfer = role.term > before.term && self.parts.node.began_with_transfer(role.term);
         if role.is_leader {
-            tracing::info!(
+            tracing::info!(name: DETAIL,
                 member,
                 term = role.term,
                 "{member} became leader at term {}",
                 role.term
             );
         } else if role.has_leader() {
-            tracing::info!(member, term = role.term, leader, "following leader");
+            tracing::info!(name: DETAIL, member, term = role.term, leader, "following leader");
         } else if before.is_leader && role.term > before.term {
             // The usual end of a transfer. A leader that loses its quorum keeps its term, and warns below.
             let term = role.term;
-            tracing::info!(member, term, "{member} became follower at term {term}");
+            tracing::info!(name: DETAIL, member, term, "{member} became follower at term {term}");
         } else if is_transfer {
             let leader = format!("{:x}", before.leader);
-            tracing::info!(
+            tracing::info!(name: DETAIL,
                 member,
                 term = role.term,
                 leader,
@@ -740,7 +741,7 @@ impl RaftThread {
         }
         if role.has_leader() {
             // etcd's text, which scripts look for.
-            tracing::info!("raft.node: {member} elected leader {leader} at term {}", role.term);
+            tracing::info!(name: DETAIL, "raft.node: {member} elected leader {leader} at term {}", role.term);
         }
     }
 }

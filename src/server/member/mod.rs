@@ -33,6 +33,7 @@ use crate::auth::passwords::Passwords;
 use crate::config::{Config, Url};
 use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
 use crate::log::LogWithFaults;
+use crate::log_event::DETAIL;
 use crate::os::boot_clock::BootClock;
 use crate::os::runtime::WeakRuntime;
 use crate::os::task;
@@ -300,7 +301,7 @@ fn peer_service(
 /// `resident_bytes` is the size of the other part of the value cache.
 fn read_cache(config: &Config, resident_bytes: usize) -> ReadCache {
     let bytes = read_cache_bytes(config);
-    tracing::info!(value_cache_bytes = resident_bytes + bytes, "created the value cache");
+    tracing::info!(name: DETAIL, value_cache_bytes = resident_bytes + bytes, "created the value cache");
     ReadCache::new(bytes)
 }
 
@@ -319,7 +320,7 @@ fn tracer(config: &Config) -> Option<(Tracer, Export)> {
     let crate::trace::Settings { address, service_name, samples_per_million, .. } = &settings;
     match Tracer::start(&settings) {
         Ok(started) => {
-            tracing::info!(
+            tracing::info!(name: DETAIL,
                 address,
                 service_name,
                 samples_per_million,

@@ -11,6 +11,7 @@ use crate::config::Config;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::log::Entry;
+use crate::log_event::DETAIL;
 use crate::pb::kvorumpb::auth_change::Change;
 use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{AuthChange, Command};
@@ -152,7 +153,7 @@ impl Readiness {
                 _ = applied.changed() => {}
                 fatal = self.fatal.wait() => return Err(fatal.into()),
                 _ = tell.tick() => match has_leader {
-                    true => tracing::info!("waiting for the cluster's data from the leader"),
+                    true => tracing::info!(name: DETAIL, "waiting for the cluster's data from the leader"),
                     false => self.engine.log_unreachable_voters(),
                 },
             }

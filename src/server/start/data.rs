@@ -5,6 +5,7 @@ use super::plan::Plan;
 use super::warnings::warn_of_flags;
 use crate::config::Config;
 use crate::engine::Limits;
+use crate::log_event::STEP;
 use crate::peer::directories::Directories;
 use crate::peer::proofs::Proofs;
 use crate::runtime::fatal::Fatal;
@@ -79,7 +80,7 @@ fn set_timing(config: &Config, limits: &Limits, recovery: &mut Recovery) -> Resu
 
 fn log_start(config: &Config, limits: &Limits, recovery: &Recovery) {
     let Recovery { state, start, identity, is_new, .. } = recovery;
-    tracing::info!(
+    tracing::info!(name: STEP,
         member_id = format!("{:x}", identity.member_id),
         cluster_id = format!("{:x}", identity.cluster_id),
         name = config.name,
