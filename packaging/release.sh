@@ -59,7 +59,7 @@ build=build is_native=yes
 [[ $build$target != zigbuild*-gnu ]] || fail "zig cannot link glibc statically: choose ${target%gnu}musl"
 has_target "$target" || fail "Rust's standard library for $target is missing: run rustup target add $target"
 
-version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
+version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 commit=$(git rev-parse HEAD) || fail "the release contains the ID of its commit: run this in a git clone"
 [ -z "$(git status --porcelain)" ] ||
     echo "release.sh: warning: the release contains changes that are not committed" >&2

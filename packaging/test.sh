@@ -35,7 +35,7 @@ if [ "${1:-}" != --isolated ]; then
 fi
 ip link set lo up
 
-version=$(sed -n '/^\[package\]/,/^\[lib\]/s/^version = "\(.*\)"/\1/p' Cargo.toml)
+version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 arch=$(dpkg --print-architecture)
 name=kvorum-$version-linux-$arch
 artifact=$target_dir/release-artifacts/$name

@@ -122,93 +122,112 @@
 //! | Clusters: membership changes, learners, snapshots to members that fell behind | yes |
 //! | Users, roles, tokens, client certificates | yes |
 //!
-//! `docs/compatibility.md` in the repository has the details.
-//!
-//! # Modules
-//!
-//! The modules documented here are the public API. The internal modules, from the highest layer to
-//! the lowest, are: `api` (gRPC, HTTP), [`engine`], `runtime` (threads and queues), `peer` (other members),
-//! `raft` and `state` (what a command does), `mvcc` and `lease` (pure data structures), `log` and
-//! `storage` (files). A module uses only modules of lower layers. `ARCHITECTURE.md` in the
-//! repository describes how a write and a read pass through them.
+//! `docs/compatibility.md` in the repository has the details, and `ARCHITECTURE.md` describes the crates behind this one.
 
 #![forbid(unsafe_code)]
-#![cfg_attr(
-    not(feature = "program"),
-    allow(
-        dead_code,
-        unreachable_pub,
-        unused_imports,
-        reason = "only the program and the test tools use some items"
-    )
-)]
-
-#[cfg(not(unix))]
-compile_error!(
-    "kvorum needs Linux, macOS or another Unix, and does not support Windows. List it under \
-     [target.'cfg(unix)'.dependencies] or [target.'cfg(unix)'.dev-dependencies] in Cargo.toml, and put \
-     #[cfg(unix)] on the code that uses it"
-);
-
-#[warn(missing_debug_implementations)]
-pub mod client;
-#[warn(missing_debug_implementations)]
-pub mod config;
-#[warn(missing_debug_implementations)]
-pub mod engine;
-#[warn(missing_debug_implementations)]
-pub mod error;
-#[warn(missing_debug_implementations)]
-pub mod pb;
-#[cfg(feature = "testing")]
-#[warn(missing_debug_implementations)]
-pub mod saved_state;
-#[warn(missing_debug_implementations)]
-pub mod server;
-#[cfg(feature = "testing")]
-#[warn(missing_debug_implementations)]
-pub mod testing;
-#[warn(missing_debug_implementations)]
-pub mod version;
-
-#[cfg(feature = "program")]
-#[doc(hidden)]
-pub mod internal;
-
-mod api;
-mod auth;
-mod etcd_files;
-mod invariant;
-mod lease;
-mod log;
-mod log_event;
-mod metrics;
-mod mvcc;
-mod os;
-mod peer;
-mod raft;
-mod random;
-mod runtime;
-#[cfg(test)]
-mod simulation;
-mod snapshot;
-mod startup;
-mod state;
-mod storage;
-#[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
-mod tls;
-mod trace;
-mod transport;
-mod values;
 
 /// The type of keys and values, from the crate `bytes`.
 #[doc(no_inline)]
 pub use bytes::Bytes;
-pub use client::Client;
-pub use config::Config;
-pub use engine::Engine;
-pub use error::Error;
-pub use server::{Fatal, Server, StartError};
+
+#[doc(inline)]
+pub use self::{
+    client::Client,
+    config::Config,
+    engine::Engine,
+    error::Error,
+    server::{Fatal, Server, StartError},
+};
+
+#[doc = include_str!("doc/client.md")]
+pub mod client {
+    pub use kvorum_server::client::{
+        Changes, Client, Compare, Comparison, Connect, Copied, Data, Delete, DeleteResponse,
+        Election, Event, Get, GetPrefix, GetResponse, Guard, KeyValue, Lease, LeaseTimeToLive,
+        Member, Moved, Mutex, Observer, Op, OpResponse, Pages, Put, PutResponse, Session,
+        SharedView, SortOrder, SortTarget, Status, Txn, TxnResponse, UrlList, View, Watch, Watcher,
+        prefix_range,
+    };
+}
+
+/// Reads etcd's flags, environment variables and YAML file into one [`Config`].
+///
+/// [`parse`](config::parse) gets its arguments and environment as values, and changes nothing in the process.
+/// [`Config::validate`] reports all mistakes, not only the first. Addresses in use and unreadable certificates are reported
+/// only when the server starts.
+pub mod config {
+    pub use kvorum_server::config::{
+        Address, AutoCompaction, AutoCompactionMode, CipherSuite, ClusterState, Config,
+        ConfigErrors, FeatureGates, Gate, InvalidUrl, LogFormat, LogLevel, LogOutput, LogRotation,
+        MetricsLevel, Notice, Origin, Outcome, Problem, SAME_ORIGIN, Scheme, Stage, TlsVersion,
+        Url, Warnings, parse, parse_int,
+    };
+}
+
+#[doc = include_str!("doc/engine.md")]
+pub mod engine {
+    pub use kvorum_member::engine::{
+        Engine, Inconsistent, Limits, RaftStatus, Requests, Responses, Snapshot, StreamEnded,
+        Versions, WatchStream,
+    };
+}
+
+/// Errors, with etcd's names and texts.
+pub mod error {
+    pub use kvorum_member::error::Error;
+}
+
+/// etcd's messages and gRPC clients.
+///
+/// Responses with stored records (`RangeResponse::kvs`, `WatchResponse::events`, the `prev_kv`
+/// fields) contain them encoded, as `bytes`, so the server sends the stored bytes without decoding
+/// them. To read them, `decode` them as [`KeyValue`](pb::mvccpb::KeyValue) or [`Event`](pb::mvccpb::Event).
+pub mod pb {
+    pub use kvorum_member::pb::{
+        DESCRIPTORS, authpb, etcdserverpb, health, mvccpb, v3electionpb, v3lockpb,
+    };
+}
+
+#[cfg(feature = "testing")]
+#[doc = include_str!("doc/saved_state.md")]
+pub mod saved_state {
+    pub use kvorum_testing::saved_state::{
+        Change, ChangeKind, Diff, Field, Object, Reset, SavedState, Selection, StateError, Store,
+    };
+}
+
+#[doc = include_str!("doc/server.md")]
+pub mod server {
+    pub use kvorum_server::server::{
+        Fatal, NobodyAnswered, NotAdvertised, NotHealed, OpenSockets, Server, StartError, Status,
+        StatusChanges, TlsError, TokenOptionError,
+    };
+}
+
+#[cfg(feature = "testing")]
+#[doc = include_str!("doc/testing.md")]
+pub mod testing {
+    pub use kvorum_testing::{
+        Action, Builder, Certificates, Cluster, Error, Exploration, Explorer, HeldRequests,
+        InvalidAction, MEMBERS_MAX, MemberStatus, READS, Run, Schedule, Selector, State, Target,
+        Timeline, WRITES, schedule, timeline,
+    };
+
+    #[doc = include_str!("doc/explore.md")]
+    pub mod explore {
+        pub use kvorum_testing::explore::{Exploration, Explorer, Group, Report, Symptom, Verdict};
+    }
+}
+
+/// Version numbers of this build.
+///
+/// Clients use the server version to decide which requests they may send. So the API reports the version of the etcd release
+/// whose behaviour is implemented.
+pub mod version {
+    pub use kvorum_member::version::{
+        ETCD_STORAGE_VERSION, ETCD_VERSION, GIT_SHA, KVORUM_VERSION, text,
+    };
+}
 
 /// Compiles and runs the examples in README.md.
 #[cfg(doctest)]

@@ -13,9 +13,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kvorum::config::{Config, Outcome};
-use kvorum::internal::config::flags_help;
 use kvorum::server::OpenSockets;
 use kvorum::{Fatal, Server, StartError, config};
+use kvorum_server::config::help::flags_help;
 use tracing::{error, info, warn};
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]

@@ -95,7 +95,7 @@ for name in sys.stdin.read().splitlines():
     else:
         package = tomllib.loads(text).get("project", {})
         is_set = package.get("urls", {}).get("Repository") == url
-    assert is_set == (package.get("name") in ("kvorum", "kvorum-kubernetes")), name
+    assert is_set == (package.get("name") in ("kvorum", "kvorum-kubernetes", "kvorum-member", "kvorum-server", "kvorum-testing")), name
 ' "$url" || fail "a manifest is wrong"
 "$gofmt" -d clients/go examples || fail "gofmt fails"
 [ -z "$("$gofmt" -l clients/go examples)" ] || fail "gofmt would change files"

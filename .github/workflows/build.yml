@@ -67,7 +67,7 @@ jobs:
       # The crate lacks the patch of protobuf-build, so on Apple silicon it would need protoc.
       - name: Test the crate
         if: matrix.target == 'x86_64-unknown-linux-musl'
-        run: cargo publish --dry-run --locked --package kvorum
+        run: cargo publish --dry-run --locked --workspace
       # The artifacts are merged, and each runner's zlib can compress the same files to other bytes.
       - name: Keep the files for any platform from one target only
         if: matrix.target != 'x86_64-unknown-linux-musl'

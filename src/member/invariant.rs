@@ -38,7 +38,7 @@ pub(crate) use invariant;
 #[inline(never)]
 #[track_caller]
 #[expect(clippy::panic, reason = "without `catch`, only the panic hook prints the message")]
-pub(crate) fn violated(must_hold: impl fmt::Display) -> ! {
+pub fn violated(must_hold: impl fmt::Display) -> ! {
     let at = Location::caller();
     let message = format!(
         "{PREFIX} at {}:{}: {must_hold}. This is a bug in kvorum: please report it with this message, \
@@ -54,7 +54,7 @@ pub(crate) fn violated(must_hold: impl fmt::Display) -> ! {
 }
 
 /// A value that only a bug can remove.
-pub(crate) trait Must<T> {
+pub trait Must<T> {
     /// Returns the value. Without one, stops the member.
     fn must(self, must_hold: &str) -> T;
 }
@@ -81,7 +81,7 @@ impl<T, E: fmt::Display> Must<T> for Result<T, E> {
 
 /// Why [`catch`] has ended its work.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Violation {
+pub enum Violation {
     /// The message.
     #[error("{0}")]
     Here(String),
@@ -97,7 +97,7 @@ pub(crate) fn abandon() -> ! {
 }
 
 /// Runs `work` until it ends or violates an invariant. Other panics continue.
-pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Violation> {
+pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Violation> {
     panic::catch_unwind(AssertUnwindSafe(|| without_hook(work))).map_err(violation)
 }
 
@@ -110,9 +110,7 @@ pub(crate) fn without_hook<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// Like [`catch`], for a future.
-pub(crate) fn catch_future<F: Future>(
-    work: F,
-) -> impl Future<Output = Result<F::Output, Violation>> {
+pub fn catch_future<F: Future>(work: F) -> impl Future<Output = Result<F::Output, Violation>> {
     // Otherwise the future of a start is too large for the stack of a test.
     let mut work = Box::pin(work);
     poll_fn(move |context| match catch(|| work.as_mut().poll(context)) {

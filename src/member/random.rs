@@ -1,16 +1,6 @@
 //! Random numbers from a seed (SplitMix64). A seed gives the same sequence on every machine, so a
 //! schedule of faults or a failed test can be repeated. The numbers are not fit for secrets. A library could change
 //! the sequence, and with it the meaning of each recorded seed.
-//!
-//! `damage` and `seeds` are for the fuzz tests. `tests/fuzz` includes these files too.
-
-#[cfg(test)]
-#[allow(dead_code, reason = "tests/fuzz uses the rest")]
-pub(crate) mod damage;
-#[cfg(test)]
-pub(crate) mod seed_range;
-#[cfg(test)]
-pub(crate) mod seeds;
 
 /// A source of random numbers, equal for equal seeds.
 #[derive(Debug, Clone)]
@@ -23,10 +13,7 @@ impl Rng {
     }
 
     /// The next 64 bits.
-    #[cfg_attr(
-        feature = "program",
-        expect(clippy::should_implement_trait, reason = "the sequence has no end")
-    )]
+    #[expect(clippy::should_implement_trait, reason = "the sequence has no end")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         scramble(self.0)

@@ -23,7 +23,6 @@ pub const GIT_SHA: &str = match option_env!("KVORUM_GIT_SHA") {
 
 /// A set of commands and their fields that a member can apply. Each protocol version includes the lower ones.
 /// Members exchange these numbers, so a number never changes its meaning.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProtocolVersion(pub u32);
 
@@ -37,7 +36,6 @@ impl ProtocolVersion {
 }
 
 /// A version without its patch level, like the cluster version.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Minor {
     /// The first number.

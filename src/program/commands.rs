@@ -21,7 +21,8 @@ use std::ffi::OsString;
 
 use clap::{Arg, CommandFactory as _, Parser};
 use kvorum::config::{self, Outcome};
-use kvorum::internal::config::{self as server_flags, closest, flags_help};
+use kvorum_server::config::help::flags_help;
+use kvorum_server::config::{closest, help as server_flags};
 
 use super::cli::arguments::{Arguments, did_you_mean};
 use super::cli::help::{Rows, about, columns};

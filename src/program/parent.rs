@@ -4,12 +4,11 @@
 //! watches the ID of the parent. Linux can also send a signal then (`PR_SET_PDEATHSIG`), but it sends
 //! it as soon as the *thread* that started this process ends.
 
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
-use kvorum::internal::os::session::session_of;
+use kvorum_member::os::session::session_of;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 
 /// Time between two looks at the ID of the parent.

@@ -9,8 +9,8 @@
 use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
 use kvorum::config::Config;
-use kvorum::internal::transport::listener::is_listening;
 use kvorum::server::OpenSockets;
+use kvorum_server::transport::listener::is_listening;
 use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
 use socket2::SockRef;
 

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
-use kvorum::internal::text::{Layout, Line, Tone};
+use kvorum_testing::text::{Layout, Line, Tone};
 
 use super::failure::Failure;
 use super::terminal;

@@ -1,10 +1,11 @@
 //! Tells systemd that the server is ready, for units with `Type=notify`. The crate sd-notify lacks abstract
 //! sockets, which etcd supports.
 
-use kvorum::internal::log_event::DETAIL;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::UnixDatagram;
+
+use kvorum_member::log_event::DETAIL;
 
 /// Says that the server is ready. etcd logs these lines without systemd too, and scripts wait for them.
 pub(crate) fn notify_ready() {

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use kvorum::internal::text::{Layout, Line, Tone};
+use kvorum_testing::text::{Layout, Line, Tone};
 use textwrap::core::{Word, display_width};
 use textwrap::wrap_algorithms::wrap_first_fit;
 
@@ -76,7 +76,7 @@ pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
 
 /// The words as a shell reads them.
 pub(crate) fn command_line(words: &[OsString]) -> String {
-    let word = |word: &OsString| kvorum::internal::os::shell::word(&word.to_string_lossy());
+    let word = |word: &OsString| kvorum_member::os::shell::word(&word.to_string_lossy());
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::client::remote::error_of;
-use crate::os::same_user::explain_refusal;
-use crate::server::{Fatal, StartError};
+use kvorum_member::error::Error as StoreError;
+use kvorum_member::os::same_user::explain_refusal;
+use kvorum_server::client::remote::error_of;
+use kvorum_server::server::{Fatal, StartError};
 
 const GIVE_ENDPOINTS: &str = "let it use the URLs in $ETCDCTL_ENDPOINTS, or give --endpoints-variable or --client-ports. \
     The packages for Python, Node.js and Go need the option attach, and a closure in Rust can use `Cluster::connect`";
@@ -14,7 +15,7 @@ pub fn advice_without_requests(refused_user: Option<u32>) -> String {
     refused_user.map_or(GIVE_ENDPOINTS.to_owned(), explain_refusal)
 }
 
-/// Why an operation on a [`Cluster`](crate::testing::Cluster) fails. Each text names the member and the next
+/// Why an operation on a [`Cluster`](crate::Cluster) fails. Each text names the member and the next
 /// step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -107,9 +108,9 @@ pub enum Error {
         what: &'static str,
         /// The reason.
         #[source]
-        error: crate::Error,
+        error: StoreError,
     },
-    /// The program of [`Builder::program`](crate::testing::Builder::program) cannot be used.
+    /// The program of [`Builder::program`](crate::Builder::program) cannot be used.
     #[error("cannot start members with the program {program}: {reason}")]
     Program {
         /// The program.
@@ -143,7 +144,7 @@ pub enum Error {
     /// A name, a selector or a setting is wrong.
     #[error("{0}")]
     Invalid(String),
-    /// An [exploration](crate::testing::Explorer) has no clean run to compare with.
+    /// An [exploration](crate::Explorer) has no clean run to compare with.
     #[error("{0}")]
     Untested(String),
     /// There is no such named client.
@@ -195,9 +196,9 @@ impl Error {
 }
 
 /// The end of the text of [`Error::Refused`], for an error whose own text is etcd's and names no next step.
-fn next_step(error: &crate::Error) -> &'static str {
+fn next_step(error: &StoreError) -> &'static str {
     match error {
-        crate::Error::LeaderTransferTimeout => {
+        StoreError::LeaderTransferTimeout => {
             "; end the faults of that member and the leader. If they have none, the machine is too busy: \
              give the members a longer --election-timeout"
         }
@@ -207,7 +208,9 @@ fn next_step(error: &crate::Error) -> &'static str {
 
 /// Whether a call was refused because it has no valid token.
 pub(super) fn needs_user(status: &tonic::Status) -> bool {
-    use crate::Error::{AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty};
+    use kvorum_member::error::Error::{
+        AuthOldRevision, InvalidAuthToken, PermissionDenied, UserEmpty,
+    };
     matches!(error_of(status), UserEmpty | PermissionDenied | InvalidAuthToken | AuthOldRevision)
 }
 
@@ -217,7 +220,7 @@ mod tests {
 
     #[test]
     fn a_transfer_that_times_out_names_the_next_step() {
-        let error = crate::Error::LeaderTransferTimeout;
+        let error = StoreError::LeaderTransferTimeout;
         let refused =
             Error::Refused { member: "m2".to_owned(), what: "transfer leadership to", error };
         let text = refused.to_string();

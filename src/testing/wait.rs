@@ -10,7 +10,7 @@ pub(super) async fn until<T>(
     time_limit: Duration,
     mut check: impl FnMut() -> Option<T>,
 ) -> Option<T> {
-    let (began, _slow) = (Instant::now(), crate::os::paused_clock::slow_down());
+    let (began, _slow) = (Instant::now(), kvorum_member::os::paused_clock::slow_down());
     loop {
         if let Some(found) = check() {
             return Some(found);

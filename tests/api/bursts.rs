@@ -7,8 +7,8 @@ use kvorum::pb::etcdserverpb::{
     LeaseKeepAliveRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
 };
 use prost::Message;
+use test_common::cluster::{address, steady_three};
 
-use crate::common::cluster::{address, steady_three};
 use crate::frames::framed;
 use crate::rig::soon;
 

@@ -9,9 +9,9 @@ use kvorum::pb::etcdserverpb::{
     MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, StatusRequest,
 };
 use kvorum::version::ETCD_VERSION;
+use test_support::ports::free_port;
 use tonic::{Code, Status};
 
-use crate::common::ports::free_port;
 use crate::rig::{LONG_ELECTION_TIMEOUT_MS, Rig, put_request, refused, start, start_with};
 
 async fn only_member(rig: &Rig) -> kvorum::pb::etcdserverpb::Member {

@@ -11,9 +11,10 @@ use kvorum::pb::v3electionpb::LeaderRequest;
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::testing::Cluster;
 use prost::Message;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 
-use crate::common::judge;
-use crate::common::server::{TestServer, kvorum};
 use crate::rig::{get_request, put_request, soon};
 
 const GRPC: &[(&str, &str)] = &[("content-type", "application/grpc")];

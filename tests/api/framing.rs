@@ -10,13 +10,15 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use kvorum::pb::etcdserverpb::LeaseKeepAliveRequest;
 use prost::Message as _;
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::common::judge;
-use crate::common::server::{TestServer, kvorum};
 use crate::rig::{get_request, soon};
 
 fn with_prefix(flags: u8, message: &[u8]) -> Vec<u8> {

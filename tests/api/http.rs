@@ -6,17 +6,18 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
-use kvorum::internal::transport::connector;
 use kvorum::testing::Cluster;
+use kvorum_server::transport::connector;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::common::ports::free_port;
-use crate::common::process::{Process, messages, strings};
-use crate::common::server::{TestServer, kvorum};
-use crate::common::test_log::SHUTDOWN_TIMED_OUT;
-use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
-use crate::common::{http, judge};
+use test_common::judge;
+use test_support::http;
+use test_support::log::SHUTDOWN_TIMED_OUT;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::{Process, messages, strings};
+use test_support::server::kvorum;
+use test_support::wait::{WAIT_TIMEOUT, until_blocking};
 
 /// The requests whose answers are compared: method, path.
 const REQUESTS: &[(&str, &str)] = &[

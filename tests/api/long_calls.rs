@@ -11,9 +11,9 @@ use kvorum::pb::etcdserverpb::{
     CompactionRequest, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest,
 };
 use kvorum::{Config, Engine, Error};
+use test_support::wait::{POLL, WAIT_TIMEOUT};
 use tokio::sync::mpsc;
 
-use crate::common::wait::{POLL, WAIT_TIMEOUT};
 use crate::rig::*;
 
 /// More than a read looks at in two steps.

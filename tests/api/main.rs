@@ -9,9 +9,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
 #![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod auth;
 mod bursts;
 mod certificates;

@@ -18,14 +18,16 @@ use kvorum::pb::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::WAIT_TIMEOUT;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::WAIT_TIMEOUT;
-use crate::common::{http, judge};
 
 /// Every series name in the alerts (`alerts/`) and the dashboards (`dashboards/`) of
 /// etcd's `contrib/mixin`, except those about a peer, of which a single node has none.

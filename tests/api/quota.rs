@@ -18,14 +18,16 @@ use kvorum::pb::etcdserverpb::{
     TxnRequest,
 };
 use kvorum::{Config, Server, config};
+use test_common::cluster::Ask as _;
+use test_common::frozen_clock::FrozenClock;
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::{WAIT_TIMEOUT, until_blocking};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
-use crate::common::{http, judge};
 
 const MIB: usize = 1 << 20;
 
@@ -254,7 +256,7 @@ async fn what_compaction_freed_goes_back_to_the_disk() {
     let mut server = TestServer::start(&kvorum(), &[]);
     let mut clients = Clients::new(&server);
     let mut revision = 0;
-    let value = Bytes::from(kvorum::internal::random::Rng::new(7).noise(256 << 10));
+    let value = Bytes::from(kvorum_member::random::Rng::new(7).noise(256 << 10));
     for _ in 0..WRITTEN / value.len() {
         revision = clients.put("big", value.clone()).await.unwrap();
     }

@@ -20,13 +20,12 @@ use kvorum::pb::mvccpb::event::EventType;
 use kvorum::pb::mvccpb::{Event, KeyValue};
 use kvorum::{Config, Server};
 use prost::Message as _;
+pub(crate) use test_support::wait::{soon, until};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
-
-pub(crate) use crate::common::wait::{soon, until};
 
 /// An election timeout that a busy machine does not reach. A member's other timeouts grow with it.
 pub(crate) const LONG_ELECTION_TIMEOUT_MS: u64 = 10_000;

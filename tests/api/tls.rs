@@ -8,18 +8,17 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use test_common::ca::Ca;
+use test_common::cluster::LONG_TIMEOUTS;
+use test_common::judge;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::{Process, messages, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-
-use crate::common;
-use crate::common::ca::Ca;
-use crate::common::cluster::LONG_TIMEOUTS;
-use crate::common::ports::free_port;
-use crate::common::process::{Process, messages, strings};
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
-use crate::common::{http, judge};
 
 /// Any free port: the usual one may be taken by another test's server.
 const NO_PEERS: &str = "--listen-peer-urls=http://127.0.0.1:0";
@@ -268,7 +267,10 @@ async fn served_until(
         if good(&answer) {
             return answer;
         }
-        assert!(began.elapsed() < common::wait::WAIT_TIMEOUT, "waited for {what}: {answer:?}");
+        assert!(
+            began.elapsed() < test_support::wait::WAIT_TIMEOUT,
+            "waited for {what}: {answer:?}"
+        );
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }

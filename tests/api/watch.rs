@@ -7,9 +7,9 @@ use kvorum::Config;
 use kvorum::pb::etcdserverpb::WatchCreateRequest;
 use kvorum::pb::etcdserverpb::watch_create_request::FilterType;
 use kvorum::pb::mvccpb::event::EventType;
+use test_common::frozen_clock::FrozenClock;
 use tokio::time::Instant;
 
-use crate::common::frozen_clock::FrozenClock;
 use crate::rig::{
     Watches, delete_op, mod_revision_is, put_op, seen, soon, start, start_with, watch_prefix,
 };

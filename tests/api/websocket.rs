@@ -3,20 +3,21 @@
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
+use test_common::accepted::JSON_ERROR_TEXT;
+use test_common::judge;
+use test_common::mask::Identity;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::log::SHUTDOWN_TIMED_OUT;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::{soon, until_blocking};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role};
-
-use crate::common::accepted::JSON_ERROR_TEXT;
-use crate::common::mask::Identity;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::test_log::SHUTDOWN_TIMED_OUT;
-use crate::common::wait::{soon, until_blocking};
-use crate::common::{http, judge};
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 

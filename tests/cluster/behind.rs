@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kvorum::pb::etcdserverpb as pb;
+use test_common::cluster::{Ask as _, Cluster, QUICK_RECONFIG, put};
+use test_common::last_used;
+use test_common::scrape::Scrape;
+use test_support::server;
+use test_support::wait::{soon, until};
 
-use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG, put};
-use crate::common::last_used;
-use crate::common::scrape::Scrape;
-use crate::common::server;
-use crate::common::wait::{soon, until};
 use crate::every_member::Watch;
 
 /// The leader's log holds little, so that who is stopped for a moment needs a snapshot.

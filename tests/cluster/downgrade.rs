@@ -7,13 +7,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::common;
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::judge::{self, Judges};
-use crate::common::server::{self, TestServer};
-use crate::common::wait::until;
 use kvorum::version::ETCD_VERSION;
 use serde_json::{Value, json};
+use test_common::cluster::{Ask as _, Cluster};
+use test_common::judge::{self, Judges};
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::until;
 
 /// What a client sees of the versions.
 async fn versions(member: &TestServer) -> Option<Value> {
@@ -183,7 +183,8 @@ async fn the_peer_port_answers_as_etcds() {
         let address = format!("127.0.0.1:{}", cluster[0].peer_port);
         let mut ask = |method| {
             let answer =
-                common::http::request(&address, method, "/downgrade/enabled", &[], b"").unwrap();
+                test_support::http::request(&address, method, "/downgrade/enabled", &[], b"")
+                    .unwrap();
             assert!(method != "GET" || !answer.header("x-etcd-cluster-id").is_empty());
             let kind = answer.header("content-type").to_owned();
             of_program.push((answer.status, kind, answer.text()));

@@ -9,12 +9,11 @@ use kvorum::pb::mvccpb::Event;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use prost::Message as _;
+use test_common::cluster::{Ask, equal, get, put, steady_three, three, three_with};
+use test_support::wait::{soon, until};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Streaming};
-
-use crate::common::cluster::{Ask, equal, get, put, steady_three, three, three_with};
-use crate::common::wait::{soon, until};
 
 /// A watch of everything that begins with `prefix`, at one member.
 pub(crate) struct Watch {

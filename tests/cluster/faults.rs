@@ -9,17 +9,19 @@ use kvorum::pb::etcdserverpb::watch_client::WatchClient;
 use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::health::health_check_response::ServingStatus;
 use kvorum::pb::health::health_client::HealthClient;
+use test_common::cluster::{
+    Ask as _, Cluster, STEADY_ELECTION_MS, address, equal, get, put, steady_three, three, three_of,
+    three_with,
+};
+use test_common::judge;
+use test_support::server;
+use test_support::server::get_page;
+use test_support::wait::{WAIT_TIMEOUT, soon, until};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::common::cluster::{
-    Ask as _, Cluster, STEADY_ELECTION_MS, address, equal, get, get_page, put, steady_three, three,
-    three_of, three_with,
-};
-use crate::common::wait::{WAIT_TIMEOUT, soon, until};
-use crate::common::{judge, server};
 use crate::every_member::{Watch, keep_alive};
 
 /// The members other than `at`.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, three_with};
+use test_common::cluster::{Ask as _, three_with};
 
 /// The connection to the old leader lasts longer than a request may take, so a request that waits for it
 /// fails.

@@ -1,10 +1,10 @@
 //! A node with `--join` finds wrong addresses before the cluster changes, and says whose address is wrong.
 
-use crate::common::http;
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 fn free_url() -> String {
     format!("http://127.0.0.1:{}", free_port())

@@ -3,13 +3,12 @@
 use std::fs;
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::scrape::Scrape;
-use crate::common::server;
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
+use test_common::scrape::Scrape;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::server;
+use test_support::wait::until;
 
 /// The member reaches its peers, and they do not reach it.
 pub(crate) const WRONG_ADDRESS: &str = "--listen-peer-urls=http://127.0.0.1:0";
@@ -70,7 +69,7 @@ async fn a_member_whose_snapshot_has_not_arrived_is_not_started_and_joins_again(
     for is_learner in [false, true] {
         let mut cluster = grown_to(1).await;
         for key in 0..3 {
-            let mut random = kvorum::internal::random::Rng::new(key);
+            let mut random = kvorum_member::random::Rng::new(key);
             let value: String = (0..50_000).map(|_| random.next().to_string()).collect();
             cluster[0].put(&key.to_string(), &value).await.unwrap();
         }

@@ -1,11 +1,10 @@
 //! Large requests and answers between members with different configurations.
 
 use kvorum::pb::etcdserverpb as pb;
+use test_common::cluster::{Ask as _, Cluster, STEADY, get, put, steady_three};
+use test_support::wait::soon;
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::common::cluster::{Ask as _, Cluster, STEADY, get, put, steady_three};
-use crate::common::wait::soon;
 
 const MIB: usize = 1 << 20;
 
@@ -13,7 +12,7 @@ const MIB: usize = 1 << 20;
 async fn a_large_put_reaches_members_with_a_smaller_limit() {
     // On a busy machine, a debug build needs more than a second to pass such a message on.
     let flags = [STEADY];
-    let mut cluster = Cluster::new(&crate::common::server::kvorum(), 3, &flags, false);
+    let mut cluster = Cluster::new(&test_support::server::kvorum(), 3, &flags, false);
     cluster[0].flags.push(format!("--max-request-bytes={}", 30 * MIB));
     cluster.start_all().await;
     let large = "x".repeat(20 * MIB);

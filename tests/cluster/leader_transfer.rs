@@ -1,9 +1,8 @@
 //! A leader that is shut down transfers leadership first.
 
 use rustix::process::Signal;
-
-use crate::common::cluster::{Ask as _, Cluster, STEADY};
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, STEADY};
+use test_support::wait::until;
 
 /// The leader only asks a member that has answered one of the last three heartbeats. With these timeouts, a busy
 /// machine neither prevents that nor causes an election.

@@ -5,10 +5,10 @@ use std::fs;
 use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
+use test_common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, STEADY, get};
+use test_support::server;
+use test_support::wait::until;
 
-use crate::common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, STEADY, get};
-use crate::common::server;
-use crate::common::wait::until;
 use crate::joining::{grown_to, grown_with};
 use crate::peer_urls::introduced;
 

@@ -4,10 +4,10 @@
 use std::path::Path;
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, Cluster, Said};
-use crate::common::wait::until;
-use crate::common::{judge, server};
+use test_common::cluster::{Ask as _, Cluster, Said};
+use test_common::judge;
+use test_support::server;
+use test_support::wait::until;
 
 /// What was done, and what was said to it, without what is a cluster's own.
 type Transcript = Vec<(String, Said)>;
@@ -191,7 +191,7 @@ async fn life(program: &Path, is_encrypted: bool) -> Transcript {
     cluster[new].spawn();
     until("the learner to have the data", || async {
         let mut kv = cluster[new].kv();
-        let request = pb::RangeRequest { serializable: true, ..crate::common::cluster::get("k") };
+        let request = pb::RangeRequest { serializable: true, ..test_common::cluster::get("k") };
         kv.range(request).await.ok().filter(|answer| answer.get_ref().count == 1)
     })
     .await;
@@ -217,7 +217,7 @@ async fn life(program: &Path, is_encrypted: bool) -> Transcript {
 
     // It moves.
     cluster[new].terminate();
-    cluster[new].peer_port = crate::common::ports::free_port();
+    cluster[new].peer_port = test_support::ports::free_port();
     let url = format!("--peer-urls={}", cluster[new].peer_url());
     let said = cluster.etcdctl_until(1, &["member", "update", &m4, &url]).await;
     let names = mask(&cluster).await;

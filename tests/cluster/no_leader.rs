@@ -2,9 +2,8 @@
 
 use futures_util::future::join_all;
 use serde_json::Value;
-
-use crate::common::cluster::{Ask as _, Cluster, STEADY};
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, STEADY};
+use test_support::wait::until;
 
 fn warnings(log: &str, beginning: &str) -> Vec<Value> {
     let is_wanted = |line: &Value| {

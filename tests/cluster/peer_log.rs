@@ -2,10 +2,10 @@
 
 use kvorum::pb::etcdserverpb as pb;
 use serde_json::Value;
-
-use crate::common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
-use crate::common::server::{self, TestServer};
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, QUICK_RECONFIG};
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::until;
 
 /// Waits for a line with this message and this value in a field.
 async fn logged(member: &TestServer, message: &str, field: &str, value: &str) {

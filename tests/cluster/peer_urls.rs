@@ -1,9 +1,9 @@
 //! Members that do not listen at the URLs that the others have for them.
 
 use kvorum::pb::etcdserverpb as pb;
+use test_common::cluster::{Ask as _, Cluster, STEADY};
+use test_support::wait::until;
 
-use crate::common::cluster::{Ask as _, Cluster, STEADY};
-use crate::common::wait::until;
 use crate::joining::{WRONG_ADDRESS, grown_to};
 
 async fn update(cluster: &Cluster, at: usize, url: String) {
@@ -61,7 +61,7 @@ async fn a_member_that_nobody_can_connect_to_gets_a_snapshot_and_leads() {
         Cluster::start(&["--snapshot-count=10", "--snapshot-catchup-entries=5"]).await;
     introduced(&cluster).await;
     cluster[2].terminate();
-    let mut random = kvorum::internal::random::Rng::new(1);
+    let mut random = kvorum_member::random::Rng::new(1);
     for key in 0..60 {
         let value: String = (0..5000).map(|_| random.next().to_string()).collect();
         cluster[0].put(&key.to_string(), &value).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::ports::{Ports, free_port};
+use test_support::ports::{Ports, free_port};
 
 /// Two blocks.
 const TAKEN_PORTS: usize = 200;

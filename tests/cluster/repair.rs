@@ -5,12 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvorum::internal::random::Rng;
-
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::last_used;
-use crate::common::server;
-use crate::common::wait::until;
+use kvorum_member::random::Rng;
+use test_common::cluster::{Ask as _, Cluster};
+use test_common::last_used;
+use test_support::server;
+use test_support::wait::until;
 
 /// How often it is killed.
 const KILLS: usize = 8;

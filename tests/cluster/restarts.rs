@@ -10,13 +10,13 @@ use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::{Config, Server};
 use prost::Message as _;
+use test_common::cluster::{Ask as _, Cluster, get, put};
+use test_common::{again, judge};
+use test_support::ports::free_port;
+use test_support::server;
+use test_support::wait::{WAIT_TIMEOUT, soon, until};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::common::cluster::{Ask as _, Cluster, get, put};
-use crate::common::ports::free_port;
-use crate::common::wait::{WAIT_TIMEOUT, soon, until};
-use crate::common::{again, judge, server};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_is_there_after_all_members_were_stopped_or_killed() {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, get, put};
-use crate::common::process::strings;
-use crate::common::server::{self, TestServer};
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, get, put};
+use test_support::member::TestServer;
+use test_support::process::strings;
+use test_support::server;
+use test_support::wait::until;
 
 /// Runs kvorum's own command in the cluster's directory.
 async fn snapshot(cluster: &Cluster, arguments: Vec<String>) {

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use test_common::cluster::{
+    Ask as _, STEADY, STEADY_ELECTION_MS, address, steady_three, three_with,
+};
+use test_common::scrape::Scrape;
+use test_support::server::get_page;
+use test_support::wait::{soon, until};
 use tokio_stream::StreamExt as _;
 
-use crate::common::cluster::{
-    Ask as _, STEADY, STEADY_ELECTION_MS, address, get_page, steady_three, three_with,
-};
-use crate::common::scrape::Scrape;
-use crate::common::wait::{soon, until};
 use crate::joining::grown_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,25 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use kvorum::internal::kvorumpb::command::Request;
-use kvorum::internal::kvorumpb::peer_client::PeerClient;
-use kvorum::internal::kvorumpb::{Command, SnapshotChunk, SnapshotProgress};
-use kvorum::internal::log::LogId;
-use kvorum::internal::peer::snapshot::{
+use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest};
+use kvorum_member::log::LogId;
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::{Command, SnapshotChunk, SnapshotProgress};
+use kvorum_member::peer::snapshot::{
     Arrived, Incoming, SendError, SnapshotLost, SnapshotSource, send,
 };
-use kvorum::internal::snapshot::pins::Pins;
-use kvorum::internal::snapshot::state_lock::StateLock;
-use kvorum::internal::snapshot::transfer::{Source, fill};
-use kvorum::internal::state::members::Members;
-use kvorum::internal::state::{Effects, StateMachine};
-use kvorum::internal::storage::SledStorage;
-use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest};
+use kvorum_member::snapshot::pins::Pins;
+use kvorum_member::snapshot::state_lock::StateLock;
+use kvorum_member::snapshot::transfer::{Source, fill};
+use kvorum_member::state::members::Members;
+use kvorum_member::state::{Effects, StateMachine};
+use kvorum_member::storage::SledStorage;
+use test_support::wait::until;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
-
-use crate::common::wait::until;
 
 const VALUE_BYTES: u64 = 1024;
 const BYTES_PER_SEC: u64 = 256 << 20;

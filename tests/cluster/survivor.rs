@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{WAIT_TIMEOUT, until_blocking};
+use test_common::cluster::{Ask as _, Cluster};
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::{WAIT_TIMEOUT, until_blocking};
 
 const OFFERED: &str = "`kvorum snapshot save` works while other clients wait";
 

@@ -1,12 +1,11 @@
 //! Clusters in which a large write takes longer than an election timeout to reach the members, or never arrives.
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, Cluster, STEADY, put};
-use crate::common::scrape::Scrape;
-use crate::common::server;
-use crate::common::slow_link::SlowLink;
-use crate::common::wait::until;
+use test_common::cluster::{Ask as _, Cluster, STEADY, put};
+use test_common::scrape::Scrape;
+use test_common::slow_link::SlowLink;
+use test_support::server;
+use test_support::wait::until;
 
 /// The link needs minutes for this value, so whatever waits behind it times out.
 const VALUE_BYTES: usize = 4_000_000;

@@ -16,12 +16,12 @@ use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use prost::Message as _;
+use test_common::cluster::{Ask as _, Cluster, get, put};
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::{POLL, until};
 use tokio::task::JoinSet;
 use tonic::{Request, Status};
-
-use crate::common::cluster::{Ask as _, Cluster, get, put};
-use crate::common::server::{self, TestServer};
-use crate::common::wait::{POLL, until};
 
 /// Writes that each running member must acknowledge after each step. They exceed the log, so a member
 /// that was down gets a snapshot.

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::process::Command;
 
 use kvorum::pb::etcdserverpb as pb;
-
-use crate::common::cluster::{Ask as _, Cluster, address, steady_three};
-use crate::common::process::{Process, strings};
-use crate::common::scrape::Scrape;
-use crate::common::wait::until;
-use crate::common::{http, judge, server};
+use test_common::cluster::{Ask as _, Cluster, address, steady_three};
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::process::{Process, strings};
+use test_support::wait::until;
+use test_support::{http, server};
 
 async fn scrape(cluster: &Cluster, at: usize) -> Scrape {
     let address = cluster[at].client_address();
@@ -128,7 +128,7 @@ async fn the_gateway_of_every_member_speaks_for_the_cluster() {
 #[ignore = "needs root: just test-root"]
 async fn the_documents_commands_make_a_cluster_and_kill_its_leader() {
     let judges = judge::find();
-    let Some(_) = crate::common::namespaces::enter(&[]) else { return };
+    let Some(_) = test_common::namespaces::enter(&[]) else { return };
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let directory = tempfile::TempDir::new().unwrap();
     std::os::unix::fs::symlink(root.join("config"), directory.path().join("config")).unwrap();
@@ -233,8 +233,7 @@ async fn health_of_a_learner_is_told_as_on_etcd() {
         cluster.add(0, cluster[new].peer_url(), true).await;
         cluster[new].spawn();
         until("the learner to have the data", || async {
-            let request =
-                pb::RangeRequest { serializable: true, ..crate::common::cluster::get("k") };
+            let request = pb::RangeRequest { serializable: true, ..test_common::cluster::get("k") };
             let answer = cluster[new].kv().range(request).await.ok()?;
             (answer.get_ref().count == 1).then_some(())
         })

@@ -6,19 +6,19 @@ use std::process::Command;
 const ALONE: &str = "KVORUM_TEST_ALONE";
 
 /// The name of the running test. The test runner names the test's thread so.
-pub(crate) fn name() -> String {
+pub fn name() -> String {
     std::thread::current().name().expect("this is the thread of a test").to_owned()
 }
 
 /// The command that runs this test alone.
-pub(crate) fn command() -> Command {
+pub fn command() -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", &name(), "--include-ignored", "--nocapture"]);
     command
 }
 
 /// Runs a command that runs this test, and asserts that the test has run and passed.
-pub(crate) fn passes(command: &mut Command) {
+pub fn passes(command: &mut Command) {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && text.contains(" 1 passed;"), "{}: {text}", output.status);
@@ -28,7 +28,7 @@ pub(crate) fn passes(command: &mut Command) {
 ///
 /// A test needs this if it expects a port or a file lock to be free as soon as it is closed. Each process that another
 /// test starts has copies of all descriptors until its `exec`.
-pub(crate) fn in_own_process() -> bool {
+pub fn in_own_process() -> bool {
     if std::env::var_os(ALONE).is_some() {
         return true;
     }

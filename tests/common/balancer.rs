@@ -4,15 +4,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 /// Dropping it closes all its connections.
-pub(crate) struct Balancer {
+pub struct Balancer {
     /// Its `host:port`.
-    pub(crate) address: String,
+    pub address: String,
     _accepting: JoinSet<()>,
 }
 
 impl Balancer {
     /// The first connections go to the `host:port` of `first`, one each. The later ones go to those of `later` in turn.
-    pub(crate) async fn start(first: Vec<String>, later: Vec<String>) -> Balancer {
+    pub async fn start(first: Vec<String>, later: Vec<String>) -> Balancer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let mut accepting = JoinSet::new();

@@ -6,15 +6,15 @@ use rcgen::{
 };
 
 /// A certificate authority.
-pub(crate) struct Ca {
+pub struct Ca {
     issuer: Issuer<'static, KeyPair>,
     /// Its certificate.
-    pub(crate) pem: String,
+    pub pem: String,
 }
 
 impl Ca {
     /// A new one.
-    pub(crate) fn new(name: &str) -> Ca {
+    pub fn new(name: &str) -> Ca {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -24,12 +24,12 @@ impl Ca {
     }
 
     /// A certificate and its key, for servers and clients on this machine. The key can also sign tokens with ES256.
-    pub(crate) fn issue(&self, common_name: &str) -> (String, String) {
+    pub fn issue(&self, common_name: &str) -> (String, String) {
         self.issue_for(common_name, &["localhost", "127.0.0.1"])
     }
 
     /// The same for other host names and addresses.
-    pub(crate) fn issue_for(&self, common_name: &str, names: &[&str]) -> (String, String) {
+    pub fn issue_for(&self, common_name: &str, names: &[&str]) -> (String, String) {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name = DistinguishedName::new();

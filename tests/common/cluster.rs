@@ -17,22 +17,22 @@ use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::{Config, testing};
 use prost::Message as _;
+use test_support::member::{TestServer, initial_cluster};
+use test_support::ports::free_port;
+use test_support::scratch::memory_or_disk;
+use test_support::server;
+use test_support::wait::{WAIT_TIMEOUT, pause_since, until};
 use tonic::Status;
-use tonic::transport::Channel;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 use super::ca::Ca;
-use super::member::initial_cluster;
-use super::ports::free_port;
-use super::scratch::memory_or_disk;
-use super::server::{self, TestServer};
-use super::wait::{WAIT_TIMEOUT, pause_since, until};
-use super::{http, judge};
+use super::judge;
 
 /// A flag with which a busy machine causes no election, for tests that need their leader or term to stay. The timeouts
 /// of requests and peer connections grow with it. After a kill of the leader, the election takes two seconds.
-pub(crate) const STEADY: &str = "--election-timeout=10000";
+pub const STEADY: &str = "--election-timeout=10000";
 /// The election timeout of [`STEADY`].
-pub(crate) const STEADY_ELECTION_MS: u64 = {
+pub const STEADY_ELECTION_MS: u64 = {
     let (_, digits) = STEADY.split_at("--election-timeout=".len());
     let Ok(ms) = u64::from_str_radix(digits, 10) else { panic!("STEADY must end with a number") };
     ms
@@ -42,49 +42,45 @@ pub(crate) const STEADY_ELECTION_MS: u64 = {
 const FREE_BYTES_MIN: u64 = 4 << 30;
 
 /// A flag without which a cluster refuses to add or remove members for five seconds after each new connection.
-pub(crate) const QUICK_RECONFIG: &str = "--strict-reconfig-check=false";
+pub const QUICK_RECONFIG: &str = "--strict-reconfig-check=false";
 
 /// Flags of etcdctl and `kvorum snapshot save` for a call that must succeed. The defaults are too short for a busy
 /// machine.
-pub(crate) const LONG_TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
+pub const LONG_TIMEOUTS: [&str; 2] = ["--dial-timeout=60s", "--command-timeout=60s"];
 
 /// What etcdctl said.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Said {
-    pub(crate) out: String,
-    pub(crate) err: String,
-    pub(crate) code: Option<i32>,
+pub struct Said {
+    pub out: String,
+    pub err: String,
+    pub code: Option<i32>,
 }
 
 impl Said {
     /// The text of the error without the time and place that etcdctl's logger puts before it.
-    pub(crate) fn error(&self) -> String {
+    pub fn error(&self) -> String {
         let lines = self.err.lines().filter(|line| line.starts_with("Error: "));
         lines.collect::<Vec<_>>().join("\n")
     }
 }
 
-impl TestServer {
-    pub(crate) async fn get(&self, path: &str) -> Option<(u16, String)> {
-        get_page(self.client_address(), path).await
-    }
-}
-
-/// `GET path`: status and body; `None` when nobody answers.
-pub(crate) async fn get_page(address: String, path: &str) -> Option<(u16, String)> {
-    let path = path.to_owned();
-    let answer = tokio::task::spawn_blocking(move || http::get(&address, &path)).await.unwrap();
-    answer.ok().map(|answer| (answer.status, answer.text()))
-}
-
 /// The host and port at which a member serves clients.
-pub(crate) fn address(cluster: &testing::Cluster, member: usize) -> String {
+pub fn address(cluster: &testing::Cluster, member: usize) -> String {
     cluster.endpoints()[member].trim_start_matches("http://").trim_end_matches('/').to_owned()
 }
 
 impl Ask for TestServer {
+    /// A connection that is made when it is needed, and again when it is lost.
     fn channel(&self) -> Channel {
-        TestServer::channel(self)
+        let mut endpoint = Endpoint::from_shared(self.client_url()).unwrap().tcp_nodelay(true);
+        if self.plain_port.is_some() {
+            let read = |name: &str| std::fs::read(self.directory().join(name)).unwrap();
+            let tls = ClientTlsConfig::new()
+                .ca_certificate(Certificate::from_pem(read("ca.pem")))
+                .identity(Identity::from_pem(read("client.pem"), read("client.key")));
+            endpoint = endpoint.tls_config(tls).unwrap();
+        }
+        endpoint.connect_lazy()
     }
 }
 
@@ -95,7 +91,8 @@ impl Ask for Channel {
 }
 
 /// What tests of a cluster ask a member.
-pub(crate) trait Ask {
+#[expect(async_fn_in_trait, reason = "callers know the type, and so that its futures are `Send`")]
+pub trait Ask {
     fn channel(&self) -> Channel;
 
     fn kv(&self) -> KvClient<Channel> {
@@ -148,7 +145,7 @@ pub(crate) trait Ask {
     }
 }
 
-pub(crate) fn put(key: &str, value: &str) -> pb::PutRequest {
+pub fn put(key: &str, value: &str) -> pb::PutRequest {
     pb::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
@@ -156,12 +153,12 @@ pub(crate) fn put(key: &str, value: &str) -> pb::PutRequest {
     }
 }
 
-pub(crate) fn get(key: &str) -> pb::RangeRequest {
+pub fn get(key: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), ..pb::RangeRequest::default() }
 }
 
 /// Waits until these members have the same data.
-pub(crate) async fn equal(members: &[Channel]) {
+pub async fn equal(members: &[Channel]) {
     let began = Instant::now();
     loop {
         let mut hashes = Vec::new();
@@ -177,25 +174,22 @@ pub(crate) async fn equal(members: &[Channel]) {
 }
 
 /// Starts three processes of kvorum with etcd's timeouts. Returns them, and a channel to each.
-pub(crate) async fn three() -> (testing::Cluster, Vec<Channel>) {
+pub async fn three() -> (testing::Cluster, Vec<Channel>) {
     three_with(|_| {}).await
 }
 
 /// As [`three`], with the election timeout of [`STEADY`].
-pub(crate) async fn steady_three() -> (testing::Cluster, Vec<Channel>) {
+pub async fn steady_three() -> (testing::Cluster, Vec<Channel>) {
     three_with(|config| config.election_timeout = STEADY_ELECTION_MS).await
 }
 
 /// As [`three`], with a changed configuration.
-pub(crate) async fn three_with(change: fn(&mut Config)) -> (testing::Cluster, Vec<Channel>) {
+pub async fn three_with(change: fn(&mut Config)) -> (testing::Cluster, Vec<Channel>) {
     three_of(&server::kvorum(), change).await
 }
 
 /// As [`three_with`], with processes of `program`.
-pub(crate) async fn three_of(
-    program: &Path,
-    change: fn(&mut Config),
-) -> (testing::Cluster, Vec<Channel>) {
+pub async fn three_of(program: &Path, change: fn(&mut Config)) -> (testing::Cluster, Vec<Channel>) {
     let builder = testing::Cluster::builder().program(program).config(move |config| {
         let usual = Config::default();
         config.heartbeat_interval = usual.heartbeat_interval;
@@ -209,12 +203,12 @@ pub(crate) async fn three_of(
 }
 
 /// Some members, in a directory that goes away with them.
-pub(crate) struct Cluster {
-    pub(crate) members: Vec<TestServer>,
+pub struct Cluster {
+    pub members: Vec<TestServer>,
     program: PathBuf,
     flags: Vec<String>,
     is_encrypted: bool,
-    pub(crate) directory: tempfile::TempDir,
+    pub directory: tempfile::TempDir,
 }
 
 impl std::ops::Index<usize> for Cluster {
@@ -233,26 +227,26 @@ impl std::ops::IndexMut<usize> for Cluster {
 
 impl Cluster {
     /// Three members of kvorum that serve.
-    pub(crate) async fn start(flags: &[&str]) -> Cluster {
+    pub async fn start(flags: &[&str]) -> Cluster {
         Cluster::of(&server::kvorum(), flags).await
     }
 
     /// Three members of `program` that serve.
-    pub(crate) async fn of(program: &Path, flags: &[&str]) -> Cluster {
+    pub async fn of(program: &Path, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::new(program, 3, flags, false);
         cluster.start_all().await;
         cluster
     }
 
     /// Three members where every connection needs a certificate.
-    pub(crate) async fn encrypted(program: &Path, flags: &[&str]) -> Cluster {
+    pub async fn encrypted(program: &Path, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster::new(program, 3, flags, true);
         cluster.start_all().await;
         cluster
     }
 
     /// `size` members that are not started yet.
-    pub(crate) fn new(program: &Path, size: usize, flags: &[&str], is_encrypted: bool) -> Cluster {
+    pub fn new(program: &Path, size: usize, flags: &[&str], is_encrypted: bool) -> Cluster {
         // On a disk that many tests share, a sync can take longer than an election timeout.
         let parent = memory_or_disk(FREE_BYTES_MIN);
         let directory =
@@ -298,12 +292,12 @@ impl Cluster {
     }
 
     /// `--initial-cluster` of all members.
-    pub(crate) fn initial(&self) -> String {
+    pub fn initial(&self) -> String {
         initial_cluster(&self.members)
     }
 
     /// A member that joins when it is started; `member add` is the caller's. Its index.
-    pub(crate) fn join(&mut self, name: &str) -> usize {
+    pub fn join(&mut self, name: &str) -> usize {
         let member = self.member(name);
         self.members.push(member);
         let initial = self.initial();
@@ -315,7 +309,7 @@ impl Cluster {
     }
 
     /// Starts those that do not run and waits until all are healthy.
-    pub(crate) async fn start_all(&mut self) {
+    pub async fn start_all(&mut self) {
         for member in &mut self.members {
             if !member.is_running() {
                 member.kill();
@@ -329,7 +323,7 @@ impl Cluster {
     }
 
     /// The index of the leader, once all who run agree that it is one of them.
-    pub(crate) async fn leader(&mut self) -> usize {
+    pub async fn leader(&mut self) -> usize {
         self.leader_and_term().await.0
     }
 
@@ -359,7 +353,7 @@ impl Cluster {
     }
 
     /// The index of one that runs and does not lead.
-    pub(crate) async fn follower(&mut self) -> usize {
+    pub async fn follower(&mut self) -> usize {
         let leader = self.leader().await;
         let running: Vec<bool> =
             self.members.iter_mut().map(|member| member.is_running()).collect();
@@ -367,7 +361,7 @@ impl Cluster {
     }
 
     /// Makes the member `to` the leader. The request is repeated only if an election has interfered with it.
-    pub(crate) async fn move_leader(&mut self, to: usize) {
+    pub async fn move_leader(&mut self, to: usize) {
         let request = pb::MoveLeaderRequest { target_id: self[to].id().await };
         let began = Instant::now();
         loop {
@@ -380,7 +374,7 @@ impl Cluster {
     }
 
     /// Waits until all who run have the same data.
-    pub(crate) async fn equal(&mut self) {
+    pub async fn equal(&mut self) {
         let running = self
             .members
             .iter_mut()
@@ -389,12 +383,12 @@ impl Cluster {
     }
 
     /// Runs etcdctl against the member `at`. An argument with a space in it stays one.
-    pub(crate) async fn etcdctl(&self, at: usize, arguments: &[&str]) -> Said {
+    pub async fn etcdctl(&self, at: usize, arguments: &[&str]) -> Said {
         self.etcdctl_at(&self[at].client_url(), arguments).await
     }
 
     /// Runs etcdctl against these endpoints.
-    pub(crate) async fn etcdctl_at(&self, endpoints: &str, arguments: &[&str]) -> Said {
+    pub async fn etcdctl_at(&self, endpoints: &str, arguments: &[&str]) -> Said {
         let mut command = Command::new(judge::find().etcdctl);
         command.args(["--endpoints", endpoints, "--command-timeout=20s"]).args(arguments);
         if self.is_encrypted {
@@ -407,7 +401,7 @@ impl Cluster {
     }
 
     /// Runs etcdctl until it succeeds.
-    pub(crate) async fn etcdctl_until(&self, at: usize, arguments: &[&str]) -> Said {
+    pub async fn etcdctl_until(&self, at: usize, arguments: &[&str]) -> Said {
         let began = Instant::now();
         loop {
             let said = self.etcdctl(at, arguments).await;
@@ -420,7 +414,7 @@ impl Cluster {
     }
 
     /// Removes a member through member `at`, as soon as the cluster is willing.
-    pub(crate) async fn remove(&self, at: usize, id: u64) {
+    pub async fn remove(&self, at: usize, id: u64) {
         until("the cluster to remove a member", || async {
             self[at].members().member_remove(pb::MemberRemoveRequest { id }).await.ok()
         })
@@ -428,7 +422,7 @@ impl Cluster {
     }
 
     /// Adds a member through member `at`, as soon as the cluster is willing.
-    pub(crate) async fn add(
+    pub async fn add(
         &self,
         at: usize,
         peer_url: String,

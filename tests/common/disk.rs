@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Once;
 
-use crate::common::scratch::memory_or_disk;
-use crate::common::wait::{POLL, WAIT_TIMEOUT};
+use test_support::scratch::memory_or_disk;
+use test_support::wait::{POLL, WAIT_TIMEOUT};
 
 /// Images go to memory when it has more free space than this.
 const ROOMY_BYTES: u64 = 4 << 30;
@@ -16,7 +16,7 @@ const ROOMY_BYTES: u64 = 4 << 30;
 const MARK: &str = "kvorum-crash-disk-";
 
 /// A mounted file system. Unmounted and removed when dropped.
-pub(crate) struct Disk {
+pub struct Disk {
     /// Holds the image, if there is one, and the directory it is mounted on.
     directory: tempfile::TempDir,
     mounted: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     /// An ext4 image of this size, mounted.
-    pub(crate) fn ext4(size_bytes: u64) -> Disk {
+    pub fn ext4(size_bytes: u64) -> Disk {
         let disk = Disk::directory();
         let image = File::create(disk.image()).expect("an image");
         image.set_len(size_bytes).expect("an image");
@@ -33,7 +33,7 @@ impl Disk {
     }
 
     /// A file system in memory with room for this much, mounted.
-    pub(crate) fn tmpfs(size_bytes: u64) -> Disk {
+    pub fn tmpfs(size_bytes: u64) -> Disk {
         let mut disk = Disk::directory();
         let size = format!("size={size_bytes}");
         run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(disk.path()));
@@ -42,7 +42,7 @@ impl Disk {
     }
 
     /// A file system that does not say how large it is, mounted.
-    pub(crate) fn ramfs() -> Disk {
+    pub fn ramfs() -> Disk {
         let mut disk = Disk::directory();
         run(Command::new("mount").args(["-t", "ramfs", "ramfs"]).arg(disk.path()));
         disk.mounted = true;
@@ -51,7 +51,7 @@ impl Disk {
 
     /// What the block device holds at this moment, mounted elsewhere: the state after a
     /// power cut. Whoever writes to this disk must stand still.
-    pub(crate) fn after_a_power_cut(&self) -> Disk {
+    pub fn after_a_power_cut(&self) -> Disk {
         let copy = Disk::directory();
         for attempt in 0.. {
             let before = self.writes();
@@ -67,7 +67,7 @@ impl Disk {
     }
 
     /// Makes all writes wait until the result is dropped.
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub fn freeze(&self) -> Frozen {
         // A process that waits for a frozen disk cannot be killed. So a child thaws it, at the latest after a time.
         let script =
             r#"fsfreeze --freeze "$0" && echo && timeout 100 cat; fsfreeze --unfreeze "$0""#;
@@ -80,7 +80,7 @@ impl Disk {
     }
 
     /// Where it is mounted.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.directory.path().join("mnt")
     }
 
@@ -129,7 +129,7 @@ impl Drop for Disk {
 }
 
 /// See [`Disk::freeze`].
-pub(crate) struct Frozen(Child);
+pub struct Frozen(Child);
 
 impl Drop for Frozen {
     fn drop(&mut self) {

@@ -1,19 +1,16 @@
 //! Stops tokio's clock, so that the timeouts of a test's runtime do not depend on the speed of the machine.
 
-#![allow(dead_code, reason = "tests/embed includes this file by itself, and uses a part of it")]
-
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use test_support::wait::WAIT_TIMEOUT;
 use tokio::task::JoinHandle;
-
-use super::wait::WAIT_TIMEOUT;
 
 /// Waits for `future` while no timer of this runtime fires, unless the future calls `tokio::time::advance`.
 ///
 /// So a call with a short timeout cannot time out, and a call that ends has not waited for a timeout. The runtime must
 /// have one thread.
-pub(crate) async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Output {
+pub async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Output {
     let (_running, limit) = freeze();
     let output = tokio::select! {
         biased;
@@ -25,14 +22,14 @@ pub(crate) async fn with_frozen_clock<F: Future>(what: &str, future: F) -> F::Ou
 }
 
 /// Until this is dropped, only [`FrozenClock::advance`] ends a timer. The runtime must have one thread.
-pub(crate) struct FrozenClock {
+pub struct FrozenClock {
     frozen_at: Instant,
     /// Dropping this ends the blocking task.
     _running_task: mpsc::Sender<()>,
 }
 
 impl FrozenClock {
-    pub(crate) fn new() -> FrozenClock {
+    pub fn new() -> FrozenClock {
         let frozen_at = Instant::now();
         let (sender, limit) = freeze();
         tokio::spawn(async {
@@ -45,7 +42,7 @@ impl FrozenClock {
     }
 
     /// Ends the timers that are due within this time.
-    pub(crate) async fn advance(&self, time: Duration) {
+    pub async fn advance(&self, time: Duration) {
         // tokio rounds each deadline up to the next millisecond.
         tokio::time::advance(time + Duration::from_millis(1)).await;
     }

@@ -18,7 +18,7 @@ use tonic::{Extensions, Request, Status, Streaming};
 
 /// Passes messages on as they are.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct RawCodec;
+pub struct RawCodec;
 
 impl Codec for RawCodec {
     type Encode = Bytes;
@@ -59,23 +59,23 @@ impl Decoder for RawCodec {
 const STREAM_QUEUE_MESSAGES: usize = 64;
 
 /// A stream in both directions. Dropping it ends it.
-pub(crate) struct RawStream {
+pub struct RawStream {
     /// To the server; dropped, it half-closes the stream.
-    pub(crate) requests: mpsc::Sender<Bytes>,
+    pub requests: mpsc::Sender<Bytes>,
     /// From the server; an error is the last.
-    pub(crate) responses: mpsc::Receiver<Result<Bytes, Status>>,
+    pub responses: mpsc::Receiver<Result<Bytes, Status>>,
 }
 
 /// A client of every method.
 #[derive(Clone)]
-pub(crate) struct RawClient {
+pub struct RawClient {
     grpc: tonic::client::Grpc<Channel>,
     metadata: MetadataMap,
 }
 
 impl RawClient {
     /// A client over `channel`.
-    pub(crate) fn new(channel: Channel) -> RawClient {
+    pub fn new(channel: Channel) -> RawClient {
         let grpc = tonic::client::Grpc::new(channel)
             .max_decoding_message_size(usize::MAX)
             .max_encoding_message_size(usize::MAX);
@@ -83,13 +83,13 @@ impl RawClient {
     }
 
     /// The same client, which sends this metadata with every call: a token, for example.
-    pub(crate) fn with_metadata(mut self, key: &'static str, value: &str) -> RawClient {
+    pub fn with_metadata(mut self, key: &'static str, value: &str) -> RawClient {
         self.metadata.insert(key, value.parse().expect("metadata is ASCII"));
         self
     }
 
     /// Calls `method` (`etcdserverpb.KV/Range`) with one message for one message.
-    pub(crate) async fn unary(&mut self, method: &str, message: Bytes) -> Result<Bytes, Status> {
+    pub async fn unary(&mut self, method: &str, message: Bytes) -> Result<Bytes, Status> {
         self.ready().await?;
         let answer = self.grpc.unary(self.request(message), path(method), RawCodec).await?;
         Ok(answer.into_inner())
@@ -97,7 +97,7 @@ impl RawClient {
 
     /// Calls `method` with one message and collects the stream it answers with:
     /// the messages before the error, if it ends with one.
-    pub(crate) async fn collect(
+    pub async fn collect(
         &mut self,
         method: &str,
         message: Bytes,
@@ -124,7 +124,7 @@ impl RawClient {
 
     /// Opens a stream in both directions. It is opened in the background, since
     /// a server need not answer anything, not even headers, before it is asked.
-    pub(crate) fn open(&self, method: &'static str) -> RawStream {
+    pub fn open(&self, method: &'static str) -> RawStream {
         let (requests, receiver) = mpsc::channel(STREAM_QUEUE_MESSAGES);
         let (sender, responses) = mpsc::channel(STREAM_QUEUE_MESSAGES);
         let mut client = self.clone();
@@ -168,33 +168,33 @@ fn path(method: &str) -> http::uri::PathAndQuery {
 }
 
 /// The messages of `proto/`, by name.
-pub(crate) struct Wire {
+pub struct Wire {
     pool: DescriptorPool,
 }
 
 impl Wire {
     /// Reads the descriptors.
-    pub(crate) fn new() -> Wire {
+    pub fn new() -> Wire {
         let pool = DescriptorPool::decode(kvorum::pb::DESCRIPTORS);
         Wire { pool: pool.expect("the descriptors are well formed") }
     }
 
     /// The names of all methods, such as `etcdserverpb.KV/Range`.
-    pub(crate) fn methods(&self) -> BTreeSet<String> {
+    pub fn methods(&self) -> BTreeSet<String> {
         let methods =
             self.pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         methods.map(|one| format!("{}/{}", one.parent_service().full_name(), one.name())).collect()
     }
 
     /// `method` (`etcdserverpb.KV/Range`), if it exists.
-    pub(crate) fn method(&self, method: &str) -> Option<MethodDescriptor> {
+    pub fn method(&self, method: &str) -> Option<MethodDescriptor> {
         let (service, name) = method.split_once('/')?;
         let service = self.pool.get_service_by_name(service)?;
         service.methods().find(|method| method.name() == name)
     }
 
     /// What is sent to `method` as JSON, or as hex if it is not a message.
-    pub(crate) fn request(&self, method: &str, message: &[u8]) -> Value {
+    pub fn request(&self, method: &str, message: &[u8]) -> Value {
         match self.method(method) {
             Some(method) => json(method.input(), message),
             None => hex(message),
@@ -203,7 +203,7 @@ impl Wire {
 
     /// What `method` answered as JSON; fields at their default value are left
     /// out, as on the wire.
-    pub(crate) fn response(&self, method: &str, message: &[u8]) -> Value {
+    pub fn response(&self, method: &str, message: &[u8]) -> Value {
         match self.method(method) {
             Some(method) => json(method.output(), message),
             None => hex(message),

@@ -7,11 +7,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// A request that was sent. Dropping it closes the connection.
-pub(crate) struct JsonCall(TcpStream);
+pub struct JsonCall(TcpStream);
 
 impl JsonCall {
     /// `path` is the part after `/v3/`.
-    pub(crate) async fn send(address: &str, path: &str, body: &Value) -> JsonCall {
+    pub async fn send(address: &str, path: &str, body: &Value) -> JsonCall {
         let body = body.to_string();
         let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: {address}\r\nconnection: close");
         let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
@@ -21,23 +21,23 @@ impl JsonCall {
     }
 
     /// Sends a request of `lock/lock` or `election/campaign`.
-    pub(crate) async fn enter(address: &str, path: &str, name: &str, lease: i64) -> JsonCall {
+    pub async fn enter(address: &str, path: &str, name: &str, lease: i64) -> JsonCall {
         let body = json!({ "name": STANDARD.encode(name), "lease": lease.to_string() });
         JsonCall::send(address, path, &body).await
     }
 
     /// Sends a newline after the request, as `echo` does.
-    pub(crate) async fn send_newline(&mut self) {
+    pub async fn send_newline(&mut self) {
         self.0.write_all(b"\n").await.unwrap();
     }
 
     /// Closes only the sending side, as `nc -N` does.
-    pub(crate) async fn half_close(&mut self) {
+    pub async fn half_close(&mut self) {
         self.0.shutdown().await.unwrap();
     }
 
     /// The whole response, with its head.
-    pub(crate) async fn response(mut self) -> String {
+    pub async fn response(mut self) -> String {
         let mut response = String::new();
         self.0.read_to_string(&mut response).await.unwrap();
         response

@@ -11,27 +11,28 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use super::server;
+use test_support::server;
 
 /// Where the judges are.
-pub(crate) struct Judges {
+pub struct Judges {
     /// The etcd server.
-    pub(crate) etcd: PathBuf,
+    pub etcd: PathBuf,
     /// The client, or what `$KVORUM_ETCDCTL` names instead.
-    pub(crate) etcdctl: PathBuf,
+    pub etcdctl: PathBuf,
     /// The client of this etcd.
-    pub(crate) original_etcdctl: PathBuf,
+    pub original_etcdctl: PathBuf,
     /// The offline tool.
-    pub(crate) etcdutl: PathBuf,
+    pub etcdutl: PathBuf,
 }
 
 /// Declares two tests that call this function: `alone` with `None`, and `with_etcd` with the judges.
+#[macro_export]
 macro_rules! also_with_etcd {
     (async $check:ident) => {
-        $crate::common::judge::also_with_etcd!($check, tokio::test(flavor = "multi_thread"), async, await);
+        $crate::judge::also_with_etcd!($check, tokio::test(flavor = "multi_thread"), async, await);
     };
     ($check:ident) => {
-        $crate::common::judge::also_with_etcd!($check, test);
+        $crate::judge::also_with_etcd!($check, test);
     };
     ($check:ident, $test:meta $(, $async:ident, $await:ident)?) => {
         mod $check {
@@ -43,56 +44,55 @@ macro_rules! also_with_etcd {
             #[$test]
             #[ignore = "needs etcd: just test-etcd"]
             $($async)? fn with_etcd() {
-                super::$check(Some($crate::common::judge::find()))$(.$await)?;
+                super::$check(Some($crate::judge::find()))$(.$await)?;
             }
         }
     };
 }
-#[allow(unused_imports, reason = "not every test binary uses it")]
-pub(crate) use also_with_etcd;
+pub use also_with_etcd;
 
 /// The judges of the newest version.
-pub(crate) fn find() -> Judges {
+pub fn find() -> Judges {
     judges(&directory())
 }
 
 /// Those of [`find`], and those of these minor versions (`v3.5`): each with its name.
-pub(crate) fn find_minors<'a>(minors: &[&'a str]) -> Vec<(&'a str, Judges)> {
+pub fn find_minors<'a>(minors: &[&'a str]) -> Vec<(&'a str, Judges)> {
     let minors = minors.iter().map(|minor| (*minor, judges(&directory().join(minor))));
     std::iter::once(("v3.7", find())).chain(minors).collect()
 }
 
 /// The etcd of the judges, or kvorum without them.
-pub(crate) fn etcd_or_kvorum(judges: Option<Judges>) -> PathBuf {
+pub fn etcd_or_kvorum(judges: Option<Judges>) -> PathBuf {
     judges.map_or_else(server::kvorum, |judges| judges.etcd)
 }
 
 /// The etcdctl of the judges, or kvorum's without them.
-pub(crate) fn etcdctl_or_own(judges: Option<Judges>) -> PathBuf {
+pub fn etcdctl_or_own(judges: Option<Judges>) -> PathBuf {
     judges.map_or_else(own_etcdctl, |judges| judges.etcdctl)
 }
 
 /// The exit code with which kvorum says what one of etcd's tools said with `status`. A missing argument is
 /// 128 there, which a shell takes for a signal, and 2 here.
-pub(crate) fn usual_code(status: ExitStatus) -> Option<i32> {
+pub fn usual_code(status: ExitStatus) -> Option<i32> {
     status.code().map(|code| if code == 128 { 2 } else { code })
 }
 
 /// Where Debian 12 and Ubuntu 24.04 have etcd 3.4, which is old enough to differ from the judge.
-pub(crate) const OLD_ETCD: &str = "/usr/bin/etcd";
+pub const OLD_ETCD: &str = "/usr/bin/etcd";
 
 /// [`OLD_ETCD`].
-pub(crate) fn old_etcd() -> PathBuf {
+pub fn old_etcd() -> PathBuf {
     old(OLD_ETCD, "--version")
 }
 
 /// The etcdctl that goes with [`old_etcd`].
-pub(crate) fn old_etcdctl() -> PathBuf {
+pub fn old_etcdctl() -> PathBuf {
     old("/usr/bin/etcdctl", "version")
 }
 
 /// The kvorum under test by the name `etcdctl`.
-pub(crate) fn own_etcdctl() -> PathBuf {
+pub fn own_etcdctl() -> PathBuf {
     let kvorum = server::kvorum();
     let link = kvorum.with_file_name("etcdctl");
     match std::os::unix::fs::symlink(&kvorum, &link) {
@@ -115,7 +115,7 @@ fn old(program: &str, argument: &str) -> PathBuf {
 }
 
 fn directory() -> PathBuf {
-    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("target/judge");
+    let usual = || test_support::repository().join("target/judge");
     std::env::var_os("KVORUM_JUDGE_DIR").map_or_else(usual, PathBuf::from)
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// What a server calls itself, in decimal as JSON shows it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Identity {
+pub struct Identity {
     names: Vec<(String, &'static str)>,
 }
 
@@ -28,7 +28,7 @@ const NOT_ZERO: &[&str] = &[
 impl Identity {
     /// Learns the ids of the server from any of its answers as JSON (its
     /// header), and its addresses.
-    pub(crate) fn new(answer: &Value, client_url: &str, peer_url: &str) -> Identity {
+    pub fn new(answer: &Value, client_url: &str, peer_url: &str) -> Identity {
         let mut names =
             vec![(client_url.to_owned(), "<client url>"), (peer_url.to_owned(), "<peer url>")];
         for (field, name) in [("cluster_id", "<cluster>"), ("member_id", "<member>")] {
@@ -41,12 +41,12 @@ impl Identity {
 
     /// Gives `value` the name `name` wherever it is the whole of a string or
     /// number.
-    pub(crate) fn name(&mut self, value: String, name: &'static str) {
+    pub fn name(&mut self, value: String, name: &'static str) {
         self.names.push((value, name));
     }
 
     /// Masks `answer`.
-    pub(crate) fn mask(&self, answer: &mut Value) {
+    pub fn mask(&self, answer: &mut Value) {
         match answer {
             Value::Object(fields) => {
                 for (name, value) in fields.iter_mut() {
@@ -82,7 +82,7 @@ fn text(value: &Value) -> Option<String> {
 
 /// Sorts the array at `pointer`, if there is one: for lists that etcd returns in
 /// no particular order.
-pub(crate) fn sort(answer: &mut Value, pointer: &str) {
+pub fn sort(answer: &mut Value, pointer: &str) {
     if let Some(Value::Array(values)) = answer.pointer_mut(pointer) {
         values.sort_by_key(Value::to_string);
     }

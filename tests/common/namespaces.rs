@@ -11,7 +11,7 @@ const INSIDE: &str = "KVORUM_TEST_NAMESPACE";
 
 /// The directory of the test, if it runs in its namespaces. Else runs it there, and returns `None`
 /// when it has passed. `files` are environment variables for the test that name files in its directory.
-pub(crate) fn enter(files: &[(&str, &str)]) -> Option<PathBuf> {
+pub fn enter(files: &[(&str, &str)]) -> Option<PathBuf> {
     if let Some(directory) = std::env::var_os(INSIDE) {
         run("ip", &["link", "set", "lo", "up"]);
         return Some(directory.into());
@@ -30,7 +30,7 @@ pub(crate) fn enter(files: &[(&str, &str)]) -> Option<PathBuf> {
 }
 
 /// Runs a command, which must succeed.
-pub(crate) fn run(program: &str, arguments: &[&str]) {
+pub fn run(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
 }

@@ -2,22 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::http;
+use test_support::http;
 
 /// A scrape, read.
 #[derive(Debug)]
-pub(crate) struct Scrape {
+pub struct Scrape {
     /// Metric → its type.
-    pub(crate) types: BTreeMap<String, String>,
+    pub types: BTreeMap<String, String>,
     /// Metric → the names of its labels, without `le` and `quantile`.
-    pub(crate) labels: BTreeMap<String, BTreeSet<String>>,
+    pub labels: BTreeMap<String, BTreeSet<String>>,
     /// Series, with its labels sorted → its value.
-    pub(crate) series: BTreeMap<String, f64>,
+    pub series: BTreeMap<String, f64>,
 }
 
 impl Scrape {
     /// Scrapes `address` (`host:port`).
-    pub(crate) fn of(address: &str) -> Scrape {
+    pub fn of(address: &str) -> Scrape {
         let answer = http::get(address, "/metrics").expect("a scrape");
         assert_eq!(answer.status, 200, "{}", answer.text());
         assert!(answer.header("content-type").starts_with("text/plain; version=0.0.4"));
@@ -70,7 +70,7 @@ impl Scrape {
 
     /// The value of a series, its labels sorted.
     #[track_caller]
-    pub(crate) fn value(&self, series: &str) -> f64 {
+    pub fn value(&self, series: &str) -> f64 {
         match self.series.get(series) {
             Some(value) => *value,
             None => panic!("{series} is missing"),
@@ -78,7 +78,7 @@ impl Scrape {
     }
 
     /// The sum of all series of this name.
-    pub(crate) fn sum(&self, name: &str) -> f64 {
+    pub fn sum(&self, name: &str) -> f64 {
         let of_name = |series: &str| series.split('{').next() == Some(name);
         self.series.iter().filter(|(series, _)| of_name(series)).map(|(_, value)| value).sum()
     }

@@ -19,7 +19,7 @@ const MTU_BYTES: usize = 2000;
 const BURST: Duration = Duration::from_millis(20);
 
 /// Dropping it closes all its connections.
-pub(crate) struct SlowLink {
+pub struct SlowLink {
     rate: Arc<Rate>,
     proxies: JoinSet<()>,
 }
@@ -39,23 +39,23 @@ struct Rate {
 }
 
 impl SlowLink {
-    pub(crate) fn new(bytes_per_second: u32) -> SlowLink {
+    pub fn new(bytes_per_second: u32) -> SlowLink {
         let free_at = Mutex::new(Instant::now());
         let rate = Arc::new(Rate { bytes_per_second, has_wrong_mtu: false.into(), free_at });
         SlowLink { rate, proxies: JoinSet::new() }
     }
 
-    pub(crate) fn set_wrong_mtu(&self, is_wrong: bool) {
+    pub fn set_wrong_mtu(&self, is_wrong: bool) {
         self.rate.has_wrong_mtu.store(is_wrong, Ordering::Relaxed);
     }
 
     /// Returns the `host:port` of a proxy for the server at this one, whose responses are slow.
-    pub(crate) async fn to(&mut self, server: String) -> String {
+    pub async fn to(&mut self, server: String) -> String {
         self.proxy(server, Slow::Responses).await
     }
 
     /// Like [`SlowLink::to`], but the requests are slow.
-    pub(crate) async fn towards(&mut self, server: String) -> String {
+    pub async fn towards(&mut self, server: String) -> String {
         self.proxy(server, Slow::Requests).await
     }
 

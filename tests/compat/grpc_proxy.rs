@@ -6,12 +6,11 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use kvorum::Client;
 use kvorum::testing::Cluster;
-
-use crate::common::cluster::address;
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::wait::{WAIT_TIMEOUT, soon, until};
+use test_common::cluster::address;
+use test_common::judge;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::wait::{WAIT_TIMEOUT, soon, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd: just test-etcd"]

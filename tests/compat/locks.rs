@@ -10,17 +10,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kvorum::client::{Event, Guard, Session};
-use kvorum::internal::random::Rng;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
+use kvorum_member::random::Rng;
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use test_common::judge;
+use test_support::process::Process;
+use test_support::wait::{soon, until};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::common::judge;
-use crate::common::process::Process;
-use crate::common::wait::{soon, until};
 
 const LOCK: &str = "jobs";
 /// The number of the Go program among the contenders. The others have those of their members.

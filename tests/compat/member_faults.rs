@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
-use kvorum::internal::remote::{Credentials, RANGE, Remote};
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, RangeResponse,
 };
 use kvorum::testing::{Builder, Cluster};
+use kvorum_server::client::remote::{Credentials, RANGE, Remote};
 use prost::Message;
+use test_common::judge;
+use test_support::wait::until;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::common::judge;
-use crate::common::wait::until;
 
 /// Long enough to send requests before the members notice a fault, also on a busy machine.
 const TIMING: [&str; 2] = ["--heartbeat-interval=100", "--election-timeout=2000"];
@@ -240,7 +239,7 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
     let name = format!("{:?} on {}, with {elections} elections", fault.actions, report.program());
     println!("{name}: {during:?}; sent at {sent:?}, {:?}", report.leaders());
 
-    // A busy machine can cause one. src/raft/tests/scripts/elections checks without a clock that no fault does.
+    // A busy machine can cause one. src/member/raft/tests/scripts/elections checks without a clock that no fault does.
     let had_another_election = elections_during > usize::from(fault.elects);
     let mut wrong = Vec::new();
     let mut check = |is_allowed: bool, what: String| {

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -20,12 +19,13 @@ use kvorum::pb::etcdserverpb::{
     LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, TxnRequest,
     request_op::Request,
 };
+use kvorum_member::random::Rng;
 use serde_json::Value;
+use test_common::cluster::Ask as _;
+use test_common::judge::{self, Judges};
+use test_support::member::TestServer;
+use test_support::server;
 use tonic::transport::Channel;
-
-use crate::common;
-use crate::common::judge::{self, Judges};
-use crate::common::server::{self, TestServer};
 
 /// A lease that does not end during the test, in seconds.
 const TTL_SECS: i64 = 100_000;
@@ -265,7 +265,7 @@ async fn blobs_are_as_etcd_sends_them() {
     // The gateway sends the same, a line for each.
     let address = server.client_address();
     let path = "/v3/maintenance/snapshot";
-    let answer = common::http::request(&address, "POST", path, &[], b"{}").unwrap();
+    let answer = test_support::http::request(&address, "POST", path, &[], b"{}").unwrap();
     let lines: Vec<Value> =
         answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((answer.status, lines.len()), (200, blobs.len() + 1));
@@ -273,8 +273,8 @@ async fn blobs_are_as_etcd_sends_them() {
     assert!(lines[0]["result"]["blob"].as_str().unwrap().len() > 32 * 1024);
     // The server may count a snapshot after the client has received its end.
     let count = "etcd_disk_backend_snapshot_duration_seconds_count 2";
-    common::wait::until_blocking(count, || {
-        common::http::get(&address, "/metrics").unwrap().text().contains(count).then_some(())
+    test_support::wait::until_blocking(count, || {
+        test_support::http::get(&address, "/metrics").unwrap().text().contains(count).then_some(())
     });
 }
 

@@ -10,12 +10,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use bytes::Bytes;
-use kvorum::internal::log::{
+use kvorum_member::log::{
     Entry, HardState, Identity, Log, LogError, LogId, LogStore, Options, Recovered,
 };
-use kvorum::internal::random::Rng;
-
-use crate::common::process::Process;
+use kvorum_member::random::Rng;
+use test_support::process::Process;
 
 const WRITER_DIR: &str = "KVORUM_TEST_LOG_CRASH_DIR";
 const ROUNDS: u64 = 25;

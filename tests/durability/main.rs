@@ -5,9 +5,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code")]
 #![allow(clippy::panic, clippy::unreachable, reason = "this is test code")]
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod crash;
 mod data_dir;
 mod log_crash;

@@ -10,15 +10,15 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use serde_json::Value;
 use tempfile::TempDir;
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::{Process, messages, strings};
+use test_support::server::kvorum;
+use test_support::wait::{until, until_blocking};
 use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
-
-use crate::common::ports::free_port;
-use crate::common::process::{Process, messages, strings};
-use crate::common::scrape::Scrape;
-use crate::common::server::kvorum;
-use crate::common::wait::{until, until_blocking};
-use crate::common::{http, judge};
 
 /// Clients that put at the same time.
 const CLIENTS: usize = 64;

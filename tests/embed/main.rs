@@ -6,12 +6,6 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "test code")]
 
-#[path = "../common/frozen_clock.rs"]
-mod frozen_clock;
-#[path = "../common/wait.rs"]
-#[allow(dead_code, reason = "every test binary uses a part of this")]
-mod wait;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{TcpListener, TcpStream};
@@ -36,12 +30,11 @@ use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::health::health_client::HealthClient;
 use kvorum::server::OpenSockets;
 use kvorum::{Client, Config, Error, Server, StartError};
+use test_common::frozen_clock::with_frozen_clock;
+use test_support::wait::{soon, until_blocking};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 use tonic::Code;
-
-use frozen_clock::with_frozen_clock;
-use wait::{soon, until_blocking};
 
 /// The longest election timeout. No busy machine delays a start for so long.
 const ELECTION_MAX_MS: u64 = 50_000;

@@ -7,16 +7,17 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use kvorum::internal::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore, Options};
-use kvorum::internal::random::Rng;
-use kvorum::internal::snapshot::{records, transfer};
-use kvorum::internal::state::StateMachine;
-use kvorum::internal::storage::received_snapshot::ReceivedSnapshots;
-use kvorum::internal::storage::snapshot_stream::SnapshotWriter;
-use kvorum::internal::storage::{Batch, Layout, MemoryStorage, SledStorage, Storage, Table};
-use kvorum::internal::values::{Kv, read_all};
+use kvorum_member::log::{BOOTSTRAP, Entry, HardState, Identity, Log, LogId, LogStore, Options};
+use kvorum_member::random::Rng;
+use kvorum_member::snapshot::{records, transfer};
+use kvorum_member::state::StateMachine;
+use kvorum_member::storage::received_snapshot::ReceivedSnapshots;
+use kvorum_member::storage::snapshot_stream::SnapshotWriter;
+use kvorum_member::storage::{Batch, Layout, MemoryStorage, SledStorage, Storage, Table};
+use kvorum_member::values::{Kv, read_all};
+use test_support::damage;
 
-use super::{damage, run, sample, scratch};
+use super::{run, sample, scratch};
 
 const PAGE_BYTES: usize = 4096;
 const RECORD_HEADER_BYTES: usize = 24;
@@ -55,7 +56,7 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Corrects the checksums of a segment: that of its header, and those of each record up to the
-/// first one whose length leads to none. (The format is in `src/log/mod.rs`.)
+/// first one whose length leads to none. (The format is in `src/member/log/mod.rs`.)
 fn correct_segment(segment: &mut [u8]) {
     let Some(page) = segment.first_chunk_mut::<PAGE_BYTES>() else { return };
     let checksum = crc32c::crc32c(&page[..PAGE_BYTES - 4]);
@@ -85,11 +86,11 @@ fn damage_segment(segment: &mut Vec<u8>, rng: &mut Rng) {
         1 => PAGE_BYTES + 8 * rng.below(12),
         _ => {
             let mut rest = segment.split_off(PAGE_BYTES);
-            damage::bytes(&mut rest, rng);
+            damage::bytes(&mut rest, rng.next());
             return segment.append(&mut rest);
         }
     };
-    let new = damage::number(u64_at(segment, at), rng);
+    let new = damage::number(u64_at(segment, at), rng.next());
     segment[at..at + 8].copy_from_slice(&new.to_le_bytes());
 }
 
@@ -159,9 +160,9 @@ fn damage_records(records: &mut Records, rng: &mut Rng) {
         // The first byte of a version tells whether it is a tombstone.
         let flag = if *table == Table::Mvcc && is_value { bytes.drain(..1).next() } else { None };
         if is_value {
-            damage::message(&mut bytes, rng);
+            damage::message(&mut bytes, rng.next());
         } else {
-            damage::bytes(&mut bytes, rng);
+            damage::bytes(&mut bytes, rng.next());
         }
         bytes.splice(..0, flag);
         *(if is_value { value } else { key }) = bytes.into();
@@ -214,7 +215,7 @@ fn version_file() {
     run("version_file", 2000, |rng| {
         let (whole, path) = &files[rng.below(2)];
         let mut damaged = whole.clone();
-        damage::bytes(&mut damaged, rng);
+        damage::bytes(&mut damaged, rng.next());
         if rng.chance(80) {
             correct_blocks(&mut damaged);
         }
@@ -241,7 +242,7 @@ fn version_file() {
 }
 
 /// Corrects the checksums of the version file's blocks. (The format is in
-/// `src/values/block.rs`.)
+/// `src/member/values/block.rs`.)
 fn correct_blocks(file: &mut [u8]) {
     let mut at = 16;
     while let Some((header, rest)) =
@@ -258,7 +259,7 @@ fn correct_blocks(file: &mut [u8]) {
 }
 
 /// Corrects the checksums of a snapshot's frames. (The format is in
-/// `src/storage/snapshot_stream.rs`.)
+/// `src/member/storage/snapshot_stream.rs`.)
 fn correct_frames(stream: &mut [u8]) {
     let Some((prefix, mut rest)) = stream.split_at_mut_checked(12) else { return };
     let mut checksum = crc32c::crc32c(prefix);
@@ -286,7 +287,7 @@ fn snapshot_stream() {
         writer.end(&head.1, &head.2);
         let mut stream: Vec<u8> = std::iter::from_fn(|| writer.take()).flatten().collect();
         if rng.chance(60) {
-            damage::bytes(&mut stream, rng);
+            damage::bytes(&mut stream, rng.next());
         }
         if rng.chance(80) {
             correct_frames(&mut stream);

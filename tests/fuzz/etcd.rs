@@ -2,17 +2,18 @@
 
 use std::fs;
 
-use kvorum::internal::etcd_files::bolt::format::fnv1a;
-use kvorum::internal::etcd_files::bolt::write::{Plan, Writer};
-use kvorum::internal::etcd_files::decode::{self, DecodeError};
-use kvorum::internal::etcd_files::encode::Rest;
-use kvorum::internal::etcd_files::file::SnapshotFile;
-use kvorum::internal::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
-use kvorum::internal::random::Rng;
+use kvorum_member::etcd_files::bolt::format::fnv1a;
+use kvorum_member::etcd_files::bolt::write::{Plan, Writer};
+use kvorum_member::etcd_files::decode::{self, DecodeError};
+use kvorum_member::etcd_files::encode::Rest;
+use kvorum_member::etcd_files::file::SnapshotFile;
+use kvorum_member::etcd_files::{Bucket, Digest, TRAILER_BYTES, status, wal};
+use kvorum_member::random::Rng;
 use prost::Message as _;
 use prost::encoding::encode_varint;
+use test_support::damage;
 
-use super::{damage, run, sample, scratch};
+use super::{run, sample, scratch};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -47,12 +48,12 @@ fn damage_pages(file: &mut Vec<u8>, rng: &mut Rng) {
     let page = rng.below(file.len() / PAGE_BYTES) * PAGE_BYTES;
     let count = usize::from(u16::from_le_bytes([file[page + 10], file[page + 11]])).min(200);
     if rng.chance(25) {
-        return damage::bytes(file, rng);
+        return damage::bytes(file, rng.next());
     }
     let fields = if page < 2 * PAGE_BYTES { 20 } else { 4 * (1 + count) };
     let at = page + 4 * rng.below(fields);
     let old = u32::from_le_bytes(*file[at..].first_chunk().unwrap());
-    let new = damage::number(old.into(), rng) as u32;
+    let new = damage::number(old.into(), rng.next()) as u32;
     file[at..at + 4].copy_from_slice(&new.to_le_bytes());
 }
 
@@ -162,7 +163,7 @@ fn write_ahead_log() {
         let mut crc = 0;
         let mut files = [first, second].map(|records| encode_log(records, &mut crc));
         if let Some(rng) = rng {
-            damage::bytes(&mut files[rng.below(2)], rng);
+            damage::bytes(&mut files[rng.below(2)], rng.next());
         }
         (0..).zip(&files).for_each(|(sequence, file)| fs::write(path(sequence), file).unwrap());
         wal::read(dir.path(), 10)
@@ -176,8 +177,8 @@ fn write_ahead_log() {
             0 => drop(records.remove(at)),
             1 => records.insert(at, records[other].clone()),
             2 => records.swap(at, other),
-            3 => records[at].0 = damage::number(records[at].0, rng),
-            _ => damage::message(&mut records[at].1, rng),
+            3 => records[at].0 = damage::number(records[at].0, rng.next()),
+            _ => damage::message(&mut records[at].1, rng.next()),
         }
         let _ = if rng.chance(30) { read(&records, Some(rng)) } else { read(&records, None) };
     });

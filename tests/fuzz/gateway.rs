@@ -4,11 +4,11 @@ use axum::Router;
 use axum::body::Body;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
-use kvorum::internal::api::gateway;
-use kvorum::internal::random::Rng;
+use kvorum_server::api::gateway;
+use test_support::damage;
 use tower::ServiceExt as _;
 
-use super::{damage, run};
+use super::run;
 
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
@@ -44,7 +44,7 @@ fn echo() -> Router {
         let body = request.into_body().collect().await.unwrap().to_bytes();
         // gRPC's prefix has the length. This server writes it itself, so it is always correct.
         let mut message = body.get(5..).unwrap_or_default().to_vec();
-        damage::message(&mut message, &mut Rng::new(seed));
+        damage::message(&mut message, seed);
         let length = (message.len() as u32).to_be_bytes();
         Response::new(Body::from([&[0], &length[..], &message].concat()))
     })
@@ -57,10 +57,10 @@ fn json_gateway() {
     run("json_gateway", 500, |rng| {
         let (path, json) = rng.pick(&CALLS);
         let mut json = json.as_bytes().to_vec();
-        damage::bytes(&mut json, rng);
+        damage::bytes(&mut json, rng.next());
         let mut timeout = b"99999999m".to_vec();
         if rng.chance(30) {
-            damage::bytes(&mut timeout, rng);
+            damage::bytes(&mut timeout, rng.next());
         }
         let request = Request::post(format!("/v3/{path}"))
             .header("grpc-timeout", timeout)

@@ -18,13 +18,11 @@
 //! of seeds until one is left.
 //!
 //! Decoders that cannot be called from here have such a test beside their code:
-//! `src/config/tests/fuzz_tests.rs` and `src/transport/http2/frames/tests/fuzz_tests.rs`.
+//! `src/server/config/tests/fuzz_tests.rs` and `src/server/transport/http2/frames/tests/fuzz_tests.rs`.
 
 #![allow(clippy::indexing_slicing, clippy::print_stderr, reason = "this is test code")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
 
-#[path = "../../src/random/damage.rs"]
-mod damage;
 mod disk;
 mod etcd;
 mod gateway;
@@ -33,17 +31,11 @@ mod memory;
 mod peers;
 mod raft;
 mod sample;
-#[path = "../common/scratch.rs"]
-mod scratch;
-#[path = "../../src/random/seed_range.rs"]
-mod seed_range;
-#[path = "../../src/random/seeds.rs"]
-mod seeds;
 mod tokens;
 
-use kvorum::internal::random::Rng;
-
-use self::scratch::scratch;
+use kvorum_member::random::Rng;
+use test_support::fuzz;
+use test_support::scratch::scratch;
 
 /// The most memory that a case may hold, in bytes. Samples have less than 200 KiB, and readers have
 /// buffers of up to 1 MiB.
@@ -56,8 +48,8 @@ fn run(test: &str, short: u64, case: impl FnMut(&mut Rng)) {
 
 /// Like [`run`], with another limit of the memory.
 fn run_within(bytes_max: usize, test: &str, short: u64, mut case: impl FnMut(&mut Rng)) {
-    seeds::run("--test fuzz", test, short, |rng| {
-        let bytes = memory::most_during(|| case(rng));
+    fuzz::run("--test fuzz", test, short, |seed| {
+        let bytes = memory::most_during(|| case(&mut Rng::new(seed)));
         assert!(bytes <= bytes_max, "it held {bytes} bytes");
     });
 }

@@ -9,28 +9,27 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kvorum::Error;
-use kvorum::internal::api::http::Versions;
-use kvorum::internal::kvorumpb::snapshot_chunk::Part;
-use kvorum::internal::kvorumpb::*;
-use kvorum::internal::log::LogId;
-use kvorum::internal::metrics::Metrics;
-use kvorum::internal::peer::identity::{Identity, Secret};
-use kvorum::internal::peer::pull::ImageChunks;
-use kvorum::internal::peer::snapshot::{Arrived, Incoming};
-use kvorum::internal::peer::{
-    PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies,
-};
-use kvorum::internal::peer_port::peer_router;
-use kvorum::internal::state::Effects;
-use kvorum::internal::storage::Table;
-use kvorum::internal::storage::snapshot_stream::SnapshotWriter;
 use kvorum::pb::etcdserverpb::*;
+use kvorum_member::log::LogId;
+use kvorum_member::metrics::Metrics;
+use kvorum_member::pb::kvorumpb::snapshot_chunk::Part;
+use kvorum_member::pb::kvorumpb::*;
+use kvorum_member::peer::identity::{Identity, Secret};
+use kvorum_member::peer::pull::ImageChunks;
+use kvorum_member::peer::snapshot::{Arrived, Incoming};
+use kvorum_member::peer::{PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies};
+use kvorum_member::state::Effects;
+use kvorum_member::storage::Table;
+use kvorum_member::storage::snapshot_stream::SnapshotWriter;
+use kvorum_server::api::http::Versions;
+use kvorum_server::server::peer_port::peer_router;
 use prost::Message;
+use test_support::damage;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 use tower::ServiceExt as _;
 
-use super::{BYTES_MAX, damage, run, run_within, sample};
+use super::{BYTES_MAX, run, run_within, sample};
 
 const OWN: Identity = Identity { cluster_id: 0xc1, member_id: 0xa1 };
 
@@ -53,7 +52,7 @@ impl Receiver for Port {
         false
     }
 
-    fn keep_reverse(&self, _: &PeerCall, _: kvorum::internal::peer::reverse::Reverse) {}
+    fn keep_reverse(&self, _: &PeerCall, _: kvorum_member::peer::reverse::Reverse) {}
 
     fn secret(&self) -> Secret {
         Secret::random()
@@ -173,13 +172,13 @@ fn peer_port() {
         let damages = rng.below(4);
         if damages > 0 {
             let at = rng.below(messages.len());
-            damage::message(&mut messages[at], rng);
+            damage::message(&mut messages[at], rng.next());
         }
         let frame =
             |message: &Vec<u8>| [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat();
         let mut body = messages.iter().flat_map(frame).collect();
         if damages < 2 {
-            damage::bytes(&mut body, rng);
+            damage::bytes(&mut body, rng.next());
         }
         let request = Request::post(format!("/kvorumpb.Peer/{method}"))
             .header("content-type", "application/grpc")
@@ -210,7 +209,7 @@ fn commands() {
         for (index, bytes) in (2..).zip(&whole) {
             let mut bytes = bytes.clone();
             if rng.chance(15) {
-                damage::message(&mut bytes, rng);
+                damage::message(&mut bytes, rng.next());
             }
             let Ok(mut command) = Command::decode(bytes.as_slice()) else { continue };
             command.identity = command.identity.filter(|_| rng.chance(50));

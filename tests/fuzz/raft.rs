@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum::internal::log::{BOOTSTRAP, HardState, LogId};
-use kvorum::internal::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
-use kvorum::internal::random::Rng;
+use kvorum_member::log::{BOOTSTRAP, HardState, LogId};
+use kvorum_member::raft::{Change, Configuration, Kind, Node, Outgoing, Start, is_change};
+use kvorum_member::random::Rng;
+use test_support::damage;
 
-use super::{damage, run};
+use super::run;
 
 /// Number of turns of a case. In the first ones, nothing is damaged.
 const TURNS: usize = 150;
@@ -97,7 +98,7 @@ impl Cluster {
         };
         let mut bytes = bytes.to_vec();
         if damages && rng.chance(20) {
-            damage::message(&mut bytes, rng);
+            damage::message(&mut bytes, rng.next());
         }
         let seen = match kind {
             Kind::Snapshot(log_id) => {

@@ -1,19 +1,19 @@
 //! A state with something of everything, and the commands that lead to it.
 
 use bytes::Bytes;
-use kvorum::internal::kvorumpb::command::Request;
-use kvorum::internal::kvorumpb::{
-    AuthChange, AutoCompact, Command, Identity, LeaseExpire, LeaseRemainders, MemberChange,
-    MemberPublish, MemberRecord, VersionsSet, auth_change, member_change,
-};
-use kvorum::internal::log::LogId;
-use kvorum::internal::mvcc::KeyRange;
-use kvorum::internal::state::members::Members;
-use kvorum::internal::state::{Effects, StateMachine};
 use kvorum::pb::authpb::{Permission, UserAddOptions};
 use kvorum::pb::etcdserverpb::compare::TargetUnion;
 use kvorum::pb::etcdserverpb::request_op::Request as Operation;
 use kvorum::pb::etcdserverpb::*;
+use kvorum_member::log::LogId;
+use kvorum_member::mvcc::KeyRange;
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::kvorumpb::{
+    AuthChange, AutoCompact, Command, Identity, LeaseExpire, LeaseRemainders, MemberChange,
+    MemberPublish, MemberRecord, VersionsSet, auth_change, member_change,
+};
+use kvorum_member::state::members::Members;
+use kvorum_member::state::{Effects, StateMachine};
 
 /// The term of all commands.
 pub(crate) const TERM: u64 = 2;

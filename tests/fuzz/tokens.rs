@@ -4,12 +4,13 @@
 use std::fs;
 use std::time::Duration;
 
-use kvorum::internal::auth::tokens::Tokens;
+use kvorum_member::auth::tokens::Tokens;
+use test_support::damage;
 
-use super::{damage, run, scratch};
+use super::{run, scratch};
 
 /// An RSA key in a certificate, and public keys for ECDSA and Ed25519.
-const KEYS: &str = include_str!("../../src/auth/tokens/jwt/tests/golang_keys.pem");
+const KEYS: &str = include_str!("../../src/member/auth/tokens/jwt/tests/golang_keys.pem");
 
 #[test]
 fn token_keys() {
@@ -26,7 +27,7 @@ fn token_keys() {
     }
     run("token_keys", 500, |rng| {
         let mut damaged = KEYS.as_bytes().to_vec();
-        damage::bytes(&mut damaged, rng);
+        damage::bytes(&mut damaged, rng.next());
         fs::write(&path, damaged).unwrap();
         if let Ok(Tokens::Jwt(tokens)) = load(rng.pick(&methods)) {
             assert_eq!(tokens.verify("e30.e30.e30"), None);

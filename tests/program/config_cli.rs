@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use kvorum::config::{self, Notice, Outcome};
-
-use crate::common::process::{Process, messages};
+use test_support::process::{Process, messages};
 
 fn command(program: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(program);

@@ -11,13 +11,13 @@ use kvorum::pb::etcdserverpb::watch_client::WatchClient;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
+use test_common::cluster::Ask as _;
+use test_support::http::request_until;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::soon;
 use tokio_stream::StreamExt as _;
 use tonic::Code;
-
-use crate::common::cluster::Ask as _;
-use crate::common::http::request_until;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::soon;
 
 const MIB: usize = 1 << 20;
 /// What a server may allocate further.

@@ -4,12 +4,13 @@ use std::fs::{File, OpenOptions};
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::cluster::LONG_TIMEOUTS;
-use crate::common::http;
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until_blocking;
+use test_common::cluster::LONG_TIMEOUTS;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 /// Each is told that the server is not healthy, which is logged: more than the 64 KiB that a pipe takes.
 const HEALTH_CHECKS: usize = 1000;
@@ -131,7 +132,7 @@ fn a_terminal_gets_a_command_that_works_unless_the_log_is_configured() {
 #[test]
 #[ignore = "needs root: just test-root"]
 fn a_first_try_and_the_sample_files_get_a_short_log_on_a_terminal() {
-    let Some(_) = crate::common::namespaces::enter(&[]) else { return };
+    let Some(_) = test_common::namespaces::enter(&[]) else { return };
     let start = |flags: &str, last: &str| {
         let directory = tempfile::tempdir().unwrap();
         let mut process = Process::new(Path::new("script"), directory.path().join("log"));

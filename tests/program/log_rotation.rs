@@ -6,9 +6,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until_blocking;
-use crate::common::{http, judge};
+use test_common::judge;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 /// Each of these makes the server log a line.
 fn cause_a_line(server: &TestServer) {

@@ -6,8 +6,8 @@ use std::fs;
 use std::process::Command;
 
 use rustix::process::geteuid;
-
-use crate::common::server::{TestServer, kvorum};
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 
 /// What a line of `/proc/PID/status` says, in KiB.
 fn status_kib(pid: u32, name: &str) -> u64 {

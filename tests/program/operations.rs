@@ -2,12 +2,13 @@
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use test_common::cluster::{Cluster, STEADY};
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use crate::common::cluster::{Cluster, STEADY};
-use crate::common::judge;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until_blocking;
 use crate::shell::Shell;
 
 /// The scripts of a section. A test names all of them, so none is left out.

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::common::process::{Process, strings};
-use crate::common::server::kvorum;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
 
 /// A variable for etcdctl and `kvorum`. The default of five seconds is too short for a busy machine. A command that
 /// must time out replaces it with `--command-timeout`.

@@ -4,9 +4,9 @@
 use std::process::Command;
 
 use rustix::process::Signal;
-
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until_blocking;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 fn send(server: &TestServer, signals: &[Signal]) {
     for signal in signals {

@@ -9,8 +9,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kvorum::client::Event;
-use kvorum::internal::random::Rng;
-use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{
@@ -22,13 +20,17 @@ use kvorum::pb::mvccpb::KeyValue;
 use kvorum::saved_state::{SavedState, Selection, StateError, Store};
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config, Error, Server};
+use kvorum_member::random::Rng;
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation};
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::soon;
 use tonic::transport::Channel;
 
-use crate::common::judge;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::soon;
 use crate::shell::LONG_TIMEOUT;
 
 /// Runs kvorum in a directory. Returns its exit code, and all that it has printed.

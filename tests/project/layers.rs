@@ -1,35 +1,33 @@
-//! Layers: a module uses only modules below it.
+//! Layers inside a crate: a module uses only modules below it. The manifests have the order of the crates.
 //!
-//! The tests read every `crate::…` in `src/` and compare it with [`LEVELS`]. [`ABSENCES`] lists
+//! The tests read every `crate::…` in `src/` and compare it with [`MEMBER`], [`SERVER`] and [`TESTING`]. [`ABSENCES`] lists
 //! modules that a module must not use although they are below it, and [`HOMES`] lists the only
-//! modules that may use a crate. ARCHITECTURE.md shows the layers, and these tests keep it correct.
+//! modules that may use a dependency of their crate. ARCHITECTURE.md shows the layers, and these tests keep it correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sources;
 use crate::sources::{Source, library};
 
+type Levels = &'static [&'static [&'static str]];
+
 /// From the top down. A module may name those on lower levels, none on its own.
-const LEVELS: &[&[&str]] = &[
-    &["main"],
-    &["program"],
-    &["internal"],
-    &["testing"],
-    &["saved_state", "server", "simulation"],
-    &["api", "client"],
-    &["engine", "startup", "transport"],
+const SERVER: Levels = &[&["server"], &["api", "client"], &["transport"], &["config", "tls"]];
+const MEMBER: Levels = &[
+    &["simulation"],
+    &["engine", "startup"],
     &["runtime"],
     &["snapshot"],
     &["etcd_files"],
     &["peer", "raft", "state"],
     &["mvcc", "lease"],
-    &["auth", "config", "metrics", "log", "storage", "tls"],
+    &["auth", "metrics", "log", "storage"],
     &["error", "log_event", "pb", "random", "trace", "values", "version"],
     &["os"],
     &["invariant"],
 ];
 
-/// The modules of `testing`, from the top down.
+/// The modules of `kvorum-testing`, from the top down.
 const TESTING: &[&str] = &[
     "explore",
     "failover",
@@ -48,6 +46,7 @@ const TESTING: &[&str] = &[
     "state",
     "text",
     "wait",
+    "saved_state",
 ];
 
 /// A module, modules it never names though they lie below it, and why.
@@ -56,25 +55,24 @@ const ABSENCES: &[(&str, &[&str], &str)] = &[
     ("engine", &["raft", "log", "storage"], "the engine asks; how it is done is the runtime's"),
     ("client", &["raft", "log", "storage"], "the client knows an engine and what it says"),
     ("api", &["config"], "flags become plain values in `server`"),
-    ("engine", &["config"], "flags become plain values in `server`"),
-    ("startup", &["config"], "flags become plain values in `server`"),
-    ("runtime", &["config"], "flags become plain values in `server`"),
-    ("snapshot", &["config"], "flags become plain values in `server`"),
     (
         "peer",
-        &["mvcc", "lease", "config"],
+        &["mvcc", "lease"],
         "peers are sent bytes and calls, and received snapshots are written to disk",
     ),
     (
         "transport",
-        &["runtime", "snapshot", "raft", "state", "mvcc", "lease", "log", "storage", "config"],
+        &[
+            "engine", "startup", "runtime", "snapshot", "raft", "state", "mvcc", "lease", "log",
+            "storage", "config",
+        ],
         "connections carry any service",
     ),
-    ("raft", &["storage", "metrics", "config"], "the node is a pure stepper"),
-    ("state", &["storage", "metrics", "config"], "the state machine is pure"),
+    ("raft", &["storage", "metrics"], "the node is a pure stepper"),
+    ("state", &["storage", "metrics"], "the state machine is pure"),
     ("etcd_files::bolt", &["pb"], "a file format knows nothing of what is in the files"),
-    ("mvcc", &["log", "storage", "metrics", "config"], "the store is pure"),
-    ("lease", &["log", "storage", "metrics", "config"], "leases are pure"),
+    ("mvcc", &["log", "storage", "metrics"], "the store is pure"),
+    ("lease", &["log", "storage", "metrics"], "leases are pure"),
 ];
 
 /// A crate, and the modules that alone name it: so much is to be changed to replace it.
@@ -85,33 +83,16 @@ const HOMES: &[(&str, &[&str])] = &[
     ("sled", &["storage"]),
     ("aws_lc_rs", &["auth", "tls"]),
     ("x509_parser", &["auth", "tls"]),
-    ("serde", &["api", "config", "testing"]),
     ("prometheus", &["metrics", "server"]),
+    ("serde", &["api", "config"]),
     ("saphyr_parser", &["config"]),
-    (
-        "tonic",
-        &[
-            "api",
-            "client",
-            "program",
-            "saved_state",
-            "server",
-            "testing",
-            "metrics",
-            "peer",
-            "pb",
-            "transport",
-        ],
-    ),
-    ("axum", &["api", "program", "server", "testing", "transport"]),
+    ("tonic", &["api", "client", "server", "transport", "error", "metrics", "peer", "pb"]),
+    ("axum", &["api", "server", "transport"]),
     ("hyper", &["api", "transport"]),
     ("tokio_rustls", &["tls", "transport"]),
     ("hickory_resolver", &["os"]),
     ("rustls_native_certs", &["tls"]),
     ("rcgen", &["tls"]),
-    ("clap", &["program"]),
-    ("ureq", &["program"]),
-    ("tracing_subscriber", &["program"]),
     ("opentelemetry", &["trace"]),
     ("opentelemetry_otlp", &["trace"]),
     ("opentelemetry_sdk", &["trace"]),
@@ -121,30 +102,30 @@ fn parts(module: &str) -> Vec<String> {
     module.split("::").map(str::to_owned).collect()
 }
 
-fn level(module: &str) -> Option<usize> {
-    LEVELS.iter().position(|modules| modules.contains(&module))
+/// The levels of the crate of a file. `None` for the test tools and the program, and for the root of a crate.
+fn levels(source: &Source) -> Option<Levels> {
+    match source.path.split('/').collect::<Vec<_>>()[..] {
+        [.., "lib.rs"] => None,
+        ["src", "member", ..] => Some(MEMBER),
+        ["src", "server", ..] => Some(SERVER),
+        _ => None,
+    }
 }
 
 /// What is wrong with the modules a file names.
 fn violations(source: &Source) -> Vec<String> {
+    let Some(levels) = levels(source) else { return Vec::new() };
+    let level = |module: &str| levels.iter().position(|modules| modules.contains(&module));
     let (path, module) = (&source.path, source.top_module());
-    if module == "lib" {
-        // The crate's root names everything: it is the map.
-        return Vec::new();
-    }
-    let Some(own) = level(module) else {
+    let Some(own) = level(&module) else {
         return vec![format!(
             "{path}: `{module}` has no level; give it one in tests/project/layers.rs"
         )];
     };
     let mut found = Vec::new();
     for (line, named) in source.named_modules() {
-        // What is no module (a re-export, a macro) belongs to none.
-        let Some(other) = level(&named).filter(|_| named != module) else { continue };
-        if other < own {
-            found.push(format!("{path}:{line}: `{module}` names `{named}`, which is above it"));
-        } else if other == own {
-            found.push(format!("{path}:{line}: `{module}` names `{named}`, which is beside it"));
+        if named != module && level(&named).is_some_and(|other| other <= own) {
+            found.push(format!("{path}:{line}: `{module}` names `{named}`, which is not below it"));
         }
         for (from, absent, why) in ABSENCES {
             let is_within = source.module().starts_with(&parts(from));
@@ -158,6 +139,9 @@ fn violations(source: &Source) -> Vec<String> {
 
 /// What is wrong with the crates a file names.
 fn strangers(source: &Source) -> Vec<String> {
+    if levels(source).is_none() {
+        return Vec::new();
+    }
     let (path, module) = (&source.path, source.top_module());
     let modules = source.named_modules();
     let mut found = Vec::new();
@@ -165,7 +149,7 @@ fn strangers(source: &Source) -> Vec<String> {
         // `raft::…` after `use crate::raft` is the module, not the crate.
         let is_module = modules.iter().any(|(_, named)| *named == head);
         for (name, homes) in HOMES {
-            if *name == head && !is_module && !homes.contains(&module) {
+            if *name == head && !is_module && !homes.contains(&module.as_str()) {
                 found.push(format!("{path}:{line}: the crate `{head}` is for {homes:?} alone"));
             }
         }
@@ -179,11 +163,11 @@ fn every_module_uses_only_what_is_below_it() {
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 
-/// A name such as `testing::Cluster` would hide which module it is from.
+/// A name such as `crate::Cluster` would hide which module it is from.
 #[test]
 fn a_module_of_testing_uses_only_those_after_it() {
     let rank = |path: &[String]| TESTING.iter().position(|module| *module == path[1]);
-    let is_within = |path: &[String]| path.len() > 1 && path[0] == "testing";
+    let is_within = |path: &[String]| path.len() > 1 && path[0] == "testing" && path[1] != "lib";
     let mut found = Vec::new();
     for source in library().iter().filter(|source| is_within(&source.module()) && !source.is_test())
     {
@@ -201,7 +185,7 @@ fn a_module_of_testing_uses_only_those_after_it() {
 #[test]
 fn every_level_has_its_modules() {
     let sources = library();
-    for module in LEVELS.iter().copied().flatten() {
+    for module in SERVER.iter().chain(MEMBER).copied().flatten() {
         let there = *module == "pb" || sources.iter().any(|source| source.top_module() == *module);
         assert!(there, "`{module}` is gone; remove it from tests/project/layers.rs");
     }
@@ -214,24 +198,18 @@ fn a_crate_is_named_in_its_home_only() {
 }
 
 #[test]
-fn the_library_includes_no_file_of_the_tests() {
-    for source in library() {
-        let includes = |line: &&str| line.contains("path = \"..") && line.contains("/tests/");
-        assert_eq!(source.text.lines().find(includes), None, "{}", source.path);
-    }
-}
-
-#[test]
 fn the_picture_in_the_documentation_has_these_levels() {
     let path = sources::root().join("ARCHITECTURE.md");
     let text = std::fs::read_to_string(path).expect("ARCHITECTURE.md is readable");
-    let drawn = LEVELS.iter().map(|modules| match *modules {
-        [module] => (*module).to_owned(),
-        modules => format!("{{{}}}", modules.join(", ")),
-    });
-    let drawn = drawn.collect::<Vec<_>>().join(" → ");
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(words(&text).contains(&words(&drawn)), "ARCHITECTURE.md does not say: {drawn}");
+    for levels in [SERVER, MEMBER] {
+        let drawn = levels.iter().map(|modules| match *modules {
+            [module] => (*module).to_owned(),
+            modules => format!("{{{}}}", modules.join(", ")),
+        });
+        let drawn = drawn.collect::<Vec<_>>().join(" → ");
+        assert!(words(&text).contains(&drawn), "ARCHITECTURE.md does not say: {drawn}");
+    }
 }
 
 /// Which modules of a module name which others of it, tests apart. The module's own file may name
@@ -289,17 +267,17 @@ fn modules_of_a_directory_do_not_name_each_other_in_cycles() {
 #[test]
 fn cycles_are_found() {
     let source = |path, text| Source::new(path, text);
-    let a = source("src/mvcc/a.rs", "use super::{b::B, c};");
-    let b = source("src/mvcc/b/within.rs", "use crate::mvcc::c::{self, C};");
-    let c = source("src/mvcc/c.rs", "use super::Store; fn f() { super::a::g() }");
-    let in_test = source("src/mvcc/c.rs", "#[cfg(test)] mod tests { use super::super::a; }");
+    let a = source("src/member/mvcc/a.rs", "use super::{b::B, c};");
+    let b = source("src/member/mvcc/b/within.rs", "use crate::mvcc::c::{self, C};");
+    let c = source("src/member/mvcc/c.rs", "use super::Store; fn f() { super::a::g() }");
+    let in_test = source("src/member/mvcc/c.rs", "#[cfg(test)] mod tests { use super::super::a; }");
     assert_eq!(cycles(&siblings(&[a, b, c])).len(), 3);
     let deep = [
-        source("src/tls/x509/a.rs", "use super::b::B;"),
-        source("src/tls/x509/b.rs", "use crate::tls::x509::a::A;"),
+        source("src/server/tls/x509/a.rs", "use super::b::B;"),
+        source("src/server/tls/x509/b.rs", "use crate::tls::x509::a::A;"),
     ];
     assert_eq!(cycles(&siblings(&deep)).len(), 2);
-    let a = source("src/mvcc/a.rs", "use super::c;");
+    let a = source("src/member/mvcc/a.rs", "use super::c;");
     assert_eq!(cycles(&siblings(&[a, in_test])), Vec::<String>::new());
 }
 
@@ -320,10 +298,10 @@ fn a_name_above_is_found_however_it_is_written() {
         "mod inner { use super::super::engine; }",
         "fn f() { select! { a = crate::engine::g() => {} } }",
     ] {
-        assert_eq!(wrong("src/lease.rs", text), 1, "{text}");
+        assert_eq!(wrong("src/member/lease.rs", text), 1, "{text}");
     }
-    assert_eq!(wrong("src/mvcc/tree.rs", "use super::super::server::Server;"), 1);
-    assert_eq!(wrong("src/mvcc/mod.rs", "use super::server::Server;"), 1);
+    assert_eq!(wrong("src/member/mvcc/tree.rs", "use super::super::engine::Engine;"), 1);
+    assert_eq!(wrong("src/member/mvcc/mod.rs", "use super::engine::Engine;"), 1);
 }
 
 #[test]
@@ -339,21 +317,21 @@ fn a_name_below_or_within_passes() {
         "pub(super) fn f() {}",
         "use crate::error::{Error, engine::x};",
     ] {
-        assert_eq!(wrong("src/lease.rs", text), 0, "{text}");
+        assert_eq!(wrong("src/member/lease.rs", text), 0, "{text}");
     }
-    assert_eq!(wrong("src/mvcc/tree.rs", "use super::server::Server;"), 0);
+    assert_eq!(wrong("src/member/mvcc/tree.rs", "use super::engine::Engine;"), 0);
 }
 
 #[test]
 fn neighbours_absences_and_strangers_are_found() {
-    assert_eq!(wrong("src/state/txn.rs", "use crate::raft::Node;"), 1);
-    assert_eq!(wrong("src/api/kv.rs", "use crate::raft::Node;"), 1);
-    assert_eq!(wrong("src/api/kv.rs", "use crate::storage::Storage;"), 1);
-    assert_eq!(wrong("src/runtime/pins.rs", "use sled::Db;"), 1);
-    assert_eq!(wrong("src/runtime/pins.rs", "use raft::RawNode;"), 1);
-    assert_eq!(wrong("src/runtime/pins.rs", "use crate::raft; fn f() { raft::g() }"), 0);
-    assert_eq!(wrong("src/storage/sled_storage.rs", "use sled::Db;"), 0);
-    assert_eq!(wrong("src/etcd_files/bolt/read.rs", "use crate::pb::A;"), 1);
-    assert_eq!(wrong("src/etcd_files/file.rs", "use crate::pb::A;"), 0);
-    assert_eq!(wrong("src/cellar/wine.rs", ""), 1, "a module without a level");
+    assert_eq!(wrong("src/member/state/txn.rs", "use crate::raft::Node;"), 1);
+    assert_eq!(wrong("src/server/api/kv.rs", "use kvorum_member::raft::Node;"), 1);
+    assert_eq!(wrong("src/server/api/kv.rs", "use kvorum_member::storage::Storage;"), 1);
+    assert_eq!(wrong("src/member/runtime/pins.rs", "use sled::Db;"), 1);
+    assert_eq!(wrong("src/member/runtime/pins.rs", "use raft::RawNode;"), 1);
+    assert_eq!(wrong("src/member/runtime/pins.rs", "use crate::raft; fn f() { raft::g() }"), 0);
+    assert_eq!(wrong("src/member/storage/sled_storage.rs", "use sled::Db;"), 0);
+    assert_eq!(wrong("src/member/etcd_files/bolt/read.rs", "use crate::pb::A;"), 1);
+    assert_eq!(wrong("src/member/etcd_files/file.rs", "use crate::pb::A;"), 0);
+    assert_eq!(wrong("src/member/unknown/mod.rs", ""), 1, "a module without a level");
 }

@@ -1,4 +1,4 @@
-//! The package that `cargo publish` would upload, and what `cargo install --git` finds in the
+//! The packages that `cargo publish` would upload, and what `cargo install --git` finds in the
 //! repository.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A project that depends on the package in the directory `package`.
+/// The crates that are published.
+const CRATES: [&str; 4] = ["kvorum-member", "kvorum-server", "kvorum-testing", "kvorum"];
+
+/// The packaged crates name each other by version. This finds them in the directory `packages`.
+const PATCH: &str = r#"
+[patch.crates-io]
+kvorum-member = { path = "packages/kvorum-member" }
+kvorum-server = { path = "packages/kvorum-server" }
+kvorum-testing = { path = "packages/kvorum-testing" }
+"#;
+
+/// A project that depends on the packaged crate.
 const PROJECT: &str = r#"
 [package]
 name = "embedder"
@@ -14,11 +25,11 @@ version = "0.1.0"
 edition = "2024"
 
 [dependencies]
-kvorum = { path = "package", default-features = false }
+kvorum = { path = "packages/kvorum", default-features = false }
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 
 [workspace]
-exclude = ["package"]
+exclude = ["packages"]
 
 [profile.dev]
 debug = false
@@ -93,20 +104,29 @@ fn packages(selection: &[&str]) -> BTreeSet<String> {
 #[test]
 fn the_benchmarks_add_no_feature_to_the_dependencies_of_the_server() {
     let server = packages(&["--package=kvorum", "--edges=no-dev"]);
-    let benchmarks = packages(&["--package=kvorum-bench", "--no-default-features"]);
+    let benchmarks = packages(&["--package=kvorum-bench"]);
     let changed: Vec<_> = server.difference(&benchmarks).collect();
     assert!(changed.is_empty(), "bench/Cargo.toml adds features to {changed:?}");
 }
 
-/// Otherwise `cargo test --workspace` compiles the library and the program again after `cargo run`.
+/// Otherwise these commands compile a dependency, and all crates above it, again after `cargo run`.
 #[test]
-fn the_tests_add_no_feature_to_the_dependencies_of_the_server() {
-    let (run, tests) = (packages(&["--edges=no-dev"]), packages(&["--workspace"]));
-    let changed: Vec<_> = run.difference(&tests).collect();
-    assert!(
-        changed.is_empty(),
-        "add the tests' features of {changed:?} to `test-features` in bench/Cargo.toml"
-    );
+fn the_tests_of_each_crate_reuse_the_build_of_cargo_run() {
+    let all = packages(&["--workspace"]);
+    for selection in [
+        "--edges=no-dev",
+        "--package=kvorum",
+        "--package=kvorum-testing",
+        "--package=kvorum-server",
+        "--package=kvorum-member",
+    ] {
+        let selected = packages(&[selection]);
+        let changed: Vec<_> = selected.difference(&all).collect();
+        assert!(
+            changed.is_empty(),
+            "with {selection}, {changed:#?} lack features of the workspace: add them to tests/features/Cargo.toml"
+        );
+    }
 }
 
 /// The README's commands would take a minute longer.
@@ -126,25 +146,29 @@ fn example(document: &str) -> &str {
 #[ignore = "compiles for minutes: just release-test"]
 fn a_new_project_embeds_the_package_without_its_features() {
     let project = Path::new(env!("CARGO_TARGET_TMPDIR")).join("embedder");
-    let package = project.join("package");
-    let _ = fs::remove_dir_all(&package);
+    let _ = fs::remove_dir_all(project.join("packages"));
     fs::create_dir_all(project.join("src")).unwrap();
 
     // Uncommitted changes are packaged too.
     let mut pack = cargo(root());
-    pack.args(["package", "--package=kvorum", "--no-verify", "--allow-dirty", "--target-dir"]);
+    pack.arg("package").args(CRATES.map(|name| format!("--package={name}")));
+    pack.args(["--no-verify", "--exclude-lockfile", "--allow-dirty", "--target-dir"]);
     output(pack.arg(project.join("target")));
-    let archive = format!("kvorum-{}.crate", env!("CARGO_PKG_VERSION"));
-    let archive = project.join("target/package").join(archive);
-    output(Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(&project));
-    fs::rename(project.join(archive.file_stem().unwrap()), &package).unwrap();
-    for path in ["README.md", "LICENSE", "proto/etcdserverpb/rpc.proto"] {
-        assert!(package.join(path).is_file(), "the package lacks {path}");
+    for name in CRATES {
+        let package = project.join("packages").join(name);
+        let archive = format!("target/package/{name}-{}.crate", env!("CARGO_PKG_VERSION"));
+        fs::create_dir_all(&package).unwrap();
+        let mut unpack = Command::new("tar");
+        unpack.args(["--strip-components=1", "-xzf"]).arg(project.join(archive));
+        output(unpack.arg("-C").arg(&package));
+        assert!(package.join("LICENSE").is_file(), "{name} lacks its licence");
+        assert!(!package.join("tests").exists(), "{name} has tests");
     }
-    assert!(!package.join("tests").exists(), "the package has tests");
+    let package = project.join("packages/kvorum");
+    assert!(package.join("proto/etcdserverpb/rpc.proto").is_file());
 
     let readme = fs::read_to_string(package.join("README.md")).unwrap();
-    fs::write(project.join("Cargo.toml"), PROJECT).unwrap();
+    fs::write(project.join("Cargo.toml"), [PROJECT, PATCH].concat()).unwrap();
     fs::write(project.join("src/main.rs"), example(&readme)).unwrap();
     // The versions that are already downloaded.
     fs::copy(root().join("Cargo.lock"), project.join("Cargo.lock")).unwrap();

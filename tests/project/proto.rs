@@ -1,4 +1,4 @@
-//! The generated code in `src/pb/` is checked in, so that building kvorum needs neither protoc nor
+//! The generated code in `src/member/pb/` is checked in, so that building kvorum needs neither protoc nor
 //! a build script. This test generates it again from `proto/` and fails if the checked-in code is
 //! stale. `KVORUM_REGENERATE=1 cargo test --test project proto` updates it.
 
@@ -25,7 +25,7 @@ const FILES: &[&str] = &[
 /// Packages in these files.
 const PACKAGES: usize = 8;
 
-/// Messages that are written by hand, in `src/pb/txn.rs`, which says why.
+/// Messages that are written by hand, in `src/member/pb/txn.rs`, which says why.
 const BY_HAND: &[&str] = &["TxnRequest", "TxnResponse"];
 
 /// Fields whose messages the server never decodes: it keeps the encoded bytes
@@ -58,7 +58,7 @@ fn generate() -> BTreeMap<PathBuf, Vec<u8>> {
         }
     }
     generated.extend(code(descriptors.clone(), false));
-    // The client port has its own dispatch (`src/api/services`), so only the peer port needs a generated server.
+    // The client port has its own dispatch (`src/server/api/services`), so only the peer port needs a generated server.
     let with_servers = code(descriptors, true).into_iter();
     generated.extend(with_servers.filter(|(name, _)| name == Path::new("kvorumpb.rs")));
     generated
@@ -89,19 +89,19 @@ fn code(descriptors: FileDescriptorSet, has_servers: bool) -> BTreeMap<PathBuf, 
 
 #[test]
 fn checked_in_code_is_what_proto_generates() {
-    let checked_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/pb");
+    let checked_in = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/member/pb");
     let regenerate = std::env::var_os("KVORUM_REGENERATE").is_some();
     let generated = generate();
     assert!(generated.len() > PACKAGES, "one file for each package, and the descriptor");
     for (name, bytes) in generated {
         let path = checked_in.join(&name);
         if regenerate {
-            std::fs::write(&path, &bytes).expect("src/pb is writable");
+            std::fs::write(&path, &bytes).expect("src/member/pb is writable");
         }
         let current = std::fs::read(&path).unwrap_or_default();
         assert!(
             current == bytes,
-            "src/pb/{} is stale: run KVORUM_REGENERATE=1 cargo test --test project proto",
+            "src/member/pb/{} is stale: run KVORUM_REGENERATE=1 cargo test --test project proto",
             name.display()
         );
     }

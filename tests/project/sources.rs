@@ -20,7 +20,7 @@ pub(crate) fn root() -> &'static Path {
 
 /// One file of Rust.
 pub(crate) struct Source {
-    /// From the root, with `/`: `src/mvcc/tree.rs`.
+    /// From the root, with `/`: `src/member/mvcc/tree.rs`.
     pub(crate) path: String,
     pub(crate) text: String,
     words: OnceLock<Vec<Word>>,
@@ -48,11 +48,9 @@ impl Source {
         self.path.ends_with("tests.rs") || self.path.split('/').any(|name| name == "tests")
     }
 
-    /// The module of a file of the library: the module below the crate's root.
-    pub(crate) fn top_module(&self) -> &str {
-        let below = self.path.strip_prefix("src/").unwrap_or(&self.path);
-        let module = below.split('/').next().unwrap_or(below);
-        module.strip_suffix(".rs").unwrap_or(module)
+    /// The first name of [`Source::module`].
+    pub(crate) fn top_module(&self) -> String {
+        self.module().swap_remove(0)
     }
 
     /// The file's code.
@@ -73,15 +71,19 @@ impl Source {
         paths.filter_map(|(word, path)| Some((word.line, path.first()?.clone()))).collect()
     }
 
-    /// The module that the file is, from the crate's root: `runtime`, `log_thread`.
+    /// The module that the file is: `runtime`, `log_thread`. The modules of `kvorum-member` and `kvorum-server` have
+    /// different names, so only those of `kvorum-testing` begin with their crate.
     pub(crate) fn module(&self) -> Vec<String> {
-        let below = self.path.strip_prefix("src/").unwrap_or(&self.path);
+        let below = ["src/member/", "src/server/", "src/"]
+            .iter()
+            .find_map(|root| self.path.strip_prefix(root))
+            .unwrap_or(&self.path);
         let below = below.strip_suffix(".rs").unwrap_or(below);
         let below = below.strip_suffix("/mod").unwrap_or(below);
         below.split('/').map(str::to_owned).collect()
     }
 
-    /// Everything that the file names by `crate::…` or `super::…`, from the crate's root, with the
+    /// Everything that the file names by `crate::…`, `super::…` or a crate of kvorum, from the crate's root, with the
     /// word that begins it.
     pub(crate) fn named_paths(&self) -> Vec<(Word, Vec<String>)> {
         let words = self.words();
@@ -94,7 +96,8 @@ impl Source {
             }
             let mut next = at;
             let mut prefix = match word.text.as_str() {
-                "crate" => Vec::new(),
+                "crate" if module[0] == "testing" => vec![module[0].clone()],
+                "crate" | "kvorum_member" | "kvorum_server" => Vec::new(),
                 "super" => {
                     // What modules within the file are called does not matter.
                     let inline = std::iter::repeat_n(String::new(), word.nesting);
@@ -106,7 +109,7 @@ impl Source {
                 prefix.pop();
                 next += 2;
             }
-            if word.text == "crate" {
+            if word.text != "super" {
                 next += 2;
             }
             let mut paths = Vec::new();
@@ -212,7 +215,7 @@ fn flatten(tokens: TokenStream, in_test: bool, nesting: usize, words: &mut Vec<W
 pub(crate) fn library() -> &'static [Source] {
     static LIBRARY: LazyLock<Vec<Source>> = LazyLock::new(|| {
         let mut found = below("src");
-        found.retain(|source| !source.path.starts_with("src/pb/"));
+        found.retain(|source| !source.path.starts_with("src/member/pb/"));
         assert!(found.len() > 50, "the sources are not where they are looked for");
         found
     });

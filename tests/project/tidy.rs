@@ -43,24 +43,44 @@ const IMPURE: &[(&str, &str)] = &[
 /// Where one of these names is harmless, and why.
 const HARMLESS: &[(&str, &[&str], &str)] = &[
     (
-        "src/mvcc/watch/index.rs",
+        "src/member/mvcc/watch/index.rs",
         &["HashMap"],
         "looked up by key for every change, and never iterated",
     ),
     (
-        "src/state/allowance.rs",
+        "src/member/state/allowance.rs",
         &["Reservation", "read_all_with", "read_into"],
         "a response, after the lock",
     ),
-    ("src/state/answer.rs", &[".read", "into_bytes"], "a response, after the lock"),
-    ("src/state/txn/compare.rs", &["read_each"], "compared values; a failed read stops the member"),
-    ("src/state/by_value.rs", &["read_each"], "a response that is sorted by value, after the lock"),
-    ("src/state/txn/store.rs", &[".read"], "a compared value; a failed read stops the member"),
-    ("src/state/auth/permissions.rs", &[".read"], "the field with the permissions to read"),
-    ("src/mvcc/watch/large.rs", &["read_into"], "the events of a large write, after the lock"),
-    ("src/mvcc/record.rs", &["read_all_with"], "hashes, snapshots and checkpoints, after the lock"),
+    ("src/member/state/answer.rs", &[".read", "into_bytes"], "a response, after the lock"),
     (
-        "src/mvcc/watch/history.rs",
+        "src/member/state/txn/compare.rs",
+        &["read_each"],
+        "compared values; a failed read stops the member",
+    ),
+    (
+        "src/member/state/by_value.rs",
+        &["read_each"],
+        "a response that is sorted by value, after the lock",
+    ),
+    (
+        "src/member/state/txn/store.rs",
+        &[".read"],
+        "a compared value; a failed read stops the member",
+    ),
+    ("src/member/state/auth/permissions.rs", &[".read"], "the field with the permissions to read"),
+    (
+        "src/member/mvcc/watch/large.rs",
+        &["read_into"],
+        "the events of a large write, after the lock",
+    ),
+    (
+        "src/member/mvcc/record.rs",
+        &["read_all_with"],
+        "hashes, snapshots and checkpoints, after the lock",
+    ),
+    (
+        "src/member/mvcc/watch/history.rs",
         &["Reservation", "read_into"],
         "events for watchers that are behind",
     ),
@@ -68,10 +88,19 @@ const HARMLESS: &[(&str, &[&str], &str)] = &[
 
 /// Documents in which paths and commands are looked up.
 fn documents() -> Vec<String> {
-    let pages =
-        ["", "bench", "config", "docs", "packaging", "proto", "src/raft", "tests", "tests/chaos"]
-            .into_iter()
-            .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
+    let pages = [
+        "",
+        "bench",
+        "config",
+        "docs",
+        "packaging",
+        "proto",
+        "src/member/raft",
+        "tests",
+        "tests/chaos",
+    ]
+    .into_iter()
+    .flat_map(|dir| fs::read_dir(root().join(dir)).unwrap());
     let pages = pages.map(|entry| entry.unwrap().path());
     let pages = pages.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.map(|path| path.strip_prefix(root()).unwrap().display().to_string()).collect()
@@ -79,7 +108,7 @@ fn documents() -> Vec<String> {
 
 /// Impure names outside tests.
 fn impurities(source: &Source) -> Vec<String> {
-    if !PURE.contains(&source.top_module()) {
+    if !PURE.contains(&source.top_module().as_str()) {
         return Vec::new();
     }
     let harmless =
@@ -346,7 +375,7 @@ fn documents_name_commands_that_run() {
 fn documents_name_flags_and_constants_that_exist() {
     let words = library().iter().flat_map(Source::words);
     let known: BTreeSet<String> = words.map(|word| word.text.clone()).collect();
-    let flags: Vec<_> = kvorum::internal::config::flags().collect();
+    let flags: Vec<_> = kvorum_server::config::help::flags().collect();
     let flags: Vec<&str> = flags.iter().map(|flag| flag.name.as_str()).collect();
     // The other pages also name the flags of commands and of other programs.
     let of_kvorum =
@@ -407,18 +436,18 @@ fn impurities_are_found_outside_tests_and_comments() {
         "use crate::os::memory::Reservation;",
         "struct S { map: std::collections::HashMap<u8, u8> }",
     ] {
-        assert_eq!(count("src/mvcc/tree.rs", text), 1, "{text}");
-        assert_eq!(count("src/runtime/pins.rs", text), 0, "{text}");
+        assert_eq!(count("src/member/mvcc/tree.rs", text), 1, "{text}");
+        assert_eq!(count("src/member/runtime/pins.rs", text), 0, "{text}");
     }
-    assert_eq!(count("src/state/txn.rs", "// an Instant\n/// a thread\nfn f() {}"), 0);
+    assert_eq!(count("src/member/state/txn.rs", "// an Instant\n/// a thread\nfn f() {}"), 0);
     let test = "#[cfg(test)] mod tests { use std::fs; } use std::net::IpAddr;";
-    assert_eq!(count("src/lease.rs", test), 1, "only the one behind the tests");
-    assert_eq!(count("src/mvcc/watch/index.rs", "use std::collections::HashMap;"), 0);
+    assert_eq!(count("src/member/lease.rs", test), 1, "only the one behind the tests");
+    assert_eq!(count("src/member/mvcc/watch/index.rs", "use std::collections::HashMap;"), 0);
 }
 
 #[test]
 fn litter_is_found() {
-    let count = |text: &str| litter(&Source::new("src/lease.rs", text)).len();
+    let count = |text: &str| litter(&Source::new("src/member/lease.rs", text)).len();
     assert_eq!(count(concat!("// TO", "DO: later")), 1);
     assert_eq!(count(concat!("fn f() {} // FIX", "ME")), 1);
     assert_eq!(count("fn f() { x.unwrap() }"), 1);
@@ -431,10 +460,10 @@ fn litter_is_found() {
 #[test]
 fn a_missing_essay_is_found() {
     let missing = |path, text| without_essay(&Source::new(path, text)).is_some();
-    assert!(missing("src/lease.rs", "use std::io;\n//! late"));
+    assert!(missing("src/member/lease.rs", "use std::io;\n//! late"));
     assert!(missing("tests/proto.rs", ""));
-    assert!(!missing("src/lease.rs", "//! Leases."));
-    assert!(!missing("src/lease/tests.rs", "use super::*;"));
+    assert!(!missing("src/member/lease.rs", "//! Leases."));
+    assert!(!missing("src/member/lease/tests.rs", "use super::*;"));
 }
 
 #[test]
@@ -446,11 +475,11 @@ fn dead_documents_are_found() {
         ),
         2
     );
-    assert_eq!(paths("`src/version.rs`, `src/errand.rs`, `src/a or b`"), 1);
+    assert_eq!(paths("`src/member/version.rs`, `src/errand.rs`, `src/a or b`"), 1);
 
     let sources = [
         Source::new("tests/crash/main.rs", "#[test]\nfn kill_nine() {}"),
-        Source::new("src/lease/tests.rs", "fn never_early() {}"),
+        Source::new("src/member/lease/tests.rs", "fn never_early() {}"),
     ];
     let sources = sources.each_ref();
     let commands = |text| dead_commands("README.md", text, &sources, "check: fmt\nfix:\n").len();

@@ -4,9 +4,8 @@
 //! * [`message`]: the same within a protobuf message, whose lengths remain correct. So the damage gets
 //!   past the decoder, to the code that uses the values.
 
+use fastrand::Rng;
 use prost::encoding::{decode_varint, encode_varint};
-
-use super::Rng;
 
 /// The longest block that is moved, in bytes.
 const BLOCK_BYTES_MAX: usize = 1 << 10;
@@ -34,60 +33,62 @@ const LIMITS: [u64; 14] = [
 ];
 
 /// Returns another number instead of `old`.
-pub(crate) fn number(old: u64, rng: &mut Rng) -> u64 {
-    match rng.below(6) {
-        0 | 1 => rng.pick(&LIMITS),
+pub fn number(old: u64, seed: u64) -> u64 {
+    let mut rng = Rng::with_seed(seed);
+    match rng.usize(..6) {
+        0 | 1 => rng.choice(LIMITS).unwrap(),
         2 => old.wrapping_add(1),
         3 => old.wrapping_sub(1),
-        4 => old ^ 1 << rng.below(64),
-        _ => rng.next() >> rng.below(64),
+        4 => old ^ 1 << rng.usize(..64),
+        _ => rng.u64(..) >> rng.usize(..64),
     }
 }
 
 /// Damages data in one to three places.
-pub(crate) fn bytes(data: &mut Vec<u8>, rng: &mut Rng) {
-    for _ in 0..=rng.weighted(&[6, 2, 1]) {
-        damage_once(data, rng);
+pub fn bytes(data: &mut Vec<u8>, seed: u64) {
+    let mut rng = Rng::with_seed(seed);
+    for _ in 0..rng.choice([1, 1, 1, 1, 1, 1, 2, 2, 3]).unwrap() {
+        damage_once(data, &mut rng);
     }
 }
 
 fn damage_once(data: &mut Vec<u8>, rng: &mut Rng) {
-    let at = rng.below(data.len() + 1);
-    let len = rng.below((data.len() - at).min(BLOCK_BYTES_MAX) + 1);
-    match rng.weighted(&[6, 1, 2, 2, 2, 6, 1]) {
-        0 => {
+    let at = rng.usize(..data.len() + 1);
+    let len = rng.usize(..(data.len() - at).min(BLOCK_BYTES_MAX) + 1);
+    match rng.u8(..20) {
+        0..6 => {
             if let Some(byte) = data.get_mut(at) {
-                *byte ^= 1 << rng.below(8);
+                *byte ^= 1 << rng.usize(..8);
             }
         }
-        1 => data.truncate(at),
-        2 => drop(data.drain(at..at + len)),
-        3 => {
-            let (block, to) = (data[at..at + len].to_vec(), rng.below(data.len() + 1));
+        6 => data.truncate(at),
+        7..9 => drop(data.drain(at..at + len)),
+        9..11 => {
+            let (block, to) = (data[at..at + len].to_vec(), rng.usize(..data.len() + 1));
             data.splice(to..to, block);
         }
-        4 => {
-            let to = rng.below(data.len() + 1 - len);
+        11..13 => {
+            let to = rng.usize(..data.len() + 1 - len);
             let (block, other) = (data[at..at + len].to_vec(), data[to..to + len].to_vec());
             data[at..at + len].copy_from_slice(&other);
             data[to..to + len].copy_from_slice(&block);
         }
-        5 => {
-            let width = rng.pick(&[1, 2, 4, 8]).min(data.len() - at);
+        13..19 => {
+            let width = rng.choice([1, 2, 4, 8]).unwrap().min(data.len() - at);
             let mut old = [0; 8];
             old[..width].copy_from_slice(&data[at..at + width]);
-            if rng.chance(50) {
-                let new = number(u64::from_le_bytes(old), rng).to_le_bytes();
+            if rng.bool() {
+                let new = number(u64::from_le_bytes(old), rng.u64(..)).to_le_bytes();
                 data[at..at + width].copy_from_slice(&new[..width]);
             } else {
                 old[..width].reverse();
-                let new = number(u64::from_le_bytes(old), rng).to_be_bytes();
+                let new = number(u64::from_le_bytes(old), rng.u64(..)).to_be_bytes();
                 data[at..at + width].copy_from_slice(&new[8 - width..]);
             }
         }
         _ => {
-            let longest = if rng.chance(5) { RUN_BYTES_MAX } else { 64 };
-            let run = vec![rng.pick(RUN_BYTES); rng.below(longest)];
+            let longest = if rng.u8(..100) < 5 { RUN_BYTES_MAX } else { 64 };
+            let run = vec![*rng.choice(RUN_BYTES).unwrap(); rng.usize(..longest)];
             data.splice(at..at, run);
         }
     }
@@ -109,25 +110,28 @@ enum Value {
 }
 
 /// Damages a field of a protobuf message, or of a message in it. Damages its bytes if it is none.
-pub(crate) fn message(data: &mut Vec<u8>, rng: &mut Rng) {
+pub fn message(data: &mut Vec<u8>, seed: u64) {
     let Some(mut fields) = fields(data).filter(|fields| !fields.is_empty()) else {
-        return bytes(data, rng);
+        return bytes(data, seed);
     };
-    let (at, other) = (rng.below(fields.len()), rng.below(fields.len()));
-    match rng.weighted(&[1, 1, 1, 1, 12]) {
+    let mut rng = Rng::with_seed(seed);
+    let (at, other) = (rng.usize(..fields.len()), rng.usize(..fields.len()));
+    match rng.u8(..16) {
         0 => drop(fields.remove(at)),
         1 => fields.insert(other, fields[at].clone()),
         2 => fields.swap(at, other),
-        3 => fields[at].number = 1 + rng.next() % 30,
+        3 => fields[at].number = rng.u64(1..=30),
         _ => match &mut fields[at].value {
-            Value::Varint(old) => *old = number(*old, rng),
-            Value::Fixed64(old) => *old = number(u64::from_le_bytes(*old), rng).to_le_bytes(),
+            Value::Varint(old) => *old = number(*old, rng.u64(..)),
+            Value::Fixed64(old) => {
+                *old = number(u64::from_le_bytes(*old), rng.u64(..)).to_le_bytes()
+            }
             Value::Fixed32(old) => {
-                let new = number(u32::from_le_bytes(*old).into(), rng) as u32;
+                let new = number(u32::from_le_bytes(*old).into(), rng.u64(..)) as u32;
                 *old = new.to_le_bytes();
             }
-            Value::Bytes(inner) if rng.chance(80) => message(inner, rng),
-            Value::Bytes(inner) => bytes(inner, rng),
+            Value::Bytes(inner) if rng.u8(..100) < 80 => message(inner, rng.u64(..)),
+            Value::Bytes(inner) => bytes(inner, rng.u64(..)),
         },
     }
     data.clear();

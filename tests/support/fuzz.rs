@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use super::{Rng, seed_range};
+use super::seeds;
 
 /// A case takes milliseconds. This allows for a machine that does other work.
 const CASE_TIME_MAX: Duration = Duration::from_secs(60);
@@ -23,19 +23,19 @@ thread_local! {
     static PANICS: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Runs `case` with the random numbers of each seed. `target` and `test` are the arguments of
+/// Runs `case` with each seed. `target` and `test` are the arguments of
 /// `cargo test` that run it again.
-pub(crate) fn run(target: &str, test: &str, short: u64, mut case: impl FnMut(&mut Rng)) {
+pub fn run(target: &str, test: &str, short: u64, mut case: impl FnMut(u64)) {
     count_panics();
     let again = format!("cargo test {target} {test}");
     let (begin, begun) = mpsc::channel();
     let watched = again.clone();
     thread::spawn(move || watch(&begun, &watched));
     let mut failed = Vec::new();
-    for seed in seed_range::from_env("KVORUM_FUZZ_SEEDS").unwrap_or(0..short) {
+    for seed in seeds::from_env("KVORUM_FUZZ_SEEDS").unwrap_or(0..short) {
         begin.send(seed).expect("the thread that watches the time runs");
         let before = PANICS.get();
-        let ended = catch_unwind(AssertUnwindSafe(|| case(&mut Rng::new(seed))));
+        let ended = catch_unwind(AssertUnwindSafe(|| case(seed)));
         if ended.is_err() || PANICS.get() != before {
             eprintln!("failed: KVORUM_FUZZ_SEEDS={seed}..{} {again}", seed + 1);
             failed.push(seed);

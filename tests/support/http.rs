@@ -9,34 +9,34 @@ use super::wait::WAIT_TIMEOUT;
 
 /// An answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub struct Answer {
     /// The status code.
-    pub(crate) status: u16,
+    pub status: u16,
     /// Header fields, names in lower case.
-    pub(crate) headers: BTreeMap<String, String>,
+    pub headers: BTreeMap<String, String>,
     /// The body, decoded from chunks.
-    pub(crate) body: Vec<u8>,
+    pub body: Vec<u8>,
 }
 
 impl Answer {
     /// The body as text.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
     /// The header field `name`, "" if there is none.
-    pub(crate) fn header(&self, name: &str) -> &str {
+    pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 }
 
 /// `GET path` from `address` (`host:port`).
-pub(crate) fn get(address: &str, path: &str) -> io::Result<Answer> {
+pub fn get(address: &str, path: &str) -> io::Result<Answer> {
     request(address, "GET", path, &[], b"")
 }
 
 /// Sends a request and reads the whole answer.
-pub(crate) fn request(
+pub fn request(
     address: &str,
     method: &str,
     path: &str,
@@ -48,7 +48,7 @@ pub(crate) fn request(
 
 /// Sends a request and reads the answer until it ends or `enough` says that the
 /// body read so far will do: for streams that do not end.
-pub(crate) fn request_until(
+pub fn request_until(
     address: &str,
     method: &str,
     path: &str,

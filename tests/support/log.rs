@@ -1,6 +1,4 @@
 //! Captures what the thread of a test logs, while other tests run beside it.
-//!
-//! The black-box tests include this file too, so it uses nothing else of the crate.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +8,10 @@ use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 
 /// What a server logs if its clients have delayed its shutdown for as long as they can.
-pub(crate) const SHUTDOWN_TIMED_OUT: &str = "did not finish before the shutdown timeout";
+pub const SHUTDOWN_TIMED_OUT: &str = "did not finish before the shutdown timeout";
 
 /// The log of the current thread, until this value is dropped.
-pub(crate) struct TestLog {
+pub struct TestLog {
     buffer: Buffer,
     _default: DefaultGuard,
     /// While a process has only one subscriber, tracing asks the first thread that reaches an event whether the event
@@ -22,10 +20,8 @@ pub(crate) struct TestLog {
     _second_subscriber: Dispatch,
 }
 
-// The check of layers reads each file by itself. This tells it that only tests use tracing_subscriber here.
-#[cfg(test)]
 impl TestLog {
-    pub(crate) fn capture() -> TestLog {
+    pub fn capture() -> TestLog {
         let second_subscriber = Dispatch::new(NoSubscriber::new());
         let buffer = Buffer::default();
         let writer = buffer.clone();
@@ -36,7 +32,7 @@ impl TestLog {
     }
 
     /// The lines so far.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.buffer.0.lock()).into_owned()
     }
 }

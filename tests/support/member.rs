@@ -9,24 +9,24 @@ use super::ports::free_port;
 use super::process::{Process, strings};
 
 /// kvorum or etcd. Dropping it kills it.
-pub(crate) struct TestServer {
+pub struct TestServer {
     process: Process,
-    pub(crate) name: String,
+    pub name: String,
     data_dir: PathBuf,
-    pub(crate) client_port: u16,
+    pub client_port: u16,
     /// 0 for a member that has no peers: it listens on any port and advertises the default.
-    pub(crate) peer_port: u16,
+    pub peer_port: u16,
     /// If all connections need certificates, which are in the process's directory: a port that
     /// answers `/health` and `/metrics` without.
-    pub(crate) plain_port: Option<u16>,
+    pub plain_port: Option<u16>,
     /// All flags but those for the fields above. A change counts from the next start on.
-    pub(crate) flags: Vec<String>,
+    pub flags: Vec<String>,
 }
 
 impl TestServer {
     /// A single member that is not started yet. In `directory`, it has its data in `data` and its
     /// log in `data.log`.
-    pub(crate) fn new(program: &Path, directory: &Path, data: &str, flags: &[&str]) -> TestServer {
+    pub fn new(program: &Path, directory: &Path, data: &str, flags: &[&str]) -> TestServer {
         TestServer {
             process: Process::new(program, directory.join(format!("{data}.log"))),
             name: "default".to_owned(),
@@ -39,18 +39,13 @@ impl TestServer {
     }
 
     /// As [`new`](Self::new), for a member of a cluster. It still needs [`initial_cluster`].
-    pub(crate) fn named(
-        program: &Path,
-        directory: &Path,
-        name: &str,
-        flags: &[&str],
-    ) -> TestServer {
+    pub fn named(program: &Path, directory: &Path, name: &str, flags: &[&str]) -> TestServer {
         let single = TestServer::new(program, directory, name, flags);
         TestServer { name: name.to_owned(), peer_port: free_port(), ..single }
     }
 
     /// The arguments of its next start.
-    pub(crate) fn arguments(&self) -> Vec<String> {
+    pub fn arguments(&self) -> Vec<String> {
         let (client, peer) = (self.client_url(), self.peer_url());
         let mut arguments = strings(&["--name", &self.name]);
         if !self.flags.iter().any(|flag| flag == "--in-memory") {
@@ -70,17 +65,17 @@ impl TestServer {
     }
 
     /// `host:port` that answers plain HTTP.
-    pub(crate) fn client_address(&self) -> String {
+    pub fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.plain_port.unwrap_or(self.client_port))
     }
 
     /// The URL for clients.
-    pub(crate) fn client_url(&self) -> String {
+    pub fn client_url(&self) -> String {
         self.url(self.client_port)
     }
 
     /// The URL for peers.
-    pub(crate) fn peer_url(&self) -> String {
+    pub fn peer_url(&self) -> String {
         self.url(self.peer_port)
     }
 
@@ -90,18 +85,18 @@ impl TestServer {
     }
 
     /// Where the server keeps its data.
-    pub(crate) fn data_dir(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.data_dir.clone()
     }
 
     /// The same server, told to look for its data elsewhere from its next start on.
-    pub(crate) fn move_to(&mut self, data_dir: &Path) {
+    pub fn move_to(&mut self, data_dir: &Path) {
         self.data_dir = data_dir.to_owned();
     }
 }
 
 /// The value of `--initial-cluster` for these members.
-pub(crate) fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a TestServer>) -> String {
+pub fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a TestServer>) -> String {
     let entry = |member: &TestServer| format!("{}={}", member.name, member.peer_url());
     members.into_iter().map(entry).collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,4 @@
-//! Free ports for the servers of tests. The tests in `tests/` and the benchmarks include this file too.
+//! Free ports for the servers of tests.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -17,13 +17,13 @@ const RESERVED_BLOCKS_MAX: usize = 32;
 /// A process reserves a block of ports by binding its first port for UDP, which leaves it free for TCP.
 /// Otherwise, two test processes that reach the same port go on to try the same ones.
 #[derive(Default)]
-pub(crate) struct Ports {
+pub struct Ports {
     next: u16,
     reserved: VecDeque<UdpSocket>,
 }
 
 impl Ports {
-    pub(crate) fn take(&mut self) -> Option<u16> {
+    pub fn take(&mut self) -> Option<u16> {
         for _ in 0..BLOCKS * BLOCK_PORTS {
             let port = FIRST_PORT + self.next;
             let is_ours = !self.next.is_multiple_of(BLOCK_PORTS) || self.reserve(port);
@@ -55,7 +55,7 @@ fn is_free(port: u16) -> bool {
 }
 
 /// Returns a free port that no other caller gets, in this process or another one.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static PORTS: LazyLock<Mutex<Ports>> = LazyLock::new(|| {
         let block = getrandom::u32().unwrap_or_default() as u16 % BLOCKS;
         Mutex::new(Ports { next: block * BLOCK_PORTS, reserved: VecDeque::new() })

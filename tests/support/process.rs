@@ -18,23 +18,23 @@ const LOG_SHOWN_LINES: usize = 25;
 
 /// A program and its log. Dropping it kills the process; if the test is failing, the end of the
 /// log is printed first.
-pub(crate) struct Process {
+pub struct Process {
     /// A change counts from the next start on.
-    pub(crate) program: PathBuf,
+    pub program: PathBuf,
     log: PathBuf,
     child: Option<Child>,
     /// A directory that is removed after the process has ended.
-    pub(crate) owned: Option<TempDir>,
+    pub owned: Option<TempDir>,
 }
 
 impl Process {
     /// A process that is not started yet. It runs in the directory of its log.
-    pub(crate) fn new(program: &Path, log: PathBuf) -> Process {
+    pub fn new(program: &Path, log: PathBuf) -> Process {
         Process { program: program.to_owned(), log, child: None, owned: None }
     }
 
     /// Starts `command` with the input and output that it has. Only standard error goes to the log.
-    pub(crate) fn of(command: &mut Command) -> io::Result<Process> {
+    pub fn of(command: &mut Command) -> io::Result<Process> {
         let directory = tempfile::tempdir()?;
         let log = directory.path().join("log");
         let mut process = Process::new(command.get_program().as_ref(), log);
@@ -44,12 +44,12 @@ impl Process {
     }
 
     /// Starts `program` in `directory`, where its log goes, too.
-    pub(crate) fn start(program: &Path, directory: &Path, arguments: &[String]) -> Process {
+    pub fn start(program: &Path, directory: &Path, arguments: &[String]) -> Process {
         Process::with_environment(program, directory, arguments, &[])
     }
 
     /// [`Process::start`] with environment variables added.
-    pub(crate) fn with_environment(
+    pub fn with_environment(
         program: &Path,
         directory: &Path,
         arguments: &[String],
@@ -62,14 +62,14 @@ impl Process {
     }
 
     /// Starts the process and returns at once.
-    pub(crate) fn run(&mut self, arguments: &[String], environment: &[(&str, &str)]) {
+    pub fn run(&mut self, arguments: &[String], environment: &[(&str, &str)]) {
         let mut command = Command::new(&self.program);
         command.args(arguments).envs(environment.iter().copied()).current_dir(self.directory());
         self.launch(&mut command).unwrap_or_else(|error| panic!("{error}"));
     }
 
     /// Starts it with `command`, without input and with all output in the log.
-    pub(crate) fn launch(&mut self, command: &mut Command) -> io::Result<()> {
+    pub fn launch(&mut self, command: &mut Command) -> io::Result<()> {
         self.spawn_child(command.stdin(Stdio::null()).stdout(self.open_log()?))
     }
 
@@ -86,31 +86,31 @@ impl Process {
     }
 
     /// Takes the pipe to its standard input.
-    pub(crate) fn take_input(&mut self) -> ChildStdin {
+    pub fn take_input(&mut self) -> ChildStdin {
         self.child.as_mut().and_then(|child| child.stdin.take()).expect("the input is a pipe")
     }
 
     /// Takes the pipe from its standard output.
-    pub(crate) fn take_output(&mut self) -> ChildStdout {
+    pub fn take_output(&mut self) -> ChildStdout {
         self.child.as_mut().and_then(|child| child.stdout.take()).expect("the output is a pipe")
     }
 
     /// Ends it as a crash would: SIGKILL. Nothing happens if it has ended.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
     /// Asks it to stop with SIGTERM and returns how it ended.
-    pub(crate) fn terminate(&mut self) -> ExitStatus {
+    pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.ended()
     }
 
     /// Sends `signal`, and waits for the end. It does not block, because a server may wait for
     /// clients that run on this thread.
-    pub(crate) async fn end(&mut self, signal: Signal, limit: Duration) -> Result<(), String> {
+    pub async fn end(&mut self, signal: Signal, limit: Duration) -> Result<(), String> {
         self.signal(signal);
         let began = Instant::now();
         while self.is_running() {
@@ -124,36 +124,36 @@ impl Process {
     }
 
     /// Waits for it to end by itself.
-    pub(crate) fn ended(&mut self) -> ExitStatus {
+    pub fn ended(&mut self) -> ExitStatus {
         let status = until_blocking("the end of the process", || self.exit_status());
         self.child = None;
         status
     }
 
     /// Sends a signal.
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         rustix::process::kill_process(Pid::from_child(self.child()), signal).unwrap();
     }
 
     /// SIGSTOP, and waits until all its threads stand still.
-    pub(crate) fn freeze(&self) {
+    pub fn freeze(&self) {
         self.signal(Signal::STOP);
         let tasks = PathBuf::from(format!("/proc/{}/task", self.pid()));
         until_blocking("all threads to stop", || all_stopped(&tasks).then_some(()));
     }
 
     /// How the process ended, or `None` while it runs.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().unwrap()
     }
 
     /// Whether it was started and has not ended.
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.is_some() && self.exit_status().is_none()
     }
 
     /// Its process id.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.child().id()
     }
 
@@ -162,35 +162,35 @@ impl Process {
     }
 
     /// Where it runs.
-    pub(crate) fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &Path {
         self.log.parent().expect("the log is in a directory")
     }
 
     /// Everything it wrote to standard output and standard error since it was first started.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     /// Waits until its log has these words.
     #[track_caller]
-    pub(crate) fn wait_for_log(&self, words: &str) {
+    pub fn wait_for_log(&self, words: &str) {
         until_blocking(words, || self.log().contains(words).then_some(()));
     }
 
     /// The end of its log.
-    pub(crate) fn log_tail(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(LOG_SHOWN_LINES)..].join("\n")
     }
 
     /// The next run writes to an empty log.
-    pub(crate) fn forget_log(&self) {
+    pub fn forget_log(&self) {
         let _ = std::fs::remove_file(&self.log);
     }
 
     /// If the process has ended by itself: how, and the end of its log.
-    pub(crate) fn last_words(&mut self) -> Option<String> {
+    pub fn last_words(&mut self) -> Option<String> {
         let status = self.exit_status()?;
         Some(format!("ended with {status}; the end of its log:\n{}", self.log_tail()))
     }
@@ -216,11 +216,11 @@ fn all_stopped(tasks: &Path) -> bool {
 }
 
 /// The messages of a log of JSON lines.
-pub(crate) fn messages(log: &str) -> Vec<Value> {
+pub fn messages(log: &str) -> Vec<Value> {
     log.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
 }
 
 /// Arguments of a command.
-pub(crate) fn strings(arguments: &[&str]) -> Vec<String> {
+pub fn strings(arguments: &[&str]) -> Vec<String> {
     arguments.iter().map(|argument| (*argument).to_owned()).collect()
 }

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 /// The seeds in `variable`, or `None` if it is not set.
-pub(crate) fn from_env(variable: &str) -> Option<Range<u64>> {
+pub fn from_env(variable: &str) -> Option<Range<u64>> {
     let text = std::env::var_os(variable)?;
     Some(parse(variable, &text.to_string_lossy()))
 }
 
 /// Panics on an invalid or empty range, because a test would otherwise pass without the seeds that were asked for.
-pub(crate) fn parse(variable: &str, text: &str) -> Range<u64> {
+pub fn parse(variable: &str, text: &str) -> Range<u64> {
     let bounds =
         text.split_once("..").map(|(start, end)| (start.trim().parse(), end.trim().parse()));
     match bounds {

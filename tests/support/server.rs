@@ -1,21 +1,33 @@
-//! How tests start a [`TestServer`], wait for it, and connect to it.
+//! How tests start a [`TestServer`] and wait for it.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-
 use super::http;
-pub(crate) use super::member::TestServer;
+use super::member::TestServer;
 use super::ports::free_port;
 use super::process::strings;
 use super::wait::until_blocking;
 
 /// The server under test: `$KVORUM_TEST_BINARY` if set (another build, or an
 /// etcd to try a test out on), else the `kvorum` that cargo built.
-pub(crate) fn kvorum() -> PathBuf {
+pub fn kvorum() -> PathBuf {
     std::env::var_os("KVORUM_TEST_BINARY")
-        .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_kvorum")), PathBuf::from)
+        .or_else(|| std::env::var_os("CARGO_BIN_EXE_kvorum"))
+        .map_or_else(beside_the_tests, PathBuf::from)
+}
+
+/// Before Rust 1.94, cargo sets its variable only for the compiler. Test programs are in `deps`.
+fn beside_the_tests() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    test.parent().unwrap().with_file_name("kvorum")
+}
+
+/// `GET path`: status and body; `None` when nobody answers.
+pub async fn get_page(address: String, path: &str) -> Option<(u16, String)> {
+    let path = path.to_owned();
+    let answer = tokio::task::spawn_blocking(move || http::get(&address, &path)).await.unwrap();
+    answer.ok().map(|answer| (answer.status, answer.text()))
 }
 
 impl TestServer {
@@ -25,12 +37,12 @@ impl TestServer {
     /// # Panics
     ///
     /// If it does not become healthy in time.
-    pub(crate) fn start(program: &Path, flags: &[&str]) -> TestServer {
+    pub fn start(program: &Path, flags: &[&str]) -> TestServer {
         TestServer::start_prepared(program, flags, |_| {})
     }
 
     /// As [`start`](Self::start), after `prepare`, which may make the data directory.
-    pub(crate) fn start_prepared(
+    pub fn start_prepared(
         program: &Path,
         flags: &[&str],
         prepare: impl FnOnce(&TestServer),
@@ -45,25 +57,30 @@ impl TestServer {
         server
     }
 
+    /// See [`get_page`].
+    pub async fn get(&self, path: &str) -> Option<(u16, String)> {
+        get_page(self.client_address(), path).await
+    }
+
     /// Starts the process and returns at once.
-    pub(crate) fn spawn(&mut self) {
+    pub fn spawn(&mut self) {
         self.spawn_with(&[]);
     }
 
     /// The same with flags for this time only.
-    pub(crate) fn spawn_with(&mut self, flags: &[&str]) {
+    pub fn spawn_with(&mut self, flags: &[&str]) {
         let arguments = [self.arguments(), strings(flags)].concat();
         self.run(&arguments, &[]);
     }
 
     /// Starts the process and waits until it is healthy.
-    pub(crate) fn serve(&mut self) {
+    pub fn serve(&mut self) {
         self.spawn();
         self.wait_until_healthy();
     }
 
     /// Kills the process if it runs, and starts it on the same ports and directory.
-    pub(crate) fn restart(&mut self) {
+    pub fn restart(&mut self) {
         self.kill();
         self.serve();
     }
@@ -73,7 +90,7 @@ impl TestServer {
     /// # Panics
     ///
     /// If the process ends first, or does not become healthy in time.
-    pub(crate) fn wait_until_healthy(&mut self) {
+    pub fn wait_until_healthy(&mut self) {
         if let Err(status) = self.healthy_or_ended() {
             panic!("the server ended with {status} before it was healthy");
         }
@@ -81,7 +98,7 @@ impl TestServer {
 
     /// Waits for `GET /health` to answer 200, alarms aside, also that of a number without a
     /// name that the differential test raises. If the process ends instead: how.
-    pub(crate) fn healthy_or_ended(&mut self) -> Result<(), ExitStatus> {
+    pub fn healthy_or_ended(&mut self) -> Result<(), ExitStatus> {
         let address = self.client_address();
         let path = "/health?exclude=NOSPACE&exclude=CORRUPT&exclude=9";
         until_blocking("a healthy server", || {
@@ -90,18 +107,5 @@ impl TestServer {
             }
             self.exit_status().map(Err)
         })
-    }
-
-    /// A connection that is made when it is needed, and again when it is lost.
-    pub(crate) fn channel(&self) -> Channel {
-        let mut endpoint = Endpoint::from_shared(self.client_url()).unwrap().tcp_nodelay(true);
-        if self.plain_port.is_some() {
-            let read = |name: &str| std::fs::read(self.directory().join(name)).unwrap();
-            let tls = ClientTlsConfig::new()
-                .ca_certificate(Certificate::from_pem(read("ca.pem")))
-                .identity(Identity::from_pem(read("client.pem"), read("client.key")));
-            endpoint = endpoint.tls_config(tls).unwrap();
-        }
-        endpoint.connect_lazy()
     }
 }

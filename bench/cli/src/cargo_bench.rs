@@ -46,7 +46,7 @@ fn run(arguments: &[String]) -> Result<(), String> {
         }
     }
     let mut benchmarks = cargo(&["run", "--release", "--package=kvorum-bench"]);
-    benchmarks.args(["--example=kvorum-bench", "--no-default-features", "--"]).args(arguments);
+    benchmarks.args(["--example=kvorum-bench", "--"]).args(arguments);
     Err(cannot_start(benchmarks.exec()))
 }
 

@@ -4,7 +4,7 @@
 //! which stand for IDs, addresses and times. They are not valid objects.
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
+use kvorum_member::random::Rng;
 
 /// Of each [`FIELD_BYTES`] of an object, the first [`UNIQUE_BYTES`] are its own.
 const FIELD_BYTES: usize = 96;

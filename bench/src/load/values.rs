@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
+use kvorum_member::random::Rng;
 
 /// A prime, so that values begin at other offsets in each pass through the buffer.
 const BUFFER_BYTES: usize = 8_388_593;

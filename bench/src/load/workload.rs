@@ -8,13 +8,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, TxnResponse, WatchCreateRequest,
     response_op::Response,
 };
 use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::random::Rng;
 use prost::Message as _;
 use tokio::sync::{Barrier, Notify};
 use tokio::task::JoinSet;

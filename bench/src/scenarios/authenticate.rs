@@ -14,7 +14,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::random::Rng;
 use kvorum::pb::authpb::{Permission, permission::Type};
 use kvorum::pb::etcdserverpb::{
     AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
@@ -22,6 +21,7 @@ use kvorum::pb::etcdserverpb::{
     AuthUserAddResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthenticateRequest,
     AuthenticateResponse,
 };
+use kvorum_member::random::Rng;
 use prost::Message;
 use tokio::task::JoinSet;
 

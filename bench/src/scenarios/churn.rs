@@ -10,8 +10,8 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::TxnResponse;
+use kvorum_member::random::Rng;
 use prost::Message as _;
 
 use crate::error::Failure;

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
+use kvorum_member::random::Rng;
 use tokio::task::JoinSet;
 
 use crate::error::Failure;

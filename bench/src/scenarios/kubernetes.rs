@@ -13,12 +13,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
     RangeResponse, TxnResponse, WatchCreateRequest, request_op::Request,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::random::Rng;
 use prost::Message as _;
 use rustix::process::Signal;
 use tokio::task::JoinSet;

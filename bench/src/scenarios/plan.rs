@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvorum::internal::random::Rng;
 use kvorum_bench_cli::groups::Spec;
 use kvorum_bench_cli::options::Options;
+use kvorum_member::random::Rng;
 
 use crate::error::Failure;
 use crate::load::workload::{self, Kind, Load};

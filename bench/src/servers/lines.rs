@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use test_support::process::Process;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::pipe;
 
 use crate::error::Failure;
 use crate::servers::cluster::WAIT_TIMEOUT;
-use crate::servers::launcher::process::Process;
 
 /// A process that is killed when it is dropped.
 pub struct Lines {

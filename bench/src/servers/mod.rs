@@ -11,6 +11,5 @@ pub mod disk;
 pub mod empty;
 pub mod harness;
 pub mod in_process;
-mod launcher;
 pub mod lines;
 pub mod server;

@@ -6,11 +6,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use test_support::member::{TestServer, initial_cluster};
 
 use crate::error::Failure;
 use crate::load::{calls, usage};
 use crate::servers::cgroup::Cgroup;
-use crate::servers::launcher::member::{TestServer, initial_cluster};
 
 /// How long a server may take to end, or to start with whatever it has to load.
 const START_TIMEOUT: Duration = Duration::from_secs(300);

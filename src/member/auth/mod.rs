@@ -3,6 +3,6 @@
 //! What a user may do is part of the state, and decided there. This module has no state that members
 //! share: hashes and secrets are handed in.
 
-pub(crate) mod passwords;
+pub mod passwords;
 pub(crate) mod sha256;
 pub mod tokens;

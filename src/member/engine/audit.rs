@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits the messages about denied requests.
 #[derive(Default)]
-pub(crate) struct Audit(Mutex<DenialWindow>);
+pub struct Audit(Mutex<DenialWindow>);
 
 /// The number of denied requests in the current [`INTERVAL`].
 #[derive(Default)]
@@ -58,13 +58,13 @@ impl Audit {
 
     /// Counts a rejected call for which the caller writes its own log message. Returns whether the rate limit
     /// allows that message.
-    pub(crate) fn may_log_denial(&self) -> bool {
+    pub fn may_log_denial(&self) -> bool {
         self.0.lock().admit(Instant::now())
     }
 
     /// Logs a call to the peer port that was denied. `call` is `None` if it names no member. The message is
     /// rate-limited, and its field `omitted` counts the denials that earlier intervals did not log.
-    pub(crate) fn log_denied_peer(
+    pub fn log_denied_peer(
         &self,
         method: &str,
         remote: Option<SocketAddr>,
@@ -92,7 +92,7 @@ impl Audit {
     ///
     /// A JWT that is outdated by a change of users or roles is no denial, because its client only logs
     /// in again.
-    pub(crate) fn is_denial(error: &Error) -> bool {
+    pub fn is_denial(error: &Error) -> bool {
         matches!(
             error,
             Error::PermissionDenied

@@ -122,7 +122,8 @@ impl Engine {
     ///
     /// This member may not know of a changed password. So the client gets no token, and only the data that
     /// the member had while this password was valid.
-    pub(crate) async fn snapshot_with_password(
+    #[doc(hidden)]
+    pub async fn snapshot_with_password(
         &self,
         AuthenticateRequest { name, password }: AuthenticateRequest,
     ) -> Result<Snapshot, Error> {

@@ -22,7 +22,7 @@ use crate::trace::Trace;
 
 /// A client's credentials. The type has no `Debug`, so that no token gets into a log.
 #[derive(Clone, Default)]
-pub(crate) struct Credentials {
+pub struct Credentials {
     /// The token of an `Authenticate` call.
     pub token: Option<String>,
     /// The common name in the client's verified certificate.
@@ -35,26 +35,30 @@ pub(crate) struct Credentials {
 
 impl Engine {
     /// An engine that acts for an unauthenticated client.
-    pub(crate) fn for_anonymous_client(&self) -> Engine {
+    #[doc(hidden)]
+    pub fn for_anonymous_client(&self) -> Engine {
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: Some(Arc::default()), trace: None, call: None }
     }
 
     /// The same engine, in a call that a drain can refuse.
-    pub(crate) fn in_call(&self, call: Arc<RefusableCall>) -> Engine {
+    #[doc(hidden)]
+    pub fn in_call(&self, call: Arc<RefusableCall>) -> Engine {
         Engine { call: Some(call), ..self.clone() }
     }
 
     /// Turns a stopped engine into a placeholder for a server in another process. Requests that check the caller's
     /// identity then fail with [`Error::Unimplemented`].
-    pub(crate) fn as_absent(&self) -> Engine {
+    #[doc(hidden)]
+    pub fn as_absent(&self) -> Engine {
         self.parts.is_absent.store(true, Ordering::Relaxed);
         self.for_anonymous_client()
     }
 
     /// An engine that acts for the member itself, and needs no permissions. It serves work for a client that has no
     /// valid token, such as a cleanup after the token may have expired.
-    pub(crate) fn for_member(&self) -> Engine {
+    #[doc(hidden)]
+    pub fn for_member(&self) -> Engine {
         let parts = Arc::clone(&self.parts);
         Engine { parts, client: None, trace: self.trace.clone(), call: None }
     }
@@ -62,11 +66,8 @@ impl Engine {
     /// An engine that acts for a client, in the call `trace` if that is sampled. Waits until this
     /// member can verify the client's token: it may have been issued by a member that has applied
     /// more.
-    pub(crate) async fn for_client(
-        &self,
-        credentials: Credentials,
-        trace: Option<Trace>,
-    ) -> Engine {
+    #[doc(hidden)]
+    pub async fn for_client(&self, credentials: Credentials, trace: Option<Trace>) -> Engine {
         let published = &self.parts.shared.published;
         if let (Tokens::Simple(_), Some(token)) = (&self.parts.tokens, &credentials.token)
             && let Some(index) = SimpleTokens::index_of(token)
@@ -100,7 +101,8 @@ impl Engine {
     }
 
     /// The name of a client's user, for the log. Empty if the client is unauthenticated, or authentication is disabled.
-    pub(crate) fn user_of(&self, client: &Credentials) -> String {
+    #[doc(hidden)]
+    pub fn user_of(&self, client: &Credentials) -> String {
         if !self.parts.shared.published.is_auth_enabled() {
             return String::new();
         }
@@ -188,7 +190,8 @@ impl Engine {
     ///
     /// # Errors
     /// The errors of [`StateMachine::authorize`], or no response from the cluster.
-    pub(crate) async fn authorize_forwarded(
+    #[doc(hidden)]
+    pub async fn authorize_forwarded(
         &self,
         client: Option<&Identity>,
         access: Access<'_>,
@@ -214,7 +217,8 @@ impl Engine {
 
     /// Whether the data may be protected by authentication. A member that has just started, or has
     /// no leader, may have missed the entry that enables it.
-    pub(crate) fn may_have_auth(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_have_auth(&self) -> bool {
         let published = &self.parts.shared.published;
         !published.has_caught_up()
             || !published.role.borrow().has_leader()

@@ -15,7 +15,8 @@ use crate::state::reconfig::peer_urls;
 impl Engine {
     /// Handles one request of a joining node, with at most one membership change. The node calls again until it is
     /// added or rejected.
-    pub(crate) async fn join_step(
+    #[doc(hidden)]
+    pub async fn join_step(
         &self,
         mut node: JoinRequest,
         caller: Credentials,

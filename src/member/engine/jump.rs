@@ -15,7 +15,8 @@ impl Engine {
     ///
     /// # Errors
     /// No response from the cluster.
-    pub(crate) async fn jump_if_restored(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn jump_if_restored(&self) -> Result<(), Error> {
         if self.parts.shared.published.has_caught_up() {
             return Ok(());
         }

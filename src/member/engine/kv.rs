@@ -38,11 +38,8 @@ impl Engine {
 
     /// Like [`Engine::range`]. With `may_encode`, key-value pairs may be returned in wire format in `encoded_kvs`
     /// instead of in `response.kvs`, which saves a copy when they are sent.
-    pub(crate) async fn list(
-        &self,
-        request: RangeRequest,
-        may_encode: bool,
-    ) -> Result<List, Error> {
+    #[doc(hidden)]
+    pub async fn list(&self, request: RangeRequest, may_encode: bool) -> Result<List, Error> {
         consume_budget().await;
         check::check_range(&request)?;
         let _span = self.span("range", || spans::range(&request));

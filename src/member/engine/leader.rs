@@ -38,7 +38,8 @@ impl Engine {
     }
 
     /// Repeats a warning while this member has lost its leader, until the future is dropped.
-    pub(crate) async fn warn_without_leader(self) {
+    #[doc(hidden)]
+    pub async fn warn_without_leader(self) {
         let mut role = self.parts.shared.published.role.subscribe();
         // Startup has its own warnings until there is a first leader. The wait cannot fail, because the sender
         // lives as long as the engine.
@@ -52,7 +53,8 @@ impl Engine {
     }
 
     /// Waits until this member has had no leader for [`LEADERLESS_TIMEOUTS`] election timeouts in a row.
-    pub(crate) async fn leader_lost(self) {
+    #[doc(hidden)]
+    pub async fn leader_lost(self) {
         let timeout = self.limits().election_timeout * LEADERLESS_TIMEOUTS;
         let mut role = self.parts.shared.published.role.subscribe();
         // The sender lives as long as the engine.
@@ -175,7 +177,8 @@ impl Engine {
 
     /// Called before the server stops. If this member is the leader, it commits the remaining TTLs
     /// of the leases and transfers leadership to a suitable voter.
-    pub(crate) async fn transfer_leadership(&self) {
+    #[doc(hidden)]
+    pub async fn transfer_leadership(&self) {
         // An error means that the member has already stopped.
         let _ = self.checkpoint_leases().await;
         let id = self.member_id();

@@ -72,7 +72,8 @@ impl Engine {
     }
 
     /// Like [`Engine::lease_keep_alive`], for a renewal that has waited behind others.
-    pub(crate) async fn lease_keep_alive_after(
+    #[doc(hidden)]
+    pub async fn lease_keep_alive_after(
         &self,
         id: i64,
         waited: Duration,
@@ -109,7 +110,8 @@ impl Engine {
     }
 
     /// Renews a lease if this member is the leader. A TTL of 0 in the response means that the lease does not exist.
-    pub(crate) async fn keep_alive_here(
+    #[doc(hidden)]
+    pub async fn keep_alive_here(
         &self,
         id: i64,
         waited: Duration,
@@ -175,7 +177,8 @@ impl Engine {
     }
 
     /// The access that a client needs for a `LeaseTimeToLive` request.
-    pub(crate) fn time_to_live_access(request: LeaseTimeToLiveRequest) -> Access<'static> {
+    #[doc(hidden)]
+    pub fn time_to_live_access(request: LeaseTimeToLiveRequest) -> Access<'static> {
         if request.keys { Access::ReadLease(request.id) } else { Access::User }
     }
 
@@ -183,13 +186,15 @@ impl Engine {
     ///
     /// A test may advance its clock as soon as its server is ready. A lease that got its deadline afterwards would miss
     /// that time.
-    pub(crate) async fn wait_for_lease_deadlines(&self) {
+    #[doc(hidden)]
+    pub async fn wait_for_lease_deadlines(&self) {
         // A member that does not lead has no deadlines to wait for.
         let _ = self.parts.shared.leases.wait_for_deadlines(&self.parts.proposer).await;
     }
 
     /// Returns the remaining TTL if this member is the leader. A TTL of -1 means that the lease does not exist.
-    pub(crate) async fn time_to_live_here(
+    #[doc(hidden)]
+    pub async fn time_to_live_here(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {

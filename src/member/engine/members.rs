@@ -57,7 +57,8 @@ impl Engine {
     }
 
     /// The stored records of all members.
-    pub(crate) fn member_records(&self) -> Vec<MemberRecord> {
+    #[doc(hidden)]
+    pub fn member_records(&self) -> Vec<MemberRecord> {
         self.outline().members.records()
     }
 
@@ -69,26 +70,26 @@ impl Engine {
     }
 
     /// The connections to the other members.
-    pub(crate) fn peers(&self) -> &Peers {
+    #[doc(hidden)]
+    pub fn peers(&self) -> &Peers {
         &self.parts.peers
     }
 
     /// Whether the member with this id was removed.
-    pub(crate) fn is_removed(&self, id: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_removed(&self, id: u64) -> bool {
         self.parts.shared.published.is_removed(id)
     }
 
     /// Waits until a joining member has its first snapshot. Other members do not wait.
-    pub(crate) async fn joined(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn joined(&self) -> Result<(), Error> {
         self.wait_for(&self.parts.shared.published.applied, |applied| *applied > 0).await
     }
 
     /// Publishes this member's name and client URLs to the cluster.
-    pub(crate) async fn publish(
-        &self,
-        name: String,
-        client_urls: Vec<String>,
-    ) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn publish(&self, name: String, client_urls: Vec<String>) -> Result<(), Error> {
         let id = self.member_id();
         let request = Request::MemberPublish(MemberPublish { id, name, client_urls });
         // Peers reject a member that has published and then returns with an empty data directory. So they must learn
@@ -238,7 +239,8 @@ impl Engine {
     ///
     /// # Errors
     /// The errors of [`Engine::member_promote`], and [`Error::NotLeader`].
-    pub(crate) async fn promote_here(
+    #[doc(hidden)]
+    pub async fn promote_here(
         &self,
         identity: Option<Identity>,
         id: u64,
@@ -353,7 +355,8 @@ impl Engine {
     }
 
     /// Logs at startup that this member waits for a quorum before it serves clients.
-    pub(crate) fn log_if_waiting_for_majority(&self) {
+    #[doc(hidden)]
+    pub fn log_if_waiting_for_majority(&self) {
         let voters = self.member_records().iter().filter(|one| !one.is_learner).count();
         if voters > 1 && !self.parts.shared.published.role.borrow().has_leader() {
             let quorum = reconfig::quorum(voters);
@@ -365,7 +368,8 @@ impl Engine {
 
     /// Logs which members are unreachable while there is no leader. etcd logs an election every
     /// second instead.
-    pub(crate) fn log_unreachable_voters(&self) {
+    #[doc(hidden)]
+    pub fn log_unreachable_voters(&self) {
         let records = self.member_records();
         let is_missing = |record: &&MemberRecord| {
             record.id != self.member_id() && self.parts.peers.active_since(record.id).is_none()

@@ -1,30 +1,7 @@
-//! The handle for all requests: the API uses it for clients, and Rust programs that embed kvorum
-//! call it directly.
+//! The handle for all requests: the API uses it for clients, and Rust programs that embed kvorum call it directly.
 //!
-//! An [`Engine`] takes etcd's request messages and returns etcd's responses with complete headers.
-//! For a write, it checks the request and the available space, and then proposes the command.
-//! For a read, it waits until the member may answer. Cloning an engine is cheap; all clones use the
-//! same server.
-//!
-//! ```no_run
-//! # async fn example(engine: kvorum::Engine) -> Result<(), kvorum::Error> {
-//! use kvorum::pb::etcdserverpb::{PutRequest, RangeRequest};
-//!
-//! engine.put(PutRequest { key: "k".into(), value: "v".into(), ..Default::default() }).await?;
-//! let found = engine.range(RangeRequest { key: "k".into(), ..Default::default() }).await?;
-//! assert_eq!(found.count, 1);
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! **Durability.** When a write returns `Ok`, it is on the disks of a majority, every later read
-//! sees it, and its event is on the way to the watchers.
-//!
-//! **Cancellation.** Dropping the future of a write cancels only the wait for the response. The
-//! write may still happen.
-//!
-//! **Other tasks.** Async methods use up tokio's budget of the task, so a loop of calls lets other tasks
-//! run. While a call waits for a large write, its thread runs other tasks.
+//! For a write, it checks the request and the available space, and then proposes the command. For a read, it waits until the
+//! member may answer. `src/doc/engine.md` has the guarantees, which users read as the page of `kvorum::engine`.
 
 // The requests, mostly by etcd's services.
 mod auth;
@@ -35,7 +12,7 @@ mod maintenance;
 mod members;
 mod range_stream;
 mod snapshot;
-pub(crate) mod tally;
+pub mod tally;
 mod usage;
 mod versions;
 
@@ -90,16 +67,16 @@ use crate::snapshot::hashes::CompactionHashes;
 use crate::snapshot::outline::Outline;
 use crate::trace::{Trace, Tracer};
 use crate::values::ReadCache;
-pub(crate) use audit::Audit;
-pub(crate) use caller::Credentials;
+pub use audit::Audit;
+pub use caller::Credentials;
 pub use corruption::Inconsistent;
 pub use snapshot::Snapshot;
-pub(crate) use throttle::Throttle;
-pub(crate) use usage::Traffic;
+pub use throttle::Throttle;
+pub use usage::Traffic;
 
 /// Maximum number of snapshot files that are saved at the same time. Each uses about 25 MiB of
 /// memory.
-pub(crate) const SAVES_MAX: usize = 4;
+pub const SAVES_MAX: usize = 4;
 
 /// Limits and timeouts for requests.
 #[derive(Debug, Clone)]
@@ -124,12 +101,14 @@ pub struct Limits {
 
 impl Limits {
     /// The election timeout in heartbeat intervals, the unit that raft counts in.
-    pub(crate) fn election_ticks(&self) -> u32 {
+    #[doc(hidden)]
+    pub fn election_ticks(&self) -> u32 {
         self.ticks(self.election_timeout).max(1)
     }
 
     /// The number of whole heartbeat intervals in `time`.
-    pub(crate) fn ticks(&self, time: Duration) -> u32 {
+    #[doc(hidden)]
+    pub fn ticks(&self, time: Duration) -> u32 {
         let ticks = time.as_millis() / self.heartbeat.as_millis().max(1);
         u32::try_from(ticks).unwrap_or(u32::MAX)
     }
@@ -161,38 +140,39 @@ pub struct RaftStatus {
 }
 
 /// The components that an engine uses. The server creates them.
-pub(crate) struct Parts {
-    pub(crate) shared: MemberHandles,
-    pub(crate) proposer: Arc<Proposer>,
+#[doc(hidden)]
+pub struct Parts {
+    pub shared: MemberHandles,
+    pub proposer: Arc<Proposer>,
     /// A semaphore with `SAVES_MAX` permits.
-    pub(crate) saves: Arc<Semaphore>,
-    pub(crate) throttle: Throttle,
-    pub(crate) read_cache: Arc<ReadCache>,
-    pub(crate) peers: Peers,
-    pub(crate) hub: HubHandle,
-    pub(crate) hashes: Arc<CompactionHashes>,
-    pub(crate) checkpoint: Sender<CheckpointTask>,
-    pub(crate) gauges: Gauges,
+    pub saves: Arc<Semaphore>,
+    pub throttle: Throttle,
+    pub read_cache: Arc<ReadCache>,
+    pub peers: Peers,
+    pub hub: HubHandle,
+    pub hashes: Arc<CompactionHashes>,
+    pub checkpoint: Sender<CheckpointTask>,
+    pub gauges: Gauges,
     /// `--auth-token`.
-    pub(crate) tokens: Tokens,
+    pub tokens: Tokens,
     /// `--bcrypt-cost`.
-    pub(crate) passwords: Passwords,
+    pub passwords: Passwords,
     /// `--client-cert-auth`: whether a client's certificate proves its user name.
-    pub(crate) client_cert_auth: bool,
-    pub(crate) audit: Audit,
-    pub(crate) traffic: Arc<Traffic>,
+    pub client_cert_auth: bool,
+    pub audit: Audit,
+    pub traffic: Arc<Traffic>,
     /// `None` unless distributed tracing is enabled.
-    pub(crate) tracer: Option<Tracer>,
+    pub tracer: Option<Tracer>,
     /// True when the server is stopping and accepts no new work.
-    pub(crate) stopping: watch::Receiver<bool>,
+    pub stopping: watch::Receiver<bool>,
     /// See [`Engine::drain_signals`].
-    pub(crate) drain: Option<DrainSignals>,
+    pub drain: Option<DrainSignals>,
     /// See [`Engine::as_absent`].
-    pub(crate) is_absent: AtomicBool,
+    pub is_absent: AtomicBool,
     /// Whether the data has reached half of the quota since the start. Limits the warning about that to one.
-    pub(crate) has_reached_half_of_quota: AtomicBool,
-    pub(crate) limits: Limits,
-    pub(crate) versions: Versions,
+    pub has_reached_half_of_quota: AtomicBool,
+    pub limits: Limits,
+    pub versions: Versions,
 }
 
 /// See the module documentation.
@@ -214,14 +194,9 @@ impl std::fmt::Debug for Engine {
 }
 
 impl Engine {
-    pub(crate) fn new(parts: Parts) -> Engine {
+    #[doc(hidden)]
+    pub fn new(parts: Parts) -> Engine {
         Engine { parts: Arc::new(parts), client: None, trace: None, call: None }
-    }
-
-    /// The state, for tests that modify it directly.
-    #[cfg(test)]
-    pub(crate) fn state(&self) -> &crate::snapshot::state_lock::StateLock {
-        &self.parts.shared.state
     }
 
     /// The state without keys and leases. Does not wait for a write.
@@ -230,12 +205,14 @@ impl Engine {
     }
 
     /// The member's shared data, for tests that cause faults.
-    pub(crate) fn shared(&self) -> &MemberHandles {
+    #[doc(hidden)]
+    pub fn shared(&self) -> &MemberHandles {
         &self.parts.shared
     }
 
     /// Closes the connections to the other members, which handles of a stopped server would otherwise keep open.
-    pub(crate) fn disconnect(&self) {
+    #[doc(hidden)]
+    pub fn disconnect(&self) {
         self.parts.peers.close();
     }
 
@@ -254,7 +231,8 @@ impl Engine {
     }
 
     /// Checks that the member has the memory for another watch stream.
-    pub(crate) fn check_memory_for_watch(&self) -> Result<(), NoMemory> {
+    #[doc(hidden)]
+    pub fn check_memory_for_watch(&self) -> Result<(), NoMemory> {
         self.parts.hub.check_memory()
     }
 
@@ -280,7 +258,8 @@ impl Engine {
     }
 
     /// Whether this member leads and has no other members.
-    pub(crate) fn is_lone_leader(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_lone_leader(&self) -> bool {
         self.parts.shared.published.is_lone_leader()
     }
 
@@ -345,24 +324,28 @@ impl Engine {
 
     /// Becomes true when the server begins to stop. Streams use it to end, because the server waits
     /// for them.
-    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+    #[doc(hidden)]
+    pub fn stopping(&self) -> watch::Receiver<bool> {
         self.parts.stopping.clone()
     }
 
     /// Whether the member sends its clients to the others. `None` without `--drain-after-leader-loss`.
-    pub(crate) fn drain_signals(&self) -> Option<&DrainSignals> {
+    #[doc(hidden)]
+    pub fn drain_signals(&self) -> Option<&DrainSignals> {
         self.parts.drain.as_ref()
     }
 
     /// Whether this is the only member and has writes in flight, of at most [`QUICK_BYTES_MAX`] in total.
     /// The API may then spin instead of sleeping, because such writes finish soon.
-    pub(crate) fn has_small_local_write(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_small_local_write(&self) -> bool {
         let MemberHandles { published, waiters, .. } = &self.parts.shared;
         published.is_lone_leader() && (1..=QUICK_BYTES_MAX).contains(&waiters.bytes())
     }
 
     /// Whether the member has stopped or is about to, for any reason.
-    pub(crate) fn has_stopped(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_stopped(&self) -> bool {
         *self.parts.stopping.borrow()
             || self.check_tasks_running().is_err()
             || self.is_removed(self.member_id())

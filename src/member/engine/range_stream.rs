@@ -75,7 +75,8 @@ impl Engine {
     /// Like [`Engine::range_stream`], but `as_message` converts each part of the range to a message. With `may_encode`,
     /// key-value pairs may be returned in wire format in `encoded_kvs` instead of in `response.kvs`, which saves a copy
     /// when they are sent.
-    pub(crate) async fn list_stream<M: Send + 'static>(
+    #[doc(hidden)]
+    pub async fn list_stream<M: Send + 'static>(
         &self,
         request: RangeRequest,
         may_encode: bool,

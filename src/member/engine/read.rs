@@ -62,7 +62,8 @@ impl Engine {
 
     /// Like [`Engine::linearizable_barrier`], for a health check. It also succeeds if the member is nearly up to date
     /// and is applying one long write, unless that write is stuck.
-    pub(crate) async fn health_barrier(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn health_barrier(&self) -> Result<(), Error> {
         self.parts.proposer.health_barrier(&self.parts.shared.state).await
     }
 
@@ -156,7 +157,8 @@ impl Engine {
     }
 
     /// Periodically evicts cached values that are no longer read. Never returns.
-    pub(crate) async fn free_unread_values(self) {
+    #[doc(hidden)]
+    pub async fn free_unread_values(self) {
         loop {
             tokio::time::sleep(READ_CACHE_PERIOD).await;
             let cache = Arc::clone(&self.parts.read_cache);

@@ -16,7 +16,8 @@ impl Engine {
     ///
     /// # Errors
     /// [`Error::PasswordTooLong`]. After any other error, the caller should retry.
-    pub(crate) async fn ensure_auth(&self, password: &str) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn ensure_auth(&self, password: &str) -> Result<(), Error> {
         self.linearizable_barrier().await?;
         if self.auth_status().enabled {
             return Ok(());

@@ -97,7 +97,8 @@ impl Snapshot {
     }
 
     /// Polls for the next message of etcd's `Snapshot` stream. Returns `None` after the checksum or an error.
-    pub(crate) fn poll_response(
+    #[doc(hidden)]
+    pub fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<SnapshotResponse, Error>>> {

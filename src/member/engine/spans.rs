@@ -13,12 +13,14 @@ use crate::trace::{KeyValue, Span, Trace, Tracer, text};
 
 impl Engine {
     /// The tracer of this server, if distributed tracing is enabled.
-    pub(crate) fn tracer(&self) -> Option<&Tracer> {
+    #[doc(hidden)]
+    pub fn tracer(&self) -> Option<&Tracer> {
         self.parts.tracer.as_ref()
     }
 
     /// The span of the call that this engine acts for, if it is sampled.
-    pub(crate) fn trace(&self) -> Option<&Trace> {
+    #[doc(hidden)]
+    pub fn trace(&self) -> Option<&Trace> {
         self.trace.as_ref()
     }
 

@@ -20,7 +20,7 @@ const DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-pub(crate) struct Throttle {
+pub struct Throttle {
     /// When the earlier writes will have used up their share of the rate.
     next_turn: Mutex<Option<Instant>>,
 }

@@ -28,7 +28,7 @@ const CLIENTS_MAX: usize = 4096;
 type Clients = HashMap<(Option<IpAddr>, String, Bytes), ClientUsage>;
 
 /// Counts calls while a measurement runs.
-pub(crate) struct Traffic {
+pub struct Traffic {
     slots: Semaphore,
     /// The length of `counts`, so that each call can check it without the lock.
     running: AtomicUsize,
@@ -44,19 +44,14 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    pub(crate) fn is_counting(&self) -> bool {
+    /// Whether somebody measures the requests now.
+    pub fn is_counting(&self) -> bool {
         self.running.load(Ordering::Relaxed) > 0
     }
 
     /// Adds a call to all running measurements. `bytes` has the sizes of its request and its response. Calls are
     /// grouped into rows by IP address, user, and the shortest prefix of `key`, such as `/registry/`.
-    pub(crate) fn count(
-        &self,
-        remote: Option<SocketAddr>,
-        user: &str,
-        key: &[u8],
-        bytes: [u64; 2],
-    ) {
+    pub fn count(&self, remote: Option<SocketAddr>, user: &str, key: &[u8], bytes: [u64; 2]) {
         let key = key.get(..NAME_BYTES_MAX).unwrap_or(key);
         let prefix = Bytes::copy_from_slice(prefixes(key).next().unwrap_or(key));
         for clients in self.counts.lock().iter() {
@@ -96,12 +91,14 @@ impl Drop for CountingGuard<'_> {
 }
 
 impl Engine {
-    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
+    #[doc(hidden)]
+    pub fn traffic(&self) -> &Arc<Traffic> {
         &self.parts.traffic
     }
 
     /// Counts calls and writes during the requested interval, then sums the keys. Never waits for the cluster.
-    pub(crate) async fn measure(&self, request: UsageRequest) -> Result<UsageResponse, Error> {
+    #[doc(hidden)]
+    pub async fn measure(&self, request: UsageRequest) -> Result<UsageResponse, Error> {
         self.serializable_check()?;
         self.authorize(Access::Root)?;
         let traffic = self.traffic();

@@ -94,7 +94,8 @@ impl Engine {
     }
 
     /// The target of the downgrade that is enabled, `X.Y.0`.
-    pub(crate) fn downgrade_target(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn downgrade_target(&self) -> Option<String> {
         self.outline().downgrade_target.clone()
     }
 
@@ -104,7 +105,8 @@ impl Engine {
     }
 
     /// The response to a peer's `Members` call: this member's view of the cluster and its versions.
-    pub(crate) fn members_response(&self) -> MembersResponse {
+    #[doc(hidden)]
+    pub fn members_response(&self) -> MembersResponse {
         let state = self.outline();
         MembersResponse {
             cluster_id: self.parts.shared.identity.cluster_id,
@@ -123,7 +125,8 @@ impl Engine {
 
     /// Keeps the cluster version up to date while this member is the leader.
     /// Runs until the future is dropped.
-    pub(crate) async fn monitor_cluster_version(self) {
+    #[doc(hidden)]
+    pub async fn monitor_cluster_version(self) {
         loop {
             sleep(INTERVAL).await;
             let Some(own) = self.versions_if_leader() else { continue };
@@ -144,7 +147,8 @@ impl Engine {
 
     /// Ends a downgrade when all members have its target version, while this member is the leader.
     /// Checks this at the interval `every`. Runs until the future is dropped.
-    pub(crate) async fn end_downgrades(self, every: Duration) {
+    #[doc(hidden)]
+    pub async fn end_downgrades(self, every: Duration) {
         loop {
             sleep(every).await;
             let Some(own) = self.versions_if_leader() else { continue };

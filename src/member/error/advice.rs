@@ -13,11 +13,11 @@ pub(crate) fn restore_command(file: &Path) -> String {
 }
 
 /// How to get the data of a member that does not start.
-pub(crate) const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue \
+pub const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot rescue \
     $DATA_DIR rescued.db`, with DATA_DIR set to the data directory";
 
 /// How to force a member whose flags have `--initial-cluster-state=auto`.
-pub(crate) const FORCE_WITH_AUTO: &str = "stop all nodes, and start only the one with the data once with \
+pub const FORCE_WITH_AUTO: &str = "stop all nodes, and start only the one with the data once with \
     --force-new-cluster, and with --initial-cluster-state=existing instead of auto, in the flag or its variable";
 
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown. Its data may
@@ -44,11 +44,11 @@ pub(crate) const JOIN_AGAIN: &str = "With --join or --initial-cluster-state=auto
     (`etcdctl member add`), and start with the printed --initial-cluster and --initial-cluster-state=existing";
 
 /// For a server whose tokio runtime has ended.
-pub(crate) const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \
+pub const LASTING_RUNTIME: &str = "each #[tokio::test] has a runtime of its own, so start a server \
     that tests share in a runtime in a static, or use kvorum::testing::Cluster, with the feature testing";
 
 /// For a client of servers in other processes.
-pub(crate) const ONLY_IN_PROCESS: &str = "kvorum: this call needs a server in this process; use \
+pub const ONLY_IN_PROCESS: &str = "kvorum: this call needs a server in this process; use \
     Client::save_snapshot for a backup, the servers' /metrics for metrics, and etcdctl for the rest";
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Errors, named after etcd's errors.
 //!
-//! etcd's clients match on the error texts, so each text is exactly etcd's. `api/status.rs` maps
+//! etcd's clients match on the error texts, so each text is exactly etcd's. `status.rs` maps
 //! each error to its gRPC code.
 
-pub(crate) mod advice;
+pub mod advice;
+pub mod status;
 
 /// The causes of an error. The last one is the origin.
-pub(crate) fn causes(
+pub fn causes(
     error: &dyn std::error::Error,
 ) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(error.source(), |cause| (*cause).source())
@@ -316,22 +317,25 @@ pub enum Error {
 }
 
 /// The metadata key with which kvorum marks [`Error::NoSpace`]. Unlike etcd, it has not applied that write.
-pub(crate) const NOT_APPLIED_KEY: &str = "kvorum-not-applied";
+pub const NOT_APPLIED_KEY: &str = "kvorum-not-applied";
 
 impl Error {
     /// Call this before a timer or a task is created for a caller, because tokio would panic without a runtime.
-    pub(crate) fn check_runtime() -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn check_runtime() -> Result<(), Error> {
         let next = "await the call in a task, or pass it to tokio::runtime::Handle::block_on";
         tokio::runtime::Handle::try_current().map(drop).map_err(|_| Error::NoRuntime(next))
     }
 
     /// The errors whose text is always the same.
-    pub(crate) fn all() -> impl Iterator<Item = &'static Error> {
+    #[doc(hidden)]
+    pub fn all() -> impl Iterator<Item = &'static Error> {
         VARIANTS.iter().flatten()
     }
 
     /// The error that has this text. Several errors have the same gRPC code, so only the text identifies one.
-    pub(crate) fn from_text(text: &str) -> Option<Error> {
+    #[doc(hidden)]
+    pub fn from_text(text: &str) -> Option<Error> {
         if let Some(error) = Error::all().find(|error| error.to_string() == text) {
             return Some(error.clone());
         }

@@ -111,7 +111,7 @@ pub(crate) fn code(error: &Error) -> Code {
 }
 
 /// The gRPC status of `error`: its code and its exact text.
-pub(crate) fn status(error: Error) -> Status {
+pub fn status(error: Error) -> Status {
     let mut status = Status::new(code(&error), error.to_string());
     if error == Error::NoSpace {
         status.metadata_mut().insert(NOT_APPLIED_KEY, 1_u64.into());
@@ -123,7 +123,7 @@ pub(crate) fn status(error: Error) -> Status {
 /// implements these services on top of its client, whose errors have no code.
 ///
 /// A stop keeps its code. etcd closes the connection then, which clients report as `Unavailable`.
-pub(crate) fn lock_status(error: Error) -> Status {
+pub fn lock_status(error: Error) -> Status {
     if error == Error::Stopped { status(error) } else { Status::unknown(error.to_string()) }
 }
 

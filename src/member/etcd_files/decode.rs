@@ -42,7 +42,7 @@ const SHOWN_BYTES_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub struct Contents {
     /// The revision of the newest row of a key. 0 if there is none.
-    pub last: Revision,
+    pub(crate) last: Revision,
     /// The revision of the last scheduled or finished compaction. -1 if there was none.
     pub compact_revision: i64,
     /// Number of rows in the bucket `key`.
@@ -50,21 +50,21 @@ pub struct Contents {
     /// All leases.
     pub leases: Vec<Lease>,
     /// All alarms.
-    pub alarms: Vec<AlarmMember>,
+    pub(crate) alarms: Vec<AlarmMember>,
     /// All rows about authentication, in order.
-    pub auth: Vec<AuthRow>,
+    pub(crate) auth: Vec<AuthRow>,
     /// The members of the cluster.
-    pub members: Vec<MemberRecord>,
+    pub(crate) members: Vec<MemberRecord>,
     /// The IDs of removed members.
-    pub removed_members: Vec<u64>,
+    pub(crate) removed_members: Vec<u64>,
     /// The lowest etcd version that can read the file, `X.Y.Z`. `None` before etcd 3.6.
-    pub storage_version: Option<String>,
+    pub(crate) storage_version: Option<String>,
     /// The last applied index. 0 if the file has none.
-    pub consistent_index: u64,
+    pub(crate) consistent_index: u64,
     /// The term of that index. 0 if the file has none.
-    pub term: u64,
+    pub(crate) term: u64,
     /// Rolling hash of the records, the same as after applying them.
-    pub rolling: RollingHash,
+    pub(crate) rolling: RollingHash,
 }
 
 impl Contents {
@@ -227,7 +227,7 @@ impl Contents {
 const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// Parses the key of a record: its revision, and whether it is a tombstone.
-pub fn record_key(key: &[u8]) -> Option<(Revision, bool)> {
+pub(crate) fn record_key(key: &[u8]) -> Option<(Revision, bool)> {
     let (main, rest) = key.split_first_chunk::<8>()?;
     let (separator, rest) = rest.split_first()?;
     let (sub, mark) = rest.split_first_chunk::<8>()?;
@@ -249,7 +249,7 @@ fn hex_id(text: &[u8]) -> Option<u64> {
 }
 
 /// Returns the first two numbers of `X.Y.Z`.
-pub fn major_minor(version: &str) -> Option<(u32, u32)> {
+pub(crate) fn major_minor(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.');
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }

@@ -20,7 +20,7 @@ use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthTable};
 
 /// A row: key and value.
-pub type Row = (Bytes, Bytes);
+pub(crate) type Row = (Bytes, Bytes);
 
 /// All data except the keys, as of one revision.
 #[derive(Debug, Clone, Default)]

@@ -17,7 +17,7 @@ use crate::os::files;
 /// The first bytes of the file, in every version.
 const MAGIC: &[u8] = b"kvorum data directory\n";
 /// The smallest size of a bbolt database, in bytes. The marker is smaller.
-pub const DATABASE_BYTES_MIN: u64 = 4096;
+pub(crate) const DATABASE_BYTES_MIN: u64 = 4096;
 /// The rest of the file.
 const TEXT: &str = "\n\
     This file is not an etcd database, and holds no data. It is here because tools look for\n\
@@ -29,7 +29,7 @@ const TEXT: &str = "\n\
 const TEMPORARY: &str = "db.kvorum";
 
 /// Returns the path of etcd's database.
-pub fn path(member_dir: &Path) -> PathBuf {
+pub(crate) fn path(member_dir: &Path) -> PathBuf {
     member_dir.join("snap").join("db")
 }
 
@@ -49,7 +49,7 @@ pub fn is_marker(path: &Path) -> io::Result<bool> {
 
 /// Writes the marker into a member's directory and replaces an existing file. Logs a warning if
 /// that fails.
-pub fn put(member_dir: &Path, fsync: bool) {
+pub(crate) fn put(member_dir: &Path, fsync: bool) {
     let path = path(member_dir);
     if let Err(error) = try_to_put(&path, fsync) {
         tracing::warn!(

@@ -90,7 +90,7 @@ impl Bucket {
     }
 
     /// Returns the bucket with this name, if etcd has one.
-    pub fn named(name: &[u8]) -> Option<Bucket> {
+    pub(crate) fn named(name: &[u8]) -> Option<Bucket> {
         Bucket::ALL.into_iter().find(|bucket| bucket.name().as_bytes() == name)
     }
 }

@@ -19,28 +19,28 @@ pub struct Lease {
 
 impl Lease {
     /// The lease id, never 0.
-    pub fn id(&self) -> i64 {
+    pub(crate) fn id(&self) -> i64 {
         self.record.id
     }
 
     /// The TTL granted, in seconds.
-    pub fn ttl_secs(&self) -> i64 {
+    pub(crate) fn ttl_secs(&self) -> i64 {
         self.record.ttl
     }
 
     /// The last committed remaining TTL, in seconds. 0 if none was committed, or if a renewal has
     /// been committed since.
-    pub fn remaining_ttl_secs(&self) -> i64 {
+    pub(crate) fn remaining_ttl_secs(&self) -> i64 {
         self.record.remaining_ttl
     }
 
     /// The keys that will be deleted with the lease, ascending.
-    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &Bytes> {
         self.keys.iter()
     }
 
     /// The number of its keys.
-    pub fn key_count(&self) -> usize {
+    pub(crate) fn key_count(&self) -> usize {
         self.keys.len()
     }
 
@@ -68,7 +68,7 @@ pub struct Lessor {
 
 impl Lessor {
     /// Restores leases from storage. The caller then attaches their keys with [`Lessor::attach`].
-    pub fn restore(records: impl IntoIterator<Item = leasepb::Lease>) -> Lessor {
+    pub(crate) fn restore(records: impl IntoIterator<Item = leasepb::Lease>) -> Lessor {
         let leases =
             records.into_iter().map(|record| (record.id, Lease { record, keys: Keys::default() }));
         Lessor { leases: leases.collect(), owner: BTreeMap::new() }
@@ -76,7 +76,7 @@ impl Lessor {
 
     /// Creates a lease with a TTL of `ttl_secs`, which the proposer has already raised to the
     /// minimum. Id 0 means "no lease" everywhere; it fails with "not found", as in etcd.
-    pub fn grant(&mut self, id: i64, ttl_secs: i64) -> Result<(), Error> {
+    pub(crate) fn grant(&mut self, id: i64, ttl_secs: i64) -> Result<(), Error> {
         if id == 0 {
             return Err(Error::LeaseNotFound);
         }
@@ -93,7 +93,7 @@ impl Lessor {
 
     /// Removes a lease and returns its keys in ascending order. The caller deletes them in one
     /// revision.
-    pub fn revoke(&mut self, id: i64) -> Result<Vec<Bytes>, Error> {
+    pub(crate) fn revoke(&mut self, id: i64) -> Result<Vec<Bytes>, Error> {
         let lease = self.leases.remove(&id).ok_or(Error::LeaseNotFound)?;
         for key in lease.keys() {
             let owner = self.owner.remove(key);
@@ -104,7 +104,7 @@ impl Lessor {
 
     /// Attaches a key to a lease and detaches it from its previous lease. Lease 0 only detaches it.
     /// If the lease does not exist, nothing changes.
-    pub fn attach(&mut self, key: &[u8], id: i64) -> Result<(), Error> {
+    pub(crate) fn attach(&mut self, key: &[u8], id: i64) -> Result<(), Error> {
         if id == 0 {
             self.detach(key);
             return Ok(());
@@ -124,7 +124,7 @@ impl Lessor {
     }
 
     /// Detaches a key from its lease, if it has one.
-    pub fn detach(&mut self, key: &[u8]) {
+    pub(crate) fn detach(&mut self, key: &[u8]) {
         if let Some(id) = self.owner.remove(key) {
             let had_key = self.leases.get_mut(&id).is_some_and(|lease| lease.keys.remove(key));
             invariant!(had_key, "lease {id:x} has each key that refers to it");
@@ -132,7 +132,7 @@ impl Lessor {
     }
 
     /// The lease of a key; 0 for none.
-    pub fn lease_of(&self, key: &[u8]) -> i64 {
+    pub(crate) fn lease_of(&self, key: &[u8]) -> i64 {
         self.owner.get(key).copied().unwrap_or(0)
     }
 
@@ -142,13 +142,13 @@ impl Lessor {
     }
 
     /// Returns a lease by id.
-    pub fn get(&self, id: i64) -> Option<&Lease> {
+    pub(crate) fn get(&self, id: i64) -> Option<&Lease> {
         self.leases.get(&id)
     }
 
     /// Sets the remaining TTL of a lease, in seconds. 0 means the whole TTL, as after a renewal.
     /// Returns the lease, or `None` if it was removed in the meantime, which is not an error.
-    pub fn set_remaining(&mut self, id: i64, remaining_secs: i64) -> Option<&Lease> {
+    pub(crate) fn set_remaining(&mut self, id: i64, remaining_secs: i64) -> Option<&Lease> {
         let lease = self.leases.get_mut(&id)?;
         lease.record.remaining_ttl = remaining_secs.max(0);
         Some(lease)
@@ -161,7 +161,7 @@ impl Lessor {
 
     /// The leases with ids above `after`, ascending. Use it to iterate over all leases in steps,
     /// starting with `None`.
-    pub fn iter_after(&self, after: Option<i64>) -> impl Iterator<Item = &Lease> {
+    pub(crate) fn iter_after(&self, after: Option<i64>) -> impl Iterator<Item = &Lease> {
         use std::ops::Bound::{Excluded, Unbounded};
         self.leases.range((after.map_or(Unbounded, Excluded), Unbounded)).map(|(_, lease)| lease)
     }

@@ -112,7 +112,7 @@ impl Log {
     /// The returned data is on disk. A torn last write is removed, with a warning and a description
     /// in [`Recovered::repaired`]; the next open finds no trace of it. Any other damage is an
     /// error, and nothing is changed.
-    pub fn open_unread(options: Options) -> Result<(Log, Recovered), LogError> {
+    pub(crate) fn open_unread(options: Options) -> Result<(Log, Recovered), LogError> {
         let Options { dir, segment_bytes, fsync, identity, reaches } = options;
         let dir = Arc::new(Directory::open(&dir, fsync)?);
         let segment_bytes = segment_bytes
@@ -185,7 +185,7 @@ impl Log {
     ///
     /// The oldest segment is renamed first, and each new name is durable before the next. So a version that knows only
     /// the old extension finds the end of the log or nothing, and never a log without its end.
-    pub fn rename_old_segments(&mut self) -> Result<(), LogError> {
+    pub(crate) fn rename_old_segments(&mut self) -> Result<(), LogError> {
         let sealed = self.sealed.iter_mut().map(|sealed| &mut sealed.open.path);
         for path in sealed.chain([&mut self.current.path]) {
             let numbers = path.file_name().and_then(|name| segment_numbers(name.to_str()?));
@@ -214,19 +214,19 @@ impl Log {
     }
 
     /// Whether the directory `dir` contains only files of a log.
-    pub fn has_only_log_files(dir: &Path) -> Result<bool, LogError> {
+    pub(crate) fn has_only_log_files(dir: &Path) -> Result<bool, LogError> {
         Ok(!Listing::of(dir)?.has_others)
     }
 
     /// Protects the directory `dir` from an etcd that is started on it by mistake, in the same way
     /// as a log directory. Used where etcd would look for its own log when kvorum's log is
     /// elsewhere. Only logs a warning on failure.
-    pub fn guard(dir: &Path) {
+    pub(crate) fn guard(dir: &Path) {
         guard::write(dir);
     }
 
     /// Whether the directory `dir` is protected from etcd.
-    pub fn is_guarded(dir: &Path) -> bool {
+    pub(crate) fn is_guarded(dir: &Path) -> bool {
         dir.join(guard::GUARD).exists()
     }
 

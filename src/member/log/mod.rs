@@ -129,7 +129,7 @@ pub(crate) use faulty::{Fault, FaultyLog};
 pub(crate) use memory::{MemoryDisk, MemoryLog};
 pub(crate) use open_segments::{OpenSegment, OpenSegments};
 pub(crate) use spans::Span;
-pub(crate) use with_faults::LogWithFaults;
+pub use with_faults::LogWithFaults;
 
 /// Default for [`Options::segment_bytes`].
 pub(crate) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
@@ -220,13 +220,13 @@ pub(crate) const REACHES_UNKNOWN: u64 = u64::MAX;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
     /// The owner of the log. It may differ from the one that the caller expected.
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// The last hard state.
     pub hard_state: HardState,
     /// The log contains only entries after this log ID.
     pub start: LogId,
     /// The entries after `start` that are only on disk, without gaps.
-    pub unread: Vec<Span>,
+    pub(crate) unread: Vec<Span>,
     /// The entries after `unread`, which are in memory, without gaps.
     pub entries: Vec<Entry>,
     /// A description of the torn write that was removed from the end. That write was in progress when the process or
@@ -236,18 +236,18 @@ pub struct Recovered {
 
 impl Recovered {
     /// The last entry, or the start if there is none.
-    pub fn last(&self) -> LogId {
+    pub(crate) fn last(&self) -> LogId {
         let read = self.entries.last().map(|entry| LogId { index: entry.index, term: entry.term });
         read.or(self.unread.last().map(|span| span.last)).unwrap_or(self.start)
     }
 
     /// Index of the last entry, or of the start if there is none.
-    pub fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.last().index
     }
 
     /// The term of the entry or the start at `index`, if the log has it.
-    pub fn term(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
         if index == self.start.index {
             return Some(self.start.term);
         }
@@ -255,7 +255,7 @@ impl Recovered {
     }
 
     /// Whether the log contains anything except the start of a new cluster.
-    pub fn was_written_to(&self) -> bool {
+    pub(crate) fn was_written_to(&self) -> bool {
         !self.is_empty_at(LogId::default()) && !self.is_empty_at(BOOTSTRAP)
     }
 
@@ -296,20 +296,20 @@ pub(crate) fn read_tail(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendReceipt {
     /// Index of the log's last entry including this append, or of its start if it has none.
-    pub last_index: u64,
+    pub(crate) last_index: u64,
     /// Size of all data that waits for the next [`sync`](LogStore::sync), in bytes.
-    pub waiting_bytes: u64,
+    pub(crate) waiting_bytes: u64,
 }
 
 /// The result of a [`sync`](LogStore::sync). All zero if nothing was waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncStats {
     /// Number of bytes written.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// Duration of the write, including the creation of a new segment if necessary.
-    pub write_duration: Duration,
+    pub(crate) write_duration: Duration,
     /// Duration of the fsync.
-    pub fsync_duration: Duration,
+    pub(crate) fsync_duration: Duration,
 }
 
 /// A raft log, on disk or simulated.

@@ -21,17 +21,17 @@ pub(crate) type OpenSegments = Arc<Mutex<Vec<OpenSegment>>>;
 #[derive(Debug, Clone)]
 pub struct OpenSegment {
     /// The path at which the log expects the file.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
     /// The open file, which stays readable if another program removes or renames it.
-    pub file: Arc<File>,
+    pub(crate) file: Arc<File>,
     /// A lower bound for the file's size. The log never shrinks a segment.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
 }
 
 impl OpenSegment {
     /// Restores a segment that another program has removed: durably copies the content of the open file to `path`. The
     /// log must not be written any more. Blocks.
-    pub fn put_back(&self) -> io::Result<()> {
+    pub(crate) fn put_back(&self) -> io::Result<()> {
         let temporary = self.path.with_file_name(temporary_name("segment-copy"));
         let mut source = self.file.as_ref();
         let copied = files::create(&temporary).and_then(|mut copy| {

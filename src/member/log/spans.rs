@@ -21,11 +21,11 @@ const ENTRY_OVERHEAD_BYTES: usize = 256;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     /// Index of the first entry.
-    pub first_index: u64,
+    pub(crate) first_index: u64,
     /// The last entry.
-    pub last: LogId,
+    pub(crate) last: LogId,
     /// Size of the entries' data. It includes entries of the span that were removed from the log.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The sequence number of the segment.
     pub(super) sequence: u64,
     /// The offset of the first record. It may begin with earlier entries.
@@ -44,7 +44,7 @@ impl Span {
     }
 
     /// The memory for the entries after they are read, in bytes.
-    pub fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         let count = usize::try_from(self.last.index - self.first_index + 1).unwrap_or(usize::MAX);
         self.bytes.saturating_add(count.saturating_mul(ENTRY_OVERHEAD_BYTES))
     }

@@ -14,14 +14,14 @@ use super::{AppendReceipt, Entry, HardState, LogError, LogId, LogStore, Span, Sy
 use crate::os::faults::Faults;
 
 /// A log wrapper that injects the disk faults of a test cluster.
-pub(crate) struct LogWithFaults {
+pub struct LogWithFaults {
     inner: Box<dyn LogStore>,
     faults: Faults,
 }
 
 impl LogWithFaults {
     /// Wraps `inner`.
-    pub(crate) fn new(inner: Box<dyn LogStore>, faults: Faults) -> LogWithFaults {
+    pub fn new(inner: Box<dyn LogStore>, faults: Faults) -> LogWithFaults {
         LogWithFaults { inner, faults }
     }
 }

@@ -42,7 +42,8 @@ use prometheus::{
     Registry, TextEncoder,
 };
 
-pub(crate) use self::grpc::{Grpc, GrpcMethod};
+pub(crate) use self::grpc::Grpc;
+pub use self::grpc::GrpcMethod;
 use self::register::{
     counter, counter_vec, exponential, float_gauge, float_gauge_vec, gauge, gauge_vec, histogram,
     histogram_vec,
@@ -391,7 +392,7 @@ impl Metrics {
 
     /// Removes the series of a peer that has left the cluster, so that replacements do not add up. The gauges
     /// `known` and `active` stay, because their value 0 reports the removal.
-    pub(crate) fn forget_peer(&self, local: u64, remote: u64) {
+    pub fn forget_peer(&self, local: u64, remote: u64) {
         let both = &[format!("{local:x}"), format!("{remote:x}")];
         let one = &[format!("{remote:x}")];
         // An error means that the series does not exist.

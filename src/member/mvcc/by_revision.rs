@@ -41,7 +41,7 @@ const WALKS_MAX: usize = 16;
 /// [`RevisionWalk::floor`]. It may also be replaced by a later state of the same cluster that is
 /// not compacted beyond that floor. None of this changes the result.
 #[derive(Debug, Clone)]
-pub struct RevisionWalk {
+pub(crate) struct RevisionWalk {
     at: i64,
     base: Base,
     window_records: usize,
@@ -85,12 +85,12 @@ struct Window {
 impl Store {
     /// Starts iterating over all records at the current revision: everything that
     /// [`Store::restore`] needs.
-    pub fn walk(&self) -> RevisionWalk {
+    pub(crate) fn walk(&self) -> RevisionWalk {
         RevisionWalk::new(self, false, self.window_records())
     }
 
     /// Starts iterating over the records that etcd would have at the current revision.
-    pub fn walk_as_etcd(&self) -> RevisionWalk {
+    pub(crate) fn walk_as_etcd(&self) -> RevisionWalk {
         RevisionWalk::new(self, true, self.window_records())
     }
 
@@ -130,17 +130,17 @@ impl RevisionWalk {
     }
 
     /// The revision at which the records are read.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.at
     }
 
     /// The `floor` to pass to [`Store::compact_step`] until the last step is done.
-    pub fn floor(&self) -> i64 {
+    pub(crate) fn floor(&self) -> i64 {
         self.base.compact_revision
     }
 
     /// Continues up to the current revision of `store`.
-    pub fn extend(&mut self, store: &Store) {
+    pub(crate) fn extend(&mut self, store: &Store) {
         self.at = store.revision;
         if let Phase::History { ended, .. } = &mut self.phase {
             *ended = false;
@@ -148,13 +148,13 @@ impl RevisionWalk {
     }
 
     /// Whether all records have been taken.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         matches!(&self.phase, Phase::History { found, ended: true, .. } if found.is_empty())
     }
 
     /// Processes up to `budget` more keys or changes of `store`. Stops earlier when changes of
     /// `max_bytes` are ready to be taken. Call it when [`RevisionWalk::take`] returns `None`.
-    pub fn step(&mut self, store: &Store, budget: usize, max_bytes: usize) {
+    pub(crate) fn step(&mut self, store: &Store, budget: usize, max_bytes: usize) {
         if let Phase::Base(window) = &self.phase
             && window.is_spent()
         {
@@ -185,7 +185,7 @@ impl RevisionWalk {
     }
 
     /// Returns the next records, as many as should be read at once. Empty like [`RevisionWalk::take`].
-    pub fn take_some(&mut self) -> Vec<StoredRecord> {
+    pub(crate) fn take_some(&mut self) -> Vec<StoredRecord> {
         let (mut records, mut portion, mut is_complete) = (Vec::new(), Portion::default(), false);
         while !is_complete && let Some(record) = self.take() {
             is_complete = portion.add(&record.2);
@@ -196,7 +196,7 @@ impl RevisionWalk {
 
     /// Returns the next record; `None` if another step is needed first or there are no more
     /// records.
-    pub fn take(&mut self) -> Option<StoredRecord> {
+    pub(crate) fn take(&mut self) -> Option<StoredRecord> {
         match &mut self.phase {
             Phase::Base(window) if window.next_key.is_some() => None,
             Phase::Base(window) => {

@@ -34,7 +34,7 @@ const BATCH_BYTES: usize = 32 << 10;
 /// A HashKV computation in progress. It runs in steps, so that the store is never locked for long.
 /// Between steps the store may be written and compacted, as long as every [`Store::compact_step`]
 /// respects [`HashKv::compact_revision`].
-pub struct HashKv {
+pub(crate) struct HashKv {
     at: i64,
     compact_revision: i64,
     /// Whether a key deleted exactly at `at` counts as existing.
@@ -52,19 +52,19 @@ enum Phase {
 
 impl HashKv {
     /// The revision that is hashed.
-    pub fn revision(&self) -> i64 {
+    pub(crate) fn revision(&self) -> i64 {
         self.at
     }
 
     /// The compact revision of the store when the computation began. Pass it to
     /// [`Store::compact_step`] as `floor` until the last step is done.
-    pub fn compact_revision(&self) -> i64 {
+    pub(crate) fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
 
     /// Processes up to `budget` more keys or changes of `store`, which must be the store with which the
     /// computation began. Call [`HashKv::digest`] after each step.
-    pub fn step(&mut self, store: &Store, budget: usize) {
+    pub(crate) fn step(&mut self, store: &Store, budget: usize) {
         let start = match &mut self.phase {
             Phase::Walk(walk) => return walk.step(store, budget, usize::MAX),
             Phase::Search(start) => start,
@@ -87,7 +87,7 @@ impl HashKv {
     ///
     /// # Errors
     /// A record cannot be read.
-    pub fn digest(&mut self) -> Result<Option<u32>, ReadError> {
+    pub(crate) fn digest(&mut self) -> Result<Option<u32>, ReadError> {
         self.digest_with(|| {})
     }
 
@@ -130,7 +130,7 @@ impl HashKv {
 impl Store {
     /// Starts computing the HashKV at revision `at`, which must be neither compacted nor in the
     /// future.
-    pub fn hash_kv_begin(&self, at: i64) -> HashKv {
+    pub(crate) fn hash_kv_begin(&self, at: i64) -> HashKv {
         HashKv {
             at,
             compact_revision: self.reported_compact_revision(),
@@ -142,7 +142,7 @@ impl Store {
 
     /// Starts computing the hash for a compaction to revision `at`. Call it before the compaction
     /// takes effect.
-    pub fn compaction_hash_begin(&self, at: i64) -> HashKv {
+    pub(crate) fn compaction_hash_begin(&self, at: i64) -> HashKv {
         HashKv { tombstones_exist: true, ..self.hash_kv_begin(at) }
     }
 

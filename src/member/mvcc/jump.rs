@@ -36,12 +36,12 @@ impl RevisionJump {
 
 impl Store {
     /// The jumps since the store was created or restored, in ascending order.
-    pub fn jumps(&self) -> &[RevisionJump] {
+    pub(crate) fn jumps(&self) -> &[RevisionJump] {
         &self.jumps
     }
 
     /// All its fields are 0 if there was none.
-    pub fn last_jump(&self) -> RevisionJump {
+    pub(crate) fn last_jump(&self) -> RevisionJump {
         self.jumps.last().copied().unwrap_or_default()
     }
 
@@ -67,7 +67,7 @@ impl Store {
 
     /// The compact revision that clients see, which is the oldest revision that can be watched. It is above
     /// [`Store::compact_revision`] from a jump until the next compaction.
-    pub fn reported_compact_revision(&self) -> i64 {
+    pub(crate) fn reported_compact_revision(&self) -> i64 {
         let jump = self.last_jump();
         if jump.is_compacted {
             self.compact_revision.max(jump.next - 1)

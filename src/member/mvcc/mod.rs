@@ -33,7 +33,7 @@ mod record;
 mod restore;
 mod store;
 mod tree;
-pub(crate) mod watch;
+pub mod watch;
 
 #[cfg(test)]
 mod tests;
@@ -48,7 +48,8 @@ pub(crate) use record::read_records_with;
 pub(crate) use record::{Record, StoredRecord, key_of, read_records, record_bytes};
 pub use restore::Restore;
 pub(crate) use restore::{Checked, Checker, RestoreError, check as check_record};
-pub(crate) use store::{Store, WriteTxn};
+pub use store::Store;
+pub(crate) use store::WriteTxn;
 
 /// Identifies a change: the write, and the change's position within that write.
 ///
@@ -70,7 +71,7 @@ impl Revision {
 
 /// Where a [`KeyRange`] ends. Later ends are greater.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RangeEnd {
+pub(crate) enum RangeEnd {
     /// The range is a single key.
     Single,
     /// Just before this key.
@@ -94,14 +95,14 @@ impl RangeEnd {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyRange {
     /// The first key of the range.
-    pub start: Bytes,
+    pub(crate) start: Bytes,
     /// Where it ends.
-    pub end: RangeEnd,
+    pub(crate) end: RangeEnd,
 }
 
 impl KeyRange {
     /// The range that contains only `key`.
-    pub fn single(key: Bytes) -> KeyRange {
+    pub(crate) fn single(key: Bytes) -> KeyRange {
         KeyRange { start: key, end: RangeEnd::Single }
     }
 
@@ -118,12 +119,12 @@ impl KeyRange {
     }
 
     /// Whether the range contains `key`.
-    pub fn contains(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.start.as_ref() <= key && self.end.is_after(&self.start, key)
     }
 
     /// Whether the range can contain no key.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.contains(&self.start)
     }
 }
@@ -132,36 +133,36 @@ impl KeyRange {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     /// The revision of the change that created this version.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The revision of the put that started this generation of the key.
-    pub create_revision: i64,
+    pub(crate) create_revision: i64,
     /// Counts the puts of this generation, from 1.
-    pub version: i64,
+    pub(crate) version: i64,
     /// The lease of this version; 0 if it has none.
-    pub lease: i64,
+    pub(crate) lease: i64,
     /// The encoded `mvccpb.KeyValue`, identical to the bytes that etcd stores and sends.
-    pub kv: Kv,
+    pub(crate) kv: Kv,
 }
 
 /// One change in the history. Cloning copies only handles, not the key or value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The revision of the change.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The key that changed.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// `true` for a delete, `false` for a put.
-    pub deleted: bool,
+    pub(crate) deleted: bool,
     /// The encoded `mvccpb.KeyValue` as sent in an event: the new version, or, for a delete, only
     /// the key and `mod_revision`.
-    pub kv: Kv,
+    pub(crate) kv: Kv,
     /// The lease of the new version; 0 if it has none.
-    pub lease: i64,
+    pub(crate) lease: i64,
     /// The encoded version that this change replaced; `None` if the key did not exist.
-    pub prev: Option<Kv>,
+    pub(crate) prev: Option<Kv>,
     /// Whether this is a put of a key that did not exist before.
-    pub created: bool,
+    pub(crate) created: bool,
     /// Whether `prev` has the same main revision. Nested transactions can put and then delete a key
     /// in one revision.
-    pub again: bool,
+    pub(crate) again: bool,
 }

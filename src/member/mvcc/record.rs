@@ -51,12 +51,12 @@ impl Change {
 
     /// The record to store for this change: the new version, or, for a delete, a `mvccpb.KeyValue`
     /// with only the key.
-    pub fn record(&self) -> Kv {
+    pub(crate) fn record(&self) -> Kv {
         if self.deleted { tombstone(&self.key) } else { self.kv.clone() }
     }
 
     /// The length of the value that was put, in bytes; 0 for a delete, and for a version on disk.
-    pub fn value_len(&self) -> usize {
+    pub(crate) fn value_len(&self) -> usize {
         let kv = self.kv.in_memory().map(|kv| KeyValue::decode(kv.clone()));
         kv.and_then(Result::ok).map_or(0, |kv| kv.value.len())
     }

@@ -63,13 +63,13 @@ pub enum RestoreError {
 /// Checks the records of one store, in revision order. It can run on another thread than its
 /// [`Restore`].
 #[derive(Debug, Clone)]
-pub struct Checker {
+pub(crate) struct Checker {
     revision: i64,
     last: Revision,
 }
 
 /// A record that passed the [`Checker`].
-pub struct Checked {
+pub(crate) struct Checked {
     key: Bytes,
     version: Version,
 }
@@ -79,7 +79,7 @@ impl Checker {
     ///
     /// # Errors
     /// The record is invalid or out of order.
-    pub fn check(
+    pub(crate) fn check(
         &mut self,
         (found, tombstone, kv): Record,
         place: Option<Place>,
@@ -139,12 +139,12 @@ impl Restore {
 
     /// A checker for the records that follow. Pass all its results to [`Restore::insert`] in order,
     /// and do not use [`Restore::add`] any more.
-    pub fn checker(&self) -> Checker {
+    pub(crate) fn checker(&self) -> Checker {
         self.checker.clone()
     }
 
     /// Adds the next record from [`Restore::checker`].
-    pub fn insert(&mut self, Checked { key, version }: Checked) {
+    pub(crate) fn insert(&mut self, Checked { key, version }: Checked) {
         self.size_bytes += size_bytes(&key, &version);
         let is_recent = version.revision.main >= self.compact_revision;
         self.tree.upsert(&key, |key, chain| {

@@ -69,11 +69,11 @@ pub struct Store {
 
 /// The result of one [`Store::compact_step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct CompactStep {
+pub(crate) struct CompactStep {
     /// Number of versions removed from the store. At most two for each processed change.
-    pub removed: usize,
+    pub(crate) removed: usize,
     /// Whether nothing is left to free for the current compact revision.
-    pub done: bool,
+    pub(crate) done: bool,
 }
 
 impl Default for Store {
@@ -84,7 +84,7 @@ impl Default for Store {
 
 impl Store {
     /// Creates an empty store: revision 1, never compacted (compact revision -1).
-    pub fn new() -> Store {
+    pub(crate) fn new() -> Store {
         Store {
             tree: Tree::new(),
             revision: 1,
@@ -125,7 +125,7 @@ impl Store {
 
     /// The logical size of all records, old versions included, in bytes: the revision key and value
     /// of each record. It shrinks as compaction frees memory.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
@@ -133,7 +133,7 @@ impl Store {
     /// revision. Compaction keeps these only for watchers that have not read this revision yet, and
     /// clients cannot free them. After a bulk delete followed by a compaction, they can be all of
     /// the data.
-    pub fn size_in_use_bytes(&self) -> u64 {
+    pub(crate) fn size_in_use_bytes(&self) -> u64 {
         self.size_bytes.saturating_sub(self.spared_bytes)
     }
 
@@ -161,7 +161,7 @@ impl Store {
     }
 
     /// The version of `key` at revision `at`; `None` if the key did not exist then.
-    pub fn get(&self, key: &[u8], at: i64) -> Option<&Version> {
+    pub(crate) fn get(&self, key: &[u8], at: i64) -> Option<&Version> {
         self.tree.get(key)?.at(at)
     }
 
@@ -319,7 +319,7 @@ impl Store {
 
     /// Frees the memory of a version that is on disk at `place`. Ignores a version that does not exist
     /// any more.
-    pub fn move_to(&mut self, key: &[u8], revision: Revision, place: Place) {
+    pub(crate) fn move_to(&mut self, key: &[u8], revision: Revision, place: Place) {
         self.tree.update(key, |chain| {
             if let Some(version) = chain.version_mut(revision) {
                 let len = std::mem::replace(&mut version.kv, Kv::Disk(place)).len();
@@ -330,7 +330,7 @@ impl Store {
     }
 
     /// Gives a version that is on disk its new place, or its bytes. If it is in memory, returns its bytes.
-    pub fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
+    pub(crate) fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
         self.tree.update(key, |chain| {
             let version = chain.version_mut(revision)?;
             if let Kv::Memory(kv) = &version.kv {
@@ -346,7 +346,7 @@ impl Store {
     /// revision. For a reader pinned at `from`, these are the versions it prevents from being
     /// freed. From the beginning, they are what compaction still has to free, without tombstones.
     /// Examines `budget` changes and also returns the revision at which to continue.
-    pub fn replaced_bytes(&self, from: Revision, budget: usize) -> (u64, Revision) {
+    pub(crate) fn replaced_bytes(&self, from: Revision, budget: usize) -> (u64, Revision) {
         let (mut bytes, mut next) = (0, from);
         let compacted = |entry: &&Entry| entry.main < self.compact_revision;
         for entry in self.history.from(from).take_while(compacted).take(budget) {
@@ -357,7 +357,7 @@ impl Store {
     }
 
     /// Starts a write. All its changes get the same main revision.
-    pub fn write(&mut self) -> WriteTxn<'_> {
+    pub(crate) fn write(&mut self) -> WriteTxn<'_> {
         let main = self.last_jump().next.max(self.revision + 1);
         WriteTxn { main, next_sub: 0, changes: Vec::new(), store: self }
     }
@@ -367,7 +367,7 @@ impl Store {
     ///
     /// Returns [`Error::Compacted`] if `revision` is already compacted, and
     /// [`Error::FutureRevision`] if it is above the current revision.
-    pub fn compact(&mut self, revision: i64) -> Result<(), Error> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), Error> {
         // A compaction at the revision of a jump is accepted once. It frees the earlier history, which a store that has
         // reached its quota could not do otherwise.
         if revision <= self.compact_revision || revision < self.reported_compact_revision() {
@@ -386,7 +386,7 @@ impl Store {
     ///
     /// `floor` is the lowest revision that a reader has pinned (`i64::MAX` if none). Reads at
     /// `floor` and above still find everything they need, even if it is compacted.
-    pub fn compact_step(&mut self, floor: i64, budget: usize) -> CompactStep {
+    pub(crate) fn compact_step(&mut self, floor: i64, budget: usize) -> CompactStep {
         let bound = self.compact_revision.min(floor);
         let mut step = CompactStep::default();
         for _ in 0..budget {
@@ -403,7 +403,7 @@ impl Store {
 
     /// Whether a reader pinned at `floor` needs everything that is left to free. If so,
     /// [`Store::compact_step`] does nothing until the floor rises.
-    pub fn is_compaction_pinned(&self, floor: i64) -> bool {
+    pub(crate) fn is_compaction_pinned(&self, floor: i64) -> bool {
         (floor..self.compact_revision).contains(&self.oldest())
     }
 
@@ -494,15 +494,15 @@ impl Store {
 }
 
 /// Deliberate bugs, for the tests of invariants.
-#[cfg(test)]
+/// Damage, with which the tests of `kvorum-server` reach the invariants.
 impl Store {
     /// Notes that compaction has freed versions that all readers need.
-    pub(crate) fn free_too_much(&mut self) {
+    pub fn free_too_much(&mut self) {
         self.readable_from = i64::MAX;
     }
 
     /// Adds a change to the history that is later than the next write.
-    pub(crate) fn run_ahead(&mut self) {
+    pub fn run_ahead(&mut self) {
         let version = Version::tombstone(Revision::new(self.revision + 2, 0));
         self.history.push(&b"ahead"[..].into(), &version, None);
     }
@@ -510,7 +510,7 @@ impl Store {
 
 /// A write in progress. Its changes take effect in the store at once and cannot be undone, so
 /// validate the request first.
-pub struct WriteTxn<'a> {
+pub(crate) struct WriteTxn<'a> {
     store: &'a mut Store,
     main: i64,
     next_sub: i64,
@@ -519,13 +519,13 @@ pub struct WriteTxn<'a> {
 
 impl WriteTxn<'_> {
     /// The store, for reads. They see the changes of this write.
-    pub fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.store
     }
 
     /// Sets `key` to `value`, attached to `lease` (0: none). Returns the encoded version
     /// it replaces, if the key existed.
-    pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv> {
+    pub(crate) fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> Option<Kv> {
         let revision = self.next_revision();
         let change = self.store.put(revision, key, value, lease);
         let prev = change.prev.clone();
@@ -534,7 +534,7 @@ impl WriteTxn<'_> {
     }
 
     /// Deletes all keys in `range`, in key order. Returns the encoded versions that were deleted.
-    pub fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv> {
+    pub(crate) fn delete_range(&mut self, range: &KeyRange) -> Vec<Kv> {
         let mut keys: Vec<Box<[u8]>> = Vec::new();
         let at = self.store.revision;
         self.store.scan(range, at, usize::MAX, usize::MAX, &mut |key, _| keys.push(key.into()));
@@ -550,7 +550,7 @@ impl WriteTxn<'_> {
 
     /// Ends the write. Returns the store's revision and the changes in order. If there are no
     /// changes, the revision stays the same.
-    pub fn commit(self) -> (i64, Vec<Change>) {
+    pub(crate) fn commit(self) -> (i64, Vec<Change>) {
         (self.store.revision, self.changes)
     }
 

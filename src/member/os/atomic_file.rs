@@ -63,30 +63,10 @@ pub fn commit(file: &File, temporary: &Path, path: &Path, syncs: Syncs) -> io::R
 
 #[cfg(test)]
 #[cfg(target_os = "linux")]
-pub(crate) mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+mod tests {
+    use test_support::scratch::in_unlistable_directory;
 
     use super::*;
-
-    /// Runs `test` with a directory that it may write but not list, also if the user is root.
-    pub(crate) fn in_unlistable_directory(test: impl FnOnce(&Path) + Send) {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path();
-        fs::set_permissions(path, fs::Permissions::from_mode(0o300)).unwrap();
-        // The capabilities with which root ignores modes belong to a thread, so other tests keep them.
-        let without_capabilities = || {
-            let mut sets = capabilities(None).unwrap();
-            sets.effective = CapabilitySet::empty();
-            set_capabilities(None, sets).unwrap();
-            assert_eq!(fs::read_dir(path).unwrap_err().kind(), io::ErrorKind::PermissionDenied);
-            test(path);
-        };
-        let result = std::thread::scope(|scope| scope.spawn(without_capabilities).join());
-        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).unwrap();
-        result.unwrap();
-    }
 
     #[test]
     fn a_directory_that_cannot_be_synced_is_an_error_only_if_the_name_must_be_durable() {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// See the module documentation.
 #[derive(Debug, Clone, Default)]
-pub(crate) enum BootClock {
+pub enum BootClock {
     /// The system's clock.
     #[default]
     System,
@@ -23,7 +23,7 @@ pub(crate) enum BootClock {
 
 impl BootClock {
     /// The time since a moment that is fixed for the whole process.
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         match self {
             BootClock::System => system(),
             #[cfg(test)]

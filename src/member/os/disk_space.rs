@@ -34,14 +34,14 @@ pub(crate) fn used_bytes(directory: &Path, apart: &[PathBuf]) -> u64 {
 
 /// The size of a file system, and the space available to an unprivileged process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DiskSpace {
+pub struct DiskSpace {
     pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
+    pub free_bytes: u64,
 }
 
 impl DiskSpace {
     /// The space of the file system that contains `path`; `None` if it reports no size.
-    pub(crate) fn of(path: &Path) -> Option<DiskSpace> {
+    pub fn of(path: &Path) -> Option<DiskSpace> {
         DiskSpace::reported(&rustix::fs::statvfs(path).ok()?)
     }
 

@@ -67,7 +67,7 @@ impl Gate {
     }
 
     /// Blocks the thread while the gate is held.
-    pub fn wait(&self) {
+    pub(crate) fn wait(&self) {
         let (passage, changed) = &*self.threads;
         let mut passage = passage.lock();
         while *passage == Passage::Held {
@@ -77,7 +77,7 @@ impl Gate {
 
     /// Blocks the thread for this time, or until the gate is closed. Returns how long it was blocked.
     /// The time may change meanwhile; call [`Gate::wake`] then.
-    pub fn sleep(&self, time: impl Fn() -> Duration) -> Duration {
+    pub(crate) fn sleep(&self, time: impl Fn() -> Duration) -> Duration {
         let began = Instant::now();
         let (passage, changed) = &*self.threads;
         let mut passage = passage.lock();
@@ -98,7 +98,7 @@ impl Gate {
     }
 
     /// Waits until a thread is blocked here while `condition` holds.
-    pub(crate) async fn blocks_a_thread(&self, condition: impl Fn() -> bool) {
+    pub async fn blocks_a_thread(&self, condition: impl Fn() -> bool) {
         // The sender lives as long as `self`, so this does not fail.
         let _ = self.blocked.subscribe().wait_for(|count| *count > 0 && condition()).await;
     }
@@ -112,18 +112,18 @@ impl Gate {
     }
 
     /// Whether a pause goes on, or has ended within this time.
-    pub(crate) fn was_held(&self, within: Duration) -> bool {
+    pub fn was_held(&self, within: Duration) -> bool {
         let passage = self.threads.0.lock();
         *passage == Passage::Held || self.resumed.lock().is_some_and(|at| at.elapsed() < within)
     }
 
     /// Whether the gate is closed.
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         *self.threads.0.lock() == Passage::Closed
     }
 
     /// Waits while the gate is held.
-    pub(crate) async fn pass(&self) {
+    pub async fn pass(&self) {
         // The sender lives as long as `self`, so this does not fail.
         let _ = self.tasks.subscribe().wait_for(|passage| *passage != Passage::Held).await;
     }
@@ -137,7 +137,7 @@ impl Gate {
 
 /// The disk of a member. Clones are the same disk.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Disk(Arc<DiskState>);
+pub struct Disk(Arc<DiskState>);
 
 #[derive(Debug, Default)]
 struct DiskState {
@@ -148,7 +148,7 @@ struct DiskState {
 
 impl Disk {
     /// Sets the time by which each sync of the log takes longer.
-    pub(crate) fn set_sync_delay(&self, delay: Duration) {
+    pub fn set_sync_delay(&self, delay: Duration) {
         let micros = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         self.0.sync_delay_micros.store(micros, Ordering::Relaxed);
     }
@@ -159,7 +159,7 @@ impl Disk {
     }
 
     /// Sets whether the next sync of the log fails.
-    pub(crate) fn set_fails(&self, fails: bool) {
+    pub fn set_fails(&self, fails: bool) {
         self.0.fails.store(fails, Ordering::Relaxed);
     }
 
@@ -169,19 +169,19 @@ impl Disk {
     }
 
     /// Sets whether the disk counts as full.
-    pub(crate) fn set_full(&self, is_full: bool) {
+    pub fn set_full(&self, is_full: bool) {
         self.0.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Whether the disk counts as full.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.0.is_full.load(Ordering::Relaxed)
     }
 }
 
 /// The faults of one run of a member.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Faults {
+pub struct Faults {
     /// New for each run.
     pub gate: Gate,
     /// The same in each run.
@@ -189,7 +189,7 @@ pub(crate) struct Faults {
 }
 
 /// A connection through a [`Gate`]: silent while it is held, and broken once it is closed.
-pub(crate) struct Gated<S> {
+pub struct Gated<S> {
     stream: S,
     reads: Side,
     writes: Side,
@@ -224,13 +224,13 @@ impl Side {
 
 impl<S> Gated<S> {
     /// Leads `stream` through the gate.
-    pub(crate) fn new(stream: S, gate: &Gate) -> Gated<S> {
+    pub fn new(stream: S, gate: &Gate) -> Gated<S> {
         Gated { stream, reads: Side::new(gate), writes: Side::new(gate), reads_while_held: false }
     }
 
     /// Lets the member read during a pause, so that a test cluster sees the requests that wait. To the client this
     /// is the same, because the system would accept its data too.
-    pub(crate) fn reading(self) -> Gated<S> {
+    pub fn reading(self) -> Gated<S> {
         Gated { reads_while_held: true, ..self }
     }
 }

@@ -34,14 +34,14 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Syncs the directory that contains `path`.
-pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
 /// Like [`sync_parent`], for a directory that the user has chosen. It is no error if this process may not read
 /// that directory, or if its file system cannot sync one.
-pub(crate) fn sync_parent_if_possible(path: &Path) -> io::Result<()> {
+pub fn sync_parent_if_possible(path: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     match sync_parent(path) {
         Err(error) => match error.kind() {

@@ -11,7 +11,7 @@ use socket2::SockRef;
 
 /// A TCP listener.
 #[derive(Debug)]
-pub(crate) enum Listening<L: AsFd> {
+pub enum Listening<L: AsFd> {
     /// A drop ends the listening for all copies of the descriptor.
     Exclusive(L),
     /// A drop closes only this descriptor, because the owner of a copy still needs the socket.
@@ -40,8 +40,9 @@ impl<L: AsFd> Drop for Listening<L> {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
+    use test_support::ports::free_port;
+
     use super::*;
-    use crate::os::test_ports::free_port;
 
     #[test]
     fn an_exclusive_listener_frees_its_port_although_a_copy_is_open() {

@@ -8,7 +8,7 @@ const HOSTS_FILE: &str = "/etc/hosts";
 
 /// Returns the address of `host` if that is `localhost` and the system has no `/etc/hosts`. Look up all
 /// other names.
-pub(crate) fn address(host: &str) -> Option<IpAddr> {
+pub fn address(host: &str) -> Option<IpAddr> {
     address_without(Path::new(HOSTS_FILE), host)
 }
 

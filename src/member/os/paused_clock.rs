@@ -33,7 +33,7 @@ fn rest_of_step() -> Duration {
 /// Until the result is dropped, a paused clock runs no faster than the real one. Hold it while you wait for a
 /// thread or another runtime.
 #[must_use = "the clock jumps again when this is dropped"]
-pub(crate) fn slow_down() -> Option<JoinSet<()>> {
+pub fn slow_down() -> Option<JoinSet<()>> {
     let (before, now) = (Instant::now(), tokio::time::Instant::now().into_std());
     // The simulation and the unit tests pause the clock to reach timeouts.
     if cfg!(test) || (before..=Instant::now()).contains(&now) {

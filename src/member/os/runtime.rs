@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Handle};
 const END_MAX: Duration = Duration::from_secs(5);
 
 /// Dropping it ends its tasks, and does not wait for that.
-pub(crate) struct Runtime {
+pub struct Runtime {
     handle: Arc<Handle>,
     end: EndOnDrop,
     /// A thread owns the runtime, because a task of another runtime must not drop it.
@@ -21,7 +21,7 @@ pub(crate) struct Runtime {
 }
 
 /// Ends a [`Runtime`] when it is dropped.
-pub(crate) struct EndOnDrop(mpsc::Sender<()>);
+pub struct EndOnDrop(mpsc::Sender<()>);
 
 impl Drop for EndOnDrop {
     fn drop(&mut self) {
@@ -32,11 +32,11 @@ impl Drop for EndOnDrop {
 
 /// Refers to a [`Runtime`], and keeps none of its descriptors open. The default stands for the current runtime.
 #[derive(Clone, Default)]
-pub(crate) struct WeakRuntime(Weak<Handle>);
+pub struct WeakRuntime(Weak<Handle>);
 
 impl WeakRuntime {
     /// The tasks and sockets that `create` creates belong to this runtime.
-    pub(crate) fn enter<T>(&self, create: impl FnOnce() -> T) -> T {
+    pub fn enter<T>(&self, create: impl FnOnce() -> T) -> T {
         let handle = self.0.upgrade();
         let _entered = handle.as_deref().map(Handle::enter);
         create()
@@ -45,7 +45,7 @@ impl WeakRuntime {
 
 impl Runtime {
     /// It has a worker for each processor, up to `workers_max`.
-    pub(crate) fn new(name: &'static str, workers_max: usize) -> io::Result<Runtime> {
+    pub fn new(name: &'static str, workers_max: usize) -> io::Result<Runtime> {
         let (started, handle) = mpsc::channel();
         let (end, ended) = mpsc::channel();
         let workers = thread::available_parallelism().map_or(1, usize::from).min(workers_max);
@@ -67,20 +67,20 @@ impl Runtime {
         Ok(Runtime { handle, end: EndOnDrop(end), owner: Some(owner) })
     }
 
-    pub(crate) fn handle(&self) -> &Handle {
+    pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    pub(crate) fn downgrade(&self) -> WeakRuntime {
+    pub fn downgrade(&self) -> WeakRuntime {
         WeakRuntime(Arc::downgrade(&self.handle))
     }
 
-    pub(crate) fn end_on_drop(&self) -> EndOnDrop {
+    pub fn end_on_drop(&self) -> EndOnDrop {
         EndOnDrop(self.end.0.clone())
     }
 
     /// Ends its tasks, and waits for its threads.
-    pub(crate) fn end(&mut self) {
+    pub fn end(&mut self) {
         drop(self.end_on_drop());
         let _ = self.owner.take().map(JoinHandle::join);
     }

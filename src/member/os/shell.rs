@@ -8,6 +8,6 @@ pub fn word(text: &str) -> String {
 }
 
 /// The text in single quotes.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

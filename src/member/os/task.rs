@@ -12,21 +12,19 @@ use futures_util::future::{BoxFuture, Either};
 use tokio::task::{JoinError, JoinHandle};
 
 /// The argument for `spawn` of a `JoinSet` or a `Handle`.
-pub(crate) fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
+pub fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
     Box::pin(task)
 }
 
 /// Like [`tokio::spawn`].
-pub(crate) fn spawn<T: Send + 'static>(
-    task: impl Future<Output = T> + Send + 'static,
-) -> JoinHandle<T> {
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn(boxed(task))
 }
 
 /// Like [`tokio::task::spawn_blocking`]: the work begins at once, and continues if the future is dropped. A thread
 /// outside of a runtime may block, so it does the work itself.
 #[expect(clippy::expect_used, reason = "the box has the result of `work`")]
-pub(crate) fn spawn_blocking<T: Send + 'static>(
+pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> {
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));

@@ -24,11 +24,11 @@ pub mod etcdserverpb {
     pub use super::txn::{TxnRequest, TxnResponse};
 }
 /// The raft log command and kvorum's own records.
-pub(crate) mod kvorumpb {
+pub mod kvorumpb {
     include!("kvorumpb.rs");
 }
 /// Leases, as stored in checkpoints and snapshot files.
-pub(crate) mod leasepb {
+pub mod leasepb {
     include!("leasepb.rs");
 }
 /// Keys and events.

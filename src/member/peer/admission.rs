@@ -41,7 +41,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 
 impl Peers {
     /// Whether [`Peers::admit`] would succeed without a call to a peer.
-    pub(crate) fn is_admitted(&self, claims: &CallerClaims, needs_proof: bool) -> bool {
+    pub fn is_admitted(&self, claims: &CallerClaims, needs_proof: bool) -> bool {
         !self.is_too_old(claims) && (!needs_proof || self.shared.proofs.is_confirmed(claims))
     }
 
@@ -49,11 +49,7 @@ impl Peers {
     ///
     /// # Errors
     /// The response to the caller.
-    pub(crate) async fn admit(
-        &self,
-        claims: CallerClaims,
-        needs_proof: bool,
-    ) -> Result<(), Status> {
+    pub async fn admit(&self, claims: CallerClaims, needs_proof: bool) -> Result<(), Status> {
         let from = claims.from;
         if self.is_too_old(&claims) {
             return Err(refusal::too_old(from, claims.protocol));

@@ -40,7 +40,7 @@ pub struct CallerClaims {
     /// The intended receiver.
     pub to: u64,
     /// The protocol version of the caller, or 0 if it names none.
-    pub protocol: ProtocolVersion,
+    pub(crate) protocol: ProtocolVersion,
     /// The token that authenticates the caller, derived from its [`Secret`].
     pub proof: Option<Hash>,
 }

@@ -42,17 +42,17 @@
 //! creates the channels.
 
 mod admission;
-pub(crate) mod directories;
+pub mod directories;
 pub mod identity;
 mod link;
 mod new_urls;
 mod probe;
-pub(crate) mod proofs;
+pub mod proofs;
 pub mod pull;
 mod queue;
 mod receiver;
-pub(crate) mod refusal;
-pub(crate) mod renewal;
+pub mod refusal;
+pub mod renewal;
 pub mod reverse;
 mod serving;
 pub mod snapshot;
@@ -84,16 +84,15 @@ use crate::pb::kvorumpb::refusal::Reason;
 use crate::pb::kvorumpb::{self, MemberRecord, MembersRequest, MembersResponse, Proposal};
 use crate::version::ProtocolVersion;
 
-#[cfg(test)]
-pub(crate) use self::queue::BULK_QUEUE_BYTES;
+pub use self::queue::BULK_QUEUE_BYTES;
 pub use self::receiver::{PeerCall, Receiver, Refusals, SnapshotReplies};
 pub(crate) use self::serving::Ability;
-pub(crate) use self::timeouts::Timeouts;
+pub use self::timeouts::Timeouts;
 
 /// Maximum time until a peer accepts a stream of messages, from the first packet of the connection.
 /// A member that is stopped by a signal (SIGSTOP) accepts connections, but never responds.
 /// [`Timeouts`] extends it.
-pub(crate) const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
+pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a message or response from another member, in bytes. Same value as etcd. It is
 /// the same for all members, whatever their `--max-request-bytes`: if another member refused an
 /// entry in the leader's log, all writes would block. No command comes near this size, see
@@ -104,7 +103,7 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 512 * 1024 * 1024;
 pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff { first: Duration::from_millis(5), max: Duration::from_millis(100) };
 /// Backoff after the peer rejected the connection. Retries will fail until an operator changes something.
-pub(crate) const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
+pub const REFUSED_BACKOFF: Duration = Duration::from_secs(1);
 /// Time between two measurements of the round-trip time to a peer.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to keep sending queued messages to a peer that was removed from the list. They may
@@ -113,7 +112,7 @@ pub(crate) const LINGER: Duration = Duration::from_secs(1);
 
 /// Creates a channel to a peer URL. The channel connects on its first call. Called within the
 /// runtime, once for each connection.
-pub(crate) type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
+pub type Connector = Arc<dyn Fn(&str) -> Result<Channel, BadUrl> + Send + Sync>;
 
 /// A peer URL for which no channel can be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -128,7 +127,7 @@ pub struct BadUrl {
 /// An event on a peer's connection, or the result of a sent command. The sending tasks call the
 /// handler, so it must not block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PeerEvent {
+pub enum PeerEvent {
     /// From now on, messages reach this peer.
     Connected(u64),
     /// Messages to this peer are late, but their bytes keep arriving. Reported up to ten times per second.
@@ -156,17 +155,17 @@ pub(crate) enum PeerEvent {
 /// An outgoing connection to a peer's URL. The server uses it to offer a reverse connection, or to stop a peer that has
 /// created a second cluster.
 #[derive(Clone)]
-pub(crate) struct Contact {
-    pub(crate) peer: u64,
-    pub(crate) found: ContactKind,
-    pub(crate) client: Client,
+pub struct Contact {
+    pub peer: u64,
+    pub found: ContactKind,
+    pub client: Client,
     /// The sender of this channel is dropped when the link leaves this connection.
-    pub(crate) in_use: watch::Receiver<()>,
+    pub in_use: watch::Receiver<()>,
 }
 
 /// The kind of server that responds at a peer's URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ContactKind {
+pub enum ContactKind {
     /// The peer, which accepts messages.
     Member,
     /// A member that knows another data directory for the peer.
@@ -174,11 +173,11 @@ pub(crate) enum ContactKind {
 }
 
 /// The handler for events.
-pub(crate) type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
+pub type Events = Arc<dyn Fn(PeerEvent) + Send + Sync>;
 
 /// The priority of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lane {
+pub enum Lane {
     /// Small messages that are useless when late: heartbeats, votes, their responses, timeout-now.
     Urgent,
     /// Entries.
@@ -188,12 +187,12 @@ pub(crate) enum Lane {
 }
 
 /// A client for calls to a peer. It adds the metadata that identifies both members.
-pub(crate) type Client = PeerClient<InterceptedService<Channel, Caller>>;
+pub type Client = PeerClient<InterceptedService<Channel, Caller>>;
 
 /// The connections to the other members. Clones share them, and dropping the last clone closes
 /// them.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub struct Peers {
     shared: Arc<LinkContext>,
     links: Arc<RwLock<BTreeMap<u64, Link>>>,
 }
@@ -231,7 +230,7 @@ fn client(channel: Channel, caller: Caller) -> Client {
 impl Peers {
     /// Creates an instance without peers; [`Peers::update`] adds them. `identity` is this member. The cluster is
     /// assumed to use the oldest protocol version until `set_protocol` is called.
-    pub(crate) fn new(
+    pub fn new(
         identity: Identity,
         directories: Directories,
         proofs: Proofs,
@@ -264,34 +263,34 @@ impl Peers {
     }
 
     /// The key of the proofs in this member's calls.
-    pub(crate) fn secret(&self) -> &Secret {
+    pub fn secret(&self) -> &Secret {
         &self.shared.secret
     }
 
     /// The IDs of the data directories that this member knows.
-    pub(crate) fn directories(&self) -> &Directories {
+    pub fn directories(&self) -> &Directories {
         &self.shared.directories
     }
 
     /// The timeouts for calls to other members.
-    pub(crate) fn timeouts(&self) -> Timeouts {
+    pub fn timeouts(&self) -> Timeouts {
         self.shared.timeouts
     }
 
     /// The contacts that the links have now.
-    pub(crate) fn contacts(&self) -> Vec<Contact> {
+    pub fn contacts(&self) -> Vec<Contact> {
         self.links.read().values().filter_map(Link::contact).collect()
     }
 
     /// Waits until there has been a new contact since the last call. Only one task may wait.
-    pub(crate) async fn next_contact(&self) {
+    pub async fn next_contact(&self) {
         self.shared.new_contact.notified().await;
     }
 
     /// Keeps the reverse connection that an admitted caller offers: a tunnel back to the caller, for use when its URLs
     /// fail. Also starts to confirm the caller's proof in the background. If the caller is not a known member yet, the
     /// connection is dropped, and the caller retries later.
-    pub(crate) fn keep_reverse(&self, caller: CallerClaims, reverse: Reverse) {
+    pub fn keep_reverse(&self, caller: CallerClaims, reverse: Reverse) {
         if let Some(link) = self.links.read().get(&caller.from) {
             link.keep_reverse(reverse);
             self.confirm_early(caller);
@@ -301,7 +300,7 @@ impl Peers {
     /// Records that this member is about to queue a *promise*: a message that a peer will rely on, such as a vote or an
     /// acknowledgement. A member withholds the ID of a new directory until its first promise. After this call, each
     /// peer learns that ID before it gets another message. Must be called before the message is queued. Never blocks.
-    pub(crate) fn promise(&self) {
+    pub fn promise(&self) {
         // This runs for each append and acknowledgement, so a cheap load comes before the swap.
         let has_promised = self.shared.directories.has_promised();
         if !has_promised.load(Ordering::SeqCst) && !has_promised.swap(true, Ordering::SeqCst) {
@@ -338,14 +337,14 @@ impl Peers {
     /// Queues an encoded raft message for the member `to`. Never blocks. Returns `false` if the
     /// message was dropped because the member is unknown or its queue is full. The caller then
     /// reports to raft that the member is unreachable.
-    pub(crate) fn send(&self, to: u64, message: Bytes, lane: Lane) -> bool {
+    pub fn send(&self, to: u64, message: Bytes, lane: Lane) -> bool {
         self.links.read().get(&to).is_some_and(|link| link.send(message, lane))
     }
 
     /// Queues a command for the leader `to`. Never blocks. Returns `false` if the member is unknown. The queue has no
     /// limit of its own: the caller limits the number of commands in flight in a term, and a command of a newer term
     /// removes those of older terms.
-    pub(crate) fn propose(&self, to: u64, proposal: Proposal) -> bool {
+    pub fn propose(&self, to: u64, proposal: Proposal) -> bool {
         let links = self.links.read();
         let Some(link) = links.get(&to) else { return false };
         link.propose(proposal);
@@ -356,7 +355,7 @@ impl Peers {
     /// members. Closes connections to removed members after sending the queued messages. A connection
     /// to an earlier URL stays until a new URL works. Must be called within a runtime, in which the connections
     /// run. Nothing else here keeps a reference to the runtime, because handles may outlive it.
-    pub(crate) fn update(&self, peers: &[MemberRecord]) {
+    pub fn update(&self, peers: &[MemberRecord]) {
         // The rules for directory IDs depend on the member list too.
         self.shared.directories.known().set_members(peers);
         let mut links = self.links.write();
@@ -376,7 +375,7 @@ impl Peers {
 
     /// Returns a client for calls to the member `to`, at its URL on a separate connection from raft's
     /// messages. `None` if the member is unknown or its URLs are unusable.
-    pub(crate) fn client(&self, to: u64) -> Option<Client> {
+    pub fn client(&self, to: u64) -> Option<Client> {
         self.client_for(to, None)
     }
 
@@ -390,7 +389,7 @@ impl Peers {
     }
 
     /// Whether there are no other members.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.links.read().is_empty()
     }
 
@@ -401,13 +400,13 @@ impl Peers {
 
     /// The time since which messages have reached the member without interruption; `None` if they
     /// do not reach it now.
-    pub(crate) fn active_since(&self, id: u64) -> Option<Instant> {
+    pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.links.read().get(&id)?.active_since()
     }
 
     /// Closes all connections after the queued messages are sent, or after [`LINGER`]. Does not
     /// wait for this. Also ends all writes to the file of proofs, and waits for one that is in progress.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.links.write().clear();
         self.shared.proofs.close();
     }

@@ -29,7 +29,7 @@ impl Peers {
     ///
     /// # Errors
     /// The reason, for the log.
-    pub(crate) async fn check_own_urls(&self, urls: &[String]) -> Result<(), String> {
+    pub async fn check_own_urls(&self, urls: &[String]) -> Result<(), String> {
         let mut verdicts = FuturesUnordered::new();
         for link in self.links.read().values().filter(|link| link.active_since().is_some()) {
             verdicts.extend(link.client(None).map(|client| self.ask_to_reach(client, urls)));
@@ -64,7 +64,7 @@ impl Peers {
     ///
     /// # Errors
     /// The failure at each URL.
-    pub(crate) async fn reach(&self, member: u64, urls: &[String]) -> Result<(), String> {
+    pub async fn reach(&self, member: u64, urls: &[String]) -> Result<(), String> {
         let mut calls = FuturesUnordered::new();
         for url in urls.iter().take(URLS_MAX) {
             calls.push(async move { (url, self.reach_at(member, url).await) });

@@ -19,7 +19,7 @@ use crate::pb::kvorumpb::{ConfirmRequest, MembersRequest, ProbeRequest, RollingH
 
 impl Peers {
     /// Whether `member` may be running. False only if the member is known, is not connected, and cannot be reached.
-    pub(crate) async fn may_run(&self, member: u64) -> bool {
+    pub async fn may_run(&self, member: u64) -> bool {
         let Some(urls) = self.links.read().get(&member).map(|link| link.urls()) else {
             return true;
         };

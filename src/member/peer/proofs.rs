@@ -31,7 +31,7 @@ const PROOFS_MAX: usize = 128;
 type Confirmed = BTreeMap<u64, Hash>;
 
 /// This member's key, and the cache of its peers' confirmed proofs.
-pub(crate) struct Proofs {
+pub struct Proofs {
     key: Option<KeyBytes>,
     confirmed: Mutex<Confirmed>,
     /// `None` for a member in memory. Locked during a write.
@@ -42,7 +42,7 @@ impl Proofs {
     /// Reads the file, or generates a new key if there is no usable file. A damaged file is removed. So is any file if
     /// the member `is_new`, because it belongs to an earlier member. `member_dir` is `None` for a member in memory.
     /// Blocks.
-    pub(crate) fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
+    pub fn open(member_dir: Option<&Path>, is_new: bool) -> Proofs {
         let path = member_dir.map(|dir| dir.join(FILE_NAME));
         let stored = path.as_deref().and_then(|path| {
             let bytes = fs::read(path).ok()?;
@@ -62,7 +62,7 @@ impl Proofs {
         Proofs { key: key.or_else(random_key), confirmed, path: Mutex::new(path) }
     }
 
-    pub(crate) fn secret(&self) -> Secret {
+    pub fn secret(&self) -> Secret {
         Secret::of(self.key)
     }
 

@@ -41,11 +41,11 @@ pub type ImageChunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> 
 #[derive(Debug)]
 pub struct Pulled {
     /// The data of the snapshot.
-    pub received_snapshot: ReceivedSnapshot,
+    pub(crate) received_snapshot: ReceivedSnapshot,
     /// The index of its last entry.
     pub index: u64,
     /// The term of that entry.
-    pub term: u64,
+    pub(crate) term: u64,
 }
 
 /// Why fetching a snapshot failed.

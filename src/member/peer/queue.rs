@@ -41,7 +41,7 @@ pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
 /// dropped. After a dropped message, raft treats the peer as unreachable.
 pub(crate) const BULK_QUEUE_MESSAGES: usize = 4096;
 /// Maximum size of these messages in bytes. An empty lane accepts a message of any size.
-pub(crate) const BULK_QUEUE_BYTES: usize = 64 * 1024 * 1024;
+pub const BULK_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 /// Maximum number of urgent messages that wait for one peer. Further ones are dropped.
 pub(crate) const URGENT_QUEUE_MESSAGES: usize = 1024;
 /// Maximum size of these messages in bytes.

@@ -23,7 +23,7 @@ const STARTING: &str = "kvorum-starting";
 
 /// The error that a member returned. `None` if it did not respond, or with an unknown error: then
 /// it is unknown whether it processed the request.
-pub(crate) fn error(status: &Status) -> Option<Error> {
+pub fn error(status: &Status) -> Option<Error> {
     // These two errors are about the call, and not about the request in it.
     Error::from_text(status.message())
         .filter(|error| !matches!(error, Error::MemberRemoved | Error::DeadlineExceeded))
@@ -38,7 +38,7 @@ pub(crate) fn answered<T>(result: Result<Response<T>, Status>) -> Result<T, Opti
 }
 
 /// Why a call failed, including the underlying causes: "transport error" alone does not help.
-pub(crate) fn reason(status: &Status) -> String {
+pub fn reason(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = status.source();
     while let Some(error) = source {
@@ -66,14 +66,14 @@ pub(crate) fn is_connection_refused(status: &Status) -> bool {
 }
 
 /// The response to a member that was removed.
-pub(crate) fn removed() -> Status {
+pub fn removed() -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(REMOVED, 1_u64.into());
     Status::with_metadata(Code::FailedPrecondition, Error::MemberRemoved.to_string(), metadata)
 }
 
 /// The response to a member that `--force-new-cluster` has removed.
-pub(crate) fn removed_by_force() -> Status {
+pub fn removed_by_force() -> Status {
     let mut status = removed();
     status.metadata_mut().insert(FORCED, 1_u64.into());
     status
@@ -85,7 +85,7 @@ pub(super) fn is_removed_by_force(status: &Status) -> bool {
 }
 
 /// The response of a node that does not take part in a cluster yet.
-pub(crate) fn starting(text: &str) -> Status {
+pub fn starting(text: &str) -> Status {
     let mut status = Status::unavailable(text);
     status.metadata_mut().insert(STARTING, 1_u64.into());
     status
@@ -109,7 +109,7 @@ pub(crate) fn too_old(member: u64, protocol: ProtocolVersion) -> Status {
 }
 
 /// Whether a call was refused because this member was removed from the cluster.
-pub(crate) fn is_removed(status: &Status) -> bool {
+pub fn is_removed(status: &Status) -> bool {
     status.metadata().contains_key(REMOVED)
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn request(id: i64, waited: Duration) -> Request<LeaseKeepAliveReques
     request
 }
 
-pub(crate) fn waited(request: &Request<LeaseKeepAliveRequest>) -> Duration {
+pub fn waited(request: &Request<LeaseKeepAliveRequest>) -> Duration {
     let text = request.metadata().get(WAITED_MS).and_then(|value| value.to_str().ok());
     Duration::from_millis(text.and_then(|text| text.parse().ok()).unwrap_or(0))
 }

@@ -24,7 +24,7 @@ pub struct Reverse {
 
 impl Reverse {
     /// `channel` works until `copy_task` ends.
-    pub(crate) fn new(channel: Channel, copy_task: JoinHandle<()>) -> Reverse {
+    pub fn new(channel: Channel, copy_task: JoinHandle<()>) -> Reverse {
         Reverse { channel, copy_task }
     }
 

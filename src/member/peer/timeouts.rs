@@ -11,14 +11,14 @@ const DEFAULT_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Extends the timeouts of peer calls if the election timeout is above the default.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Timeouts {
+pub struct Timeouts {
     /// The amount by which the election timeout exceeds the default.
     pub(crate) extra: Duration,
 }
 
 impl Timeouts {
     /// The timeouts of a member with this election timeout.
-    pub(crate) fn of(election_timeout: Duration) -> Timeouts {
+    pub fn of(election_timeout: Duration) -> Timeouts {
         Timeouts { extra: election_timeout.saturating_sub(DEFAULT_ELECTION_TIMEOUT) }
     }
 
@@ -38,12 +38,12 @@ impl Timeouts {
     }
 
     /// The timeout for up to five round trips, such as a connection with DNS and TLS and one call.
-    pub(crate) fn exchange(self, base: Duration) -> Duration {
+    pub fn exchange(self, base: Duration) -> Duration {
         base + self.extra
     }
 
     /// The timeout for an exchange during which the peer makes one of its own, for example to confirm a proof.
-    pub(crate) fn nested(self, base: Duration) -> Duration {
+    pub fn nested(self, base: Duration) -> Duration {
         base + 2 * self.extra
     }
 }

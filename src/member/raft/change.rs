@@ -79,7 +79,7 @@ pub fn is_change(entry: &Entry) -> bool {
 
 /// An entry that removes a member.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Removal {
+pub struct Removal {
     /// The index of the entry.
     pub index: u64,
     /// The ID of the member.
@@ -87,7 +87,7 @@ pub(crate) struct Removal {
 }
 
 /// The last one of these entries that removes a member.
-pub(crate) fn last_removal(entries: &[Entry]) -> Option<Removal> {
+pub fn last_removal(entries: &[Entry]) -> Option<Removal> {
     entries.iter().rev().filter(|entry| is_change(entry)).find_map(|entry| {
         // An invalid change can be skipped here, because `Node::note_change` stops the member when it is committed.
         let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;

@@ -57,7 +57,7 @@ impl Committed {
 
 impl Node {
     /// The last index that is committed and on this member's disk.
-    pub fn logged(&self) -> u64 {
+    pub(crate) fn logged(&self) -> u64 {
         let log = &self.raw.raft.raft_log;
         log.committed.min(log.persisted)
     }

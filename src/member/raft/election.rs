@@ -64,7 +64,7 @@ impl Node {
 
     /// [`Node::tick`], but it neither begins an election nor makes the leader step down. Only a leader's clock
     /// advances. Test clusters use this to keep their leader on a busy machine.
-    pub fn tick_and_keep_leader(&mut self) {
+    pub(crate) fn tick_and_keep_leader(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Leader {
             // The quorum check passes if all members count as active.
@@ -86,7 +86,7 @@ impl Node {
     ///
     /// # Errors
     /// Those of [`Node::campaign`].
-    pub fn peer_connected(&mut self, id: u64) -> Result<(), RaftError> {
+    pub(crate) fn peer_connected(&mut self, id: u64) -> Result<(), RaftError> {
         // `connected` collects the members reached since the start, and is `None` once they have been a quorum.
         let Some(connected) = &mut self.connected else { return Ok(()) };
         let raft = &self.raw.raft;
@@ -115,7 +115,7 @@ impl Node {
     /// Reports that the connection to a member broke. If that member is the leader, this member
     /// campaigns soon instead of waiting for the whole election timeout. Members that still hear
     /// from the leader refuse their vote, and with `pre_vote` the campaign then has no effect.
-    pub fn peer_disconnected(&mut self, id: u64) {
+    pub(crate) fn peer_disconnected(&mut self, id: u64) {
         self.report_unreachable(id);
         let raft = &mut self.raw.raft;
         if raft.state == StateRole::Follower && raft.leader_id == id && raft.promotable() {

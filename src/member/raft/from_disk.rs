@@ -28,7 +28,7 @@ const UNACKNOWLEDGED_READS_MAX: usize = 2;
 
 impl Node {
     /// Returns the reads to begin now. The caller answers each with [`Node::send_read`].
-    pub fn take_log_reads(&mut self) -> Vec<LogRead> {
+    pub(crate) fn take_log_reads(&mut self) -> Vec<LogRead> {
         let mut reads = Vec::new();
         for to in self.members_needing_disk() {
             self.forget_finished_reads();
@@ -83,7 +83,7 @@ impl Node {
 
     /// Sends the member `to` the entries that the caller has read from disk for it. Empty `entries` mean that the read
     /// has failed. The member then gets a snapshot, if it still needs entries from disk.
-    pub fn send_read(&mut self, to: u64, entries: &[Entry]) {
+    pub(crate) fn send_read(&mut self, to: u64, entries: &[Entry]) {
         self.retention.reading.remove(&to);
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             if self.next_on_disk(to).is_some() {

@@ -46,7 +46,7 @@ impl Node {
     /// Transfers leadership to a voter as soon as it has the whole log. Proposals are refused until
     /// then. The transfer is cancelled after an election timeout. Does nothing if this node is not
     /// the leader.
-    pub fn transfer_leadership_to(&mut self, to: u64) {
+    pub(crate) fn transfer_leadership_to(&mut self, to: u64) {
         if self.raw.raft.state == StateRole::Leader {
             // An explicit target has no alternatives.
             self.leader_transfer.asked.clear();
@@ -56,13 +56,13 @@ impl Node {
 
     /// Transfers leadership to the voter that can take over soonest. Returns `false` if this node
     /// is not the leader, or no other voter responds.
-    pub fn transfer_leadership(&mut self) -> bool {
+    pub(crate) fn transfer_leadership(&mut self) -> bool {
         self.leader_transfer.asked.clear();
         self.ask_next()
     }
 
     /// Whether a leader transfer, and not a timeout, has begun this term.
-    pub fn began_with_transfer(&self, term: u64) -> bool {
+    pub(crate) fn began_with_transfer(&self, term: u64) -> bool {
         self.leader_transfer.transfer_term == term
     }
 

@@ -31,13 +31,13 @@ pub struct Outgoing {
     /// The transport to use.
     pub kind: Kind,
     /// What the receiver expects this member to remember from now on.
-    pub promise: Option<Promise>,
+    pub(crate) promise: Option<Promise>,
 }
 
 /// What a member must not forget after it has sent a message. A candidate's vote for itself has no effect on
 /// others until it sends a message as the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promise {
+pub(crate) enum Promise {
     /// It has voted for the receiver.
     Vote,
     /// It has acknowledged entries, or it leads.

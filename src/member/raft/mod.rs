@@ -1,4 +1,4 @@
-//! Consensus: the only module that uses the raft crate. `src/raft/README.md` lists where kvorum departs from it.
+//! Consensus: the only module that uses the raft crate. `src/member/raft/README.md` lists where kvorum departs from it.
 //!
 //! [`Node`] wraps raft-rs without doing any I/O. The caller makes method calls (a tick, a proposal,
 //! "that write is on disk", "that entry is applied"). [`Node::effects`] returns the resulting work
@@ -63,8 +63,8 @@ use crate::log::{Entry, HardState, LogId};
 use cache::OnDisk;
 pub(crate) use cache::{LogCache, REPLICATED_BYTES_MAX, applied_bytes_max_with_disk};
 use candidates::Candidates;
-pub use change::{Change, is_change};
-pub(crate) use change::{Removal, change_entry, last_removal, normal_entry};
+pub use change::{Change, is_change, last_removal};
+pub(crate) use change::{Removal, change_entry, normal_entry};
 use committed::Committed;
 use election::ElectionTimeout;
 use leader_transfer::LeaderTransfer;
@@ -74,10 +74,8 @@ use one_way::OneWay;
 use receipt::LastReceipt;
 use retention::Retention;
 use stall::Stall;
-pub(crate) use types::{
-    Append, Effects, Install, LogRead, Progress, RaftError, ReadReady, Refused, Role,
-};
-pub use types::{Configuration, Start};
+pub(crate) use types::{Append, Effects, Install, LogRead, Progress, RaftError, ReadReady};
+pub use types::{Configuration, Refused, Role, Start};
 use writes::Writes;
 
 /// Maximum size of the entries in one message between members, in bytes. Same value as etcd.
@@ -278,19 +276,19 @@ impl Node {
     }
 
     /// Whether this node is the cluster's only voter.
-    pub fn is_only_voter(&self) -> bool {
+    pub(crate) fn is_only_voter(&self) -> bool {
         let voters = self.raw.raft.prs().conf().voters().ids();
         let mut ids = voters.iter();
         ids.next() == Some(self.raw.raft.id) && ids.next().is_none()
     }
 
     /// Whether the cluster has no other member, not even a learner.
-    pub fn is_only_member(&self) -> bool {
+    pub(crate) fn is_only_member(&self) -> bool {
         self.is_only_voter() && self.raw.raft.prs().iter().count() == 1
     }
 
     /// The replication progress of each member. Empty unless this node is the leader.
-    pub fn progress(&self) -> Vec<Progress> {
+    pub(crate) fn progress(&self) -> Vec<Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
         }
@@ -312,7 +310,7 @@ impl Node {
     }
 
     /// Whether this node leads, and another voter has an entry on disk that this one has not.
-    pub fn is_voter_ahead(&self) -> bool {
+    pub(crate) fn is_voter_ahead(&self) -> bool {
         let raft = &self.raw.raft;
         let voters = raft.prs().conf().voters();
         let mut of_voters = raft.prs().iter().filter(|(id, _)| voters.contains(**id));
@@ -361,7 +359,7 @@ impl Node {
 
     /// Whether this leader's log may have a configuration change after `index`. Any entry from before its election may
     /// be one.
-    pub fn may_have_change_after(&self, index: u64) -> bool {
+    pub(crate) fn may_have_change_after(&self, index: u64) -> bool {
         self.raw.raft.pending_conf_index > index
     }
 
@@ -412,7 +410,7 @@ impl Node {
 
     /// Reports that a member is unreachable. Raft then probes it instead of streaming entries to
     /// it.
-    pub fn report_unreachable(&mut self, id: u64) {
+    pub(crate) fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
         self.receiving_at.remove(&id);
         // `id` is no target for a leader transfer until it responds again.
@@ -420,22 +418,22 @@ impl Node {
     }
 
     /// The current term.
-    pub fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         self.raw.raft.term
     }
 
     /// The index of the last entry in the log.
-    pub fn last_index(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }
 
     /// The ID of the member that the log's last removal entry removes. That entry need not be committed yet.
-    pub fn last_removed(&self) -> Option<u64> {
+    pub(crate) fn last_removed(&self) -> Option<u64> {
         self.raw.store().last_removal.map(|removal| removal.member)
     }
 
     /// The newest committed index.
-    pub fn committed(&self) -> u64 {
+    pub(crate) fn committed(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
 
@@ -445,7 +443,7 @@ impl Node {
     ///
     /// # Errors
     /// The change is invalid.
-    pub fn note_change(&mut self, entry: &Entry) -> Result<(), RaftError> {
+    pub(crate) fn note_change(&mut self, entry: &Entry) -> Result<(), RaftError> {
         if is_change(entry) {
             let change = ConfChangeV2::parse_from_bytes(&entry.data).map_err(|error| {
                 RaftError(format!("invalid membership change in entry {}: {error}", entry.index))
@@ -511,7 +509,7 @@ impl Node {
 }
 
 /// The state machine command in an entry. The first entry of a leader's term has none.
-pub(crate) fn command(entry: &Entry) -> Option<&Bytes> {
+pub fn command(entry: &Entry) -> Option<&Bytes> {
     let command = if is_change(entry) { &entry.context } else { &entry.data };
     if command.is_empty() { None } else { Some(command) }
 }

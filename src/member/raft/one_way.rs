@@ -49,7 +49,7 @@ pub(super) struct OneWay {
 
 impl Node {
     /// Stops this member from requesting a leader transfer when the leader does not hear it. etcd requests none either.
-    pub fn keep_leader_despite_one_way_links(&mut self) {
+    pub(crate) fn keep_leader_despite_one_way_links(&mut self) {
         self.one_way.is_off = true;
     }
 

@@ -100,14 +100,14 @@ impl Node {
 
     /// Limits the total size of the entries that are kept only on disk for members that are behind, in bytes. Before
     /// the first call, the limit is 0, or unlimited if the node keeps [`Start::unread`](super::Start::unread).
-    pub fn keep_on_disk_at_most(&mut self, bytes: u64) {
+    pub(crate) fn keep_on_disk_at_most(&mut self, bytes: u64) {
         self.raw.mut_store().on_disk.bytes_max = bytes;
         self.evict_applied();
     }
 
     /// The entry after which the log on disk must not be truncated, because a member may need it. `None` if no snapshot
     /// receiver needs the log and all kept entries are in memory, or if the limit for entries on disk is 0.
-    pub fn kept_on_disk_after(&self) -> Option<LogId> {
+    pub(crate) fn kept_on_disk_after(&self) -> Option<LogId> {
         let cache = self.raw.store();
         let is_needed = self.needed_after().is_some() || cache.log_start() != cache.start;
         if is_needed && cache.on_disk.bytes_max > 0 { Some(cache.log_start()) } else { None }
@@ -179,7 +179,7 @@ impl Node {
 
     /// The index before the first entry that a member can be sent. A snapshot must reach at least this
     /// index.
-    pub fn log_start(&self) -> u64 {
+    pub(crate) fn log_start(&self) -> u64 {
         self.raw.store().log_start().index
     }
 

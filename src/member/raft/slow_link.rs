@@ -7,7 +7,7 @@ use super::Node;
 
 impl Node {
     /// Reports that messages to a member are late, and that their bytes keep arriving there.
-    pub fn peer_receiving(&mut self, id: u64) {
+    pub(crate) fn peer_receiving(&mut self, id: u64) {
         let members = self.raw.raft.prs();
         self.receiving_at.insert(id, self.ticks);
         self.receiving_at.retain(|id, _| members.get(*id).is_some());

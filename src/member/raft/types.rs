@@ -49,12 +49,12 @@ pub struct Start {
 
 impl Start {
     /// The entry before the first one in `entries`.
-    pub fn before_entries(&self) -> LogId {
+    pub(crate) fn before_entries(&self) -> LogId {
         self.unread.last().map_or(self.start, |span| span.last)
     }
 
     /// The last entry of the log, or its start if it has none.
-    pub(crate) fn last_entry(&self) -> LogId {
+    pub fn last_entry(&self) -> LogId {
         match self.entries.last() {
             Some(entry) => LogId { index: entry.index, term: entry.term },
             None => self.before_entries(),
@@ -98,29 +98,29 @@ pub struct Append {
     /// writes are on disk.
     pub number: u64,
     /// Consecutive entries. The first may replace an existing entry and all that follow it.
-    pub entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
     /// The newest term, vote and commit index, if they changed since the last write.
-    pub hard_state: Option<HardState>,
+    pub(crate) hard_state: Option<HardState>,
 }
 
 /// Entries to read from the log on disk, for a member that is behind.
 #[derive(Debug)]
 pub struct LogRead {
     /// The member.
-    pub to: u64,
+    pub(crate) to: u64,
     /// The entries. All of them are committed and synced.
-    pub indexes: RangeInclusive<u64>,
+    pub(crate) indexes: RangeInclusive<u64>,
     /// The read ends earlier, with the entry that reaches this size.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 /// A read that may run once this index is applied.
 #[derive(Debug, PartialEq, Eq)]
-pub struct ReadReady {
+pub(crate) struct ReadReady {
     /// The context given to [`Node::read_index`](super::Node::read_index).
-    pub context: [u8; 24],
+    pub(crate) context: [u8; 24],
     /// The index that must be applied before the read.
-    pub index: u64,
+    pub(crate) index: u64,
 }
 
 /// A received snapshot that replaces the log up to its last entry.
@@ -132,14 +132,14 @@ pub struct Install {
     /// installed and the log starts after it. Until then the node returns only messages.
     pub number: u64,
     /// The newest term, vote and commit index. They must become durable together with the snapshot.
-    pub hard_state: HardState,
+    pub(crate) hard_state: HardState,
 }
 
 /// The work that the caller must do, in this order.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// The node's role, if it changed. Publish it before anything else.
-    pub role: Option<Role>,
+    pub(crate) role: Option<Role>,
     /// Messages for other members, in order.
     pub messages: Vec<Outgoing>,
     /// Members that need a snapshot: see [`Node::offer_snapshot`](super::Node::offer_snapshot).
@@ -151,22 +151,22 @@ pub struct Effects {
     /// Entries to apply. They follow the last ones returned.
     pub committed: Vec<Entry>,
     /// Confirmed reads.
-    pub reads: Vec<ReadReady>,
+    pub(crate) reads: Vec<ReadReady>,
 }
 
 /// Why a proposal was refused.
-pub(crate) use crate::pb::kvorumpb::refusal::Reason as Refused;
+pub use crate::pb::kvorumpb::refusal::Reason as Refused;
 
 /// The replication progress of a member, as known to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The member.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The newest entry known to be on that member's disk.
-    pub matched: u64,
+    pub(crate) matched: u64,
     /// Equal to `matched`, unless the member has acknowledged nothing to this leader. It is then presumed to have the
     /// entries from before the election, until it rejects them.
-    pub presumed: u64,
+    pub(crate) presumed: u64,
     /// The newest entry that the leader has streamed to that member. Equal to `matched` while it streams none.
-    pub sent: u64,
+    pub(crate) sent: u64,
 }

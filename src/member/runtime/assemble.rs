@@ -39,7 +39,7 @@ use crate::values::ReadCache;
 
 /// The settings of the parts, most of them from flags.
 #[derive(Debug, Clone)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// `--heartbeat-interval`: one tick of raft's clock.
     pub heartbeat: Duration,
     /// `--election-timeout`.
@@ -67,7 +67,7 @@ pub(crate) struct Settings {
 }
 
 /// The data read from disk, or created for a new member, except the state.
-pub(crate) struct Durable {
+pub struct Durable {
     /// The data for the raft node.
     pub start: Start,
     /// The raft log, open for appending.
@@ -79,7 +79,7 @@ pub(crate) struct Durable {
 }
 
 /// The connections between this member's raft thread and the other members.
-pub(crate) struct Network {
+pub struct Network {
     /// Sends raft's messages.
     pub outbox: Box<dyn Outbox>,
     /// Sends commands to the leader.
@@ -93,7 +93,7 @@ pub(crate) struct Network {
 }
 
 /// The parts of a member, ready to run.
-pub(crate) struct Assembled {
+pub struct Assembled {
     /// For [`RaftThread::new`](super::raft_thread::RaftThread::new).
     pub raft: RaftParts,
     /// Writes the raft log.
@@ -122,7 +122,7 @@ pub(crate) struct Assembled {
 ///
 /// # Errors
 /// The log and the checkpoint do not match, or the checkpoint cannot be read.
-pub(crate) fn assemble(
+pub fn assemble(
     shared: MemberHandles,
     durable: Durable,
     network: Network,

@@ -23,7 +23,7 @@ use crate::pb::kvorumpb::{AutoCompact, command::Request};
 
 /// How much history is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Retention {
+pub enum Retention {
     /// The history of this period.
     Period(Duration),
     /// This many revisions.
@@ -98,7 +98,7 @@ impl Schedule {
 }
 
 /// Runs a [`Schedule`]: compacts while this member leads, until the future is dropped.
-pub(crate) async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retention: Retention) {
+pub async fn run(shared: MemberHandles, proposer: Arc<Proposer>, retention: Retention) {
     let began = Instant::now();
     let mut schedule = Schedule::new(retention, Duration::ZERO);
     let interval = schedule.interval().max(Duration::from_millis(1));

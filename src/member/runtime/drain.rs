@@ -1,8 +1,8 @@
-//! Decides which calls a member that drains may refuse. `src/engine/drain` decides when a member drains.
+//! Decides which calls a member that drains may refuse. `src/member/engine/drain` decides when a member drains.
 //!
 //! Invariant: a call is refused only if it has proposed nothing, and a refused call proposes nothing afterwards. So
-//! the client can safely retry the call on another member, even if it is a write. `src/api/intercept/drain.rs`
-//! selects the calls, and `src/transport/listener/drain.rs` signals the refusal to the client.
+//! the client can safely retry the call on another member, even if it is a write. `src/server/api/intercept/drain.rs`
+//! selects the calls, and `src/server/transport/listener/drain.rs` signals the refusal to the client.
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -11,9 +11,9 @@ use crate::error::Error;
 
 /// Why a member sends its clients to the others, if it does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Draining {
+pub struct Draining {
     /// It refuses all calls that need a leader.
-    pub(crate) lacks_leader: bool,
+    pub lacks_leader: bool,
     /// It refuses the writes that need disk space.
     pub(crate) lacks_space: bool,
 }
@@ -26,15 +26,15 @@ impl Draining {
 
 /// Publishes the drain.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct DrainSignals {
+pub struct DrainSignals {
     /// For calls.
-    pub(crate) causes: watch::Sender<Draining>,
+    pub causes: watch::Sender<Draining>,
     /// For connections, which all causes affect alike.
-    pub(crate) is_on: watch::Sender<bool>,
+    pub is_on: watch::Sender<bool>,
 }
 
 /// Waits until the member drains for lack of a working leader. Never returns if the member stops first.
-pub(crate) async fn drained(mut draining: watch::Receiver<Draining>) {
+pub async fn drained(mut draining: watch::Receiver<Draining>) {
     let has_stopped = draining.wait_for(|draining| draining.lacks_leader).await.is_err();
     if has_stopped {
         // The stop ends the calls, with its own error.
@@ -44,7 +44,7 @@ pub(crate) async fn drained(mut draining: watch::Receiver<Draining>) {
 
 /// A client call that a drain may refuse. Used only with `--drain-after-leader-loss`.
 #[derive(Debug)]
-pub(crate) struct RefusableCall {
+pub struct RefusableCall {
     draining: watch::Receiver<Draining>,
     state: Mutex<CallState>,
 }
@@ -60,12 +60,12 @@ enum CallState {
 }
 
 impl RefusableCall {
-    pub(crate) fn new(draining: watch::Receiver<Draining>) -> RefusableCall {
+    pub fn new(draining: watch::Receiver<Draining>) -> RefusableCall {
         RefusableCall { draining, state: Mutex::new(CallState::Unprocessed) }
     }
 
     /// Whether the client may send the call to another member.
-    pub(crate) fn is_refused(&self) -> bool {
+    pub fn is_refused(&self) -> bool {
         *self.state.lock() == CallState::Refused
     }
 

@@ -49,7 +49,7 @@ impl From<Violation> for Fatal {
 
 /// Holds the first fatal error. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct FatalCell {
+pub struct FatalCell {
     first: Arc<OnceLock<Fatal>>,
     /// The root cause, which is reported instead of `first`: see [`FatalCell::raise_cause`].
     cause: Arc<OnceLock<Fatal>>,
@@ -68,7 +68,7 @@ impl Default for FatalCell {
 
 impl FatalCell {
     /// Reports that the part `who` cannot continue. Only the first report counts.
-    pub(crate) fn raise(&self, who: &str, error: impl std::fmt::Display) {
+    pub fn raise(&self, who: &str, error: impl std::fmt::Display) {
         let fatal = Fatal::new(format!("{who}: {error}"));
         if self.first.set(fatal).is_ok() {
             tracing::error!(
@@ -82,19 +82,19 @@ impl FatalCell {
 
     /// Like [`FatalCell::raise`], but `get` returns this error even if another one was reported earlier. This is for a
     /// root cause that is found after its effects, such as the loss of the data directory.
-    pub(crate) fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
+    pub fn raise_cause(&self, who: &str, error: impl std::fmt::Display) {
         self.cause.get_or_init(|| Fatal::new(format!("{who}: {error}")));
         self.raise(who, error);
     }
 
     /// Runs `work` of the part `who`. If it violates an [invariant](crate::invariant), the member stops, and
     /// the result is [`Error::Stopped`].
-    pub(crate) fn guard<T>(&self, who: &str, work: impl FnOnce() -> T) -> Result<T, Error> {
+    pub fn guard<T>(&self, who: &str, work: impl FnOnce() -> T) -> Result<T, Error> {
         invariant::catch(work).map_err(|violation| self.raise_violation(who, violation))
     }
 
     /// Like [`FatalCell::guard`], for a future.
-    pub(crate) fn guard_future<F: Future>(
+    pub fn guard_future<F: Future>(
         &self,
         who: &str,
         work: F,
@@ -113,7 +113,7 @@ impl FatalCell {
     }
 
     /// Reports that this member was removed from its cluster, which is not an error.
-    pub(crate) fn raise_removal(&self) {
+    pub fn raise_removal(&self) {
         self.raise_removal_as(&format!(
             "the member has been permanently removed from the cluster, and its data directory can no longer be \
              used. To add a new member in its place, move the directory away. {JOIN_AGAIN}"
@@ -121,7 +121,7 @@ impl FatalCell {
     }
 
     /// Like [`FatalCell::raise_removal`], after `--force-new-cluster` on another member.
-    pub(crate) fn raise_removal_by_force(&self) {
+    pub fn raise_removal_by_force(&self) {
         self.raise_removal_as(&format!(
             "the member has been permanently removed from the cluster, because another member was started with \
              --force-new-cluster. If the flag was a mistake, stop the forced member, and start this one again. \
@@ -140,12 +140,12 @@ impl FatalCell {
     }
 
     /// The reported error, if there is one.
-    pub(crate) fn get(&self) -> Option<Fatal> {
+    pub fn get(&self) -> Option<Fatal> {
         self.cause.get().or(self.first.get()).cloned()
     }
 
     /// Waits for the first report. Dropping the future has no effect.
-    pub(crate) async fn wait(&self) -> Fatal {
+    pub async fn wait(&self) -> Fatal {
         let mut raised = self.raised.subscribe();
         loop {
             if let Some(fatal) = self.get() {

@@ -15,7 +15,7 @@ use crate::peer::Peers;
 use crate::raft::Refused;
 
 /// See the module documentation.
-pub(crate) struct PeerForwarder {
+pub struct PeerForwarder {
     /// The connections to the other members.
     pub peers: Peers,
     /// Notified of commands that could not be sent.

@@ -18,7 +18,7 @@ use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::values::ReadCache;
 
 /// See the module documentation.
-pub(crate) struct Gauges {
+pub struct Gauges {
     /// Provides the values, and the metrics to update.
     pub shared: MemberHandles,
     /// Provides the watch statistics.
@@ -34,7 +34,7 @@ pub(crate) struct Gauges {
 
 /// The members and alarms of earlier scrapes. Limited by the number of members that ever existed.
 #[derive(Debug, Default)]
-pub(crate) struct SeenLabels {
+pub struct SeenLabels {
     members: BTreeSet<u64>,
     alarms: BTreeSet<(u64, i32)>,
 }

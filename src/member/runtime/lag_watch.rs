@@ -50,7 +50,7 @@ impl Follower {
 
 /// Measures the lag of each follower at each raft tick, until the future is dropped. The lags go to the metrics and to
 /// `published.lags`, and a long lag causes a rate-limited warning.
-pub(crate) async fn run(shared: MemberHandles, election_timeout: Duration) {
+pub async fn run(shared: MemberHandles, election_timeout: Duration) {
     let MemberHandles { published, metrics, identity, .. } = &shared;
     let entries_gauge = &metrics.kvorum_follower_lag_entries;
     let seconds_gauge = &metrics.kvorum_follower_lag_seconds;

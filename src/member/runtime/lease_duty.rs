@@ -26,7 +26,7 @@ thread_local! {
 }
 
 /// See the module documentation.
-pub(crate) struct LeaseDuty {
+pub struct LeaseDuty {
     /// Provides the deadlines, the leases, and whether this member leads.
     pub shared: MemberHandles,
     /// Proposes the revocations.
@@ -38,7 +38,7 @@ pub(crate) struct LeaseDuty {
 impl LeaseDuty {
     /// Runs until the future is dropped. When this member becomes leader, the task gives each lease a deadline. While
     /// the member leads, the task revokes expired leases and commits remaining TTLs (*lease checkpoints*).
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         // While this guard lives, lease deadlines use the clock of this task's tokio runtime, which a test may pause.
         let _runtime = self.shared.leases.use_this_runtime();
         // This is the term for which the deadlines are set up, or `None` while there are no deadlines.

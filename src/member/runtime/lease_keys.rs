@@ -22,7 +22,7 @@ type Ranges = Vec<(Bytes, Bytes)>;
 
 /// See the module documentation. The apply thread updates it before it publishes the [`Outline`].
 #[derive(Default)]
-pub(crate) struct LeaseKeys(Mutex<Option<BTreeMap<i64, Ranges>>>);
+pub struct LeaseKeys(Mutex<Option<BTreeMap<i64, Ranges>>>);
 
 impl LeaseKeys {
     /// Rebuilds all summaries from `state`, or replaces them with `None` if authentication is disabled.

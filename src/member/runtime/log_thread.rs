@@ -25,7 +25,7 @@ use crate::raft::LogRead;
 const APPENDS_PER_SYNC: usize = 16 * 1024;
 
 /// Everything the log thread works with.
-pub(crate) struct LogThread {
+pub struct LogThread {
     /// The log.
     pub writer: SharedLogWriter,
     /// The thread's mailbox.
@@ -40,7 +40,7 @@ pub(crate) struct LogThread {
 
 impl LogThread {
     /// Runs until told to stop or the disk fails.
-    pub(crate) fn run(self) {
+    pub fn run(self) {
         if let Err(error) = self.run_until_stopped() {
             self.fatal.raise("raft log", error);
         }

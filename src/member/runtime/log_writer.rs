@@ -24,7 +24,7 @@ const ATTEST_AFTER: Duration = Duration::from_millis(10);
 pub(crate) type SharedLogWriter = Arc<Mutex<LogWriter>>;
 
 /// See the module documentation.
-pub(crate) struct LogWriter {
+pub struct LogWriter {
     log: Box<dyn LogStore>,
     failure: Option<LogError>,
     /// Stays set if a change panics. The other thread must not write then.

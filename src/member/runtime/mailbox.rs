@@ -52,10 +52,10 @@ pub(crate) trait Worker<T>: Send {
 }
 
 /// Passes inputs to a thread.
-pub(crate) struct Mailbox<T>(Arc<MailboxState<T>>);
+pub struct Mailbox<T>(Arc<MailboxState<T>>);
 
 /// The thread's end of a [`Mailbox`]. Dropping it drops the waiting inputs.
-pub(crate) struct Inbox<T>(Arc<MailboxState<T>>);
+pub struct Inbox<T>(Arc<MailboxState<T>>);
 
 struct MailboxState<T> {
     queue: Mutex<Queue<T>>,
@@ -81,7 +81,7 @@ struct ParkedWorker<T> {
 }
 
 /// Creates both ends of a mailbox.
-pub(crate) fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
+pub fn mailbox<T>() -> (Mailbox<T>, Inbox<T>) {
     let queue = Mutex::new(Queue { inputs: VecDeque::new(), must_wake: false, is_closed: false });
     let shared =
         Arc::new(MailboxState { queue, changed: Condvar::new(), asleep: Mutex::new(None) });
@@ -99,7 +99,7 @@ impl<T> Mailbox<T> {
     ///
     /// # Errors
     /// The thread has ended.
-    pub(crate) fn send(&self, input: T) -> Result<(), SendError<()>> {
+    pub fn send(&self, input: T) -> Result<(), SendError<()>> {
         self.0.update_queue(|queue| queue.inputs.push_back(input))
     }
 
@@ -108,7 +108,7 @@ impl<T> Mailbox<T> {
     ///
     /// # Errors
     /// The thread has ended.
-    pub(crate) fn handle(&self, inputs: Vec<T>) -> Result<(), SendError<()>> {
+    pub fn handle(&self, inputs: Vec<T>) -> Result<(), SendError<()>> {
         let Some(inputs) = self.try_quick_turn(inputs) else { return Ok(()) };
         self.0.update_queue(|queue| queue.inputs.extend(inputs))
     }

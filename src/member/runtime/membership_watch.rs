@@ -25,7 +25,7 @@ const REMOVAL_STOP_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// See the module documentation.
-pub(crate) struct MembershipWatch {
+pub struct MembershipWatch {
     /// Provides the members and their changes; receives the report that this member was removed.
     pub shared: MemberHandles,
     /// The connections to other members.
@@ -59,7 +59,7 @@ pub(crate) fn members_to_connect(
 impl MembershipWatch {
     /// Updates the peer connections and logs the differences after each membership change. Runs until the future is
     /// dropped, or until this member is removed, in which case the function stops the member.
-    pub(crate) async fn follow(self) {
+    pub async fn follow(self) {
         let mut changes = self.shared.published.members.subscribe();
         let mut before = self.shared.state.outline().members.records();
         // This holds the member list of a peer that has applied more entries than this member.
@@ -110,7 +110,7 @@ impl MembershipWatch {
 
     /// Connects to the members of [`members_to_connect`]. Also passes the cluster's protocol version to `peers`, which
     /// rejects members that do not support it.
-    pub(crate) fn connect(&self, newer: &mut Option<MembersResponse>) {
+    pub fn connect(&self, newer: &mut Option<MembersResponse>) {
         self.peers.set_protocol(self.shared.state.outline().protocol);
         let mut members = members_to_connect(&self.shared, newer);
         for member in &mut members {

@@ -21,7 +21,7 @@ use crate::trace::{Span, Trace};
 
 /// Messages to the raft thread.
 #[derive(Debug)]
-pub(crate) enum RaftInput {
+pub enum RaftInput {
     /// Block the thread while the gate is held.
     Wait {
         /// The gate.
@@ -111,7 +111,7 @@ pub(crate) enum RaftInput {
 
 /// A command to append to the log.
 #[derive(Debug)]
-pub(crate) struct Proposal {
+pub struct Proposal {
     /// The encoded command.
     pub command: Bytes,
     /// The change to raft's configuration, if the command makes one.
@@ -124,7 +124,7 @@ pub(crate) struct Proposal {
 
 /// A change to raft's configuration that waits to be appended.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ProposedChange {
+pub struct ProposedChange {
     /// The change.
     pub change: Change,
     /// The proposer's applied index when it checked that the change is safe. Another change after that index makes the
@@ -134,17 +134,16 @@ pub(crate) struct ProposedChange {
 
 /// The trace of a sampled command that waits to be appended.
 #[derive(Debug)]
-pub(crate) struct Traced {
+pub struct Traced {
     /// The parent of the spans that record the command's stages.
     pub trace: Trace,
     /// Ends when the command is appended or refused.
-    #[expect(dead_code, reason = "dropping it ends the span")]
     pub queue: Span,
 }
 
 /// Messages to the log thread.
 #[derive(Debug)]
-pub(crate) enum LogTask {
+pub enum LogTask {
     /// Make these entries durable, then report them as persisted. The spans of the sampled commands
     /// among them end then.
     Append(Append, Vec<Span>),
@@ -175,7 +174,7 @@ pub(crate) enum LogTask {
 }
 
 /// Messages to the apply thread.
-pub(crate) enum ApplyTask {
+pub enum ApplyTask {
     /// Apply these committed entries, which follow the previous ones.
     Entries(Vec<Entry>),
     /// These versions are in the checkpoint now.
@@ -189,7 +188,7 @@ pub(crate) enum ApplyTask {
 }
 
 /// The state that replaces the current one.
-pub(crate) struct Replacement {
+pub struct Replacement {
     /// The state in the checkpoint.
     pub state: StateMachine,
     /// Notified when the state is replaced.
@@ -198,7 +197,7 @@ pub(crate) struct Replacement {
 
 /// Messages to the checkpoint thread.
 #[derive(Debug)]
-pub(crate) enum CheckpointTask {
+pub enum CheckpointTask {
     /// Write this delta and make it durable.
     Write(Box<Delta>, CheckpointReason),
     /// Rewrite the whole checkpoint, free the space of the old one, and answer: [`Error::DiskFull`]
@@ -215,7 +214,7 @@ pub(crate) enum CheckpointTask {
 
 /// Why a delta is taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CheckpointReason {
+pub enum CheckpointReason {
     /// The changes reached a certain age or size.
     Dirty,
     /// More than `--snapshot-count` entries were applied since the last snapshot. The log is
@@ -228,7 +227,7 @@ pub(crate) enum CheckpointReason {
 
 /// A received snapshot that raft decided to install.
 #[derive(Debug)]
-pub(crate) struct Install {
+pub struct Install {
     /// The received snapshot, already verified.
     pub received_snapshot: ReceivedSnapshot,
     /// The last entry according to raft's message. The snapshot must end there.

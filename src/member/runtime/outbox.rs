@@ -35,7 +35,7 @@ const NO_SPACE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 const NO_SPACE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Sends messages to the other members.
-pub(crate) struct PeerOutbox {
+pub struct PeerOutbox {
     shared: Arc<OutboxState>,
 }
 
@@ -59,7 +59,7 @@ struct Sources {
 impl PeerOutbox {
     /// Sends to these peers; reports the results of snapshots to `raft`. Must be called within a
     /// runtime, in which the snapshots are sent.
-    pub(crate) fn new(
+    pub fn new(
         peers: Peers,
         snapshots: Arc<OutgoingSnapshots>,
         raft: Mailbox<RaftInput>,

@@ -9,7 +9,7 @@ use crate::os::faults::Gate;
 
 /// See the module documentation. Only `keep_leader` changes while the member runs.
 #[derive(Debug)]
-pub(crate) struct Policies {
+pub struct Policies {
     /// Retry a client's proposal that a leader change has dropped. Otherwise the client gets an error. The member
     /// always retries its own proposals.
     pub retry_proposals_after_leader_change: bool,
@@ -56,14 +56,14 @@ impl Default for Policies {
 
 /// A policy that can change while the member runs. It is off at first.
 #[derive(Debug, Default)]
-pub(crate) struct Switch(AtomicBool);
+pub struct Switch(AtomicBool);
 
 impl Switch {
     pub(crate) fn is_on(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set(&self, is_on: bool) {
+    pub fn set(&self, is_on: bool) {
         self.0.store(is_on, Ordering::Relaxed);
     }
 }

@@ -56,7 +56,7 @@ const STUCK_WRITE: Duration = Duration::from_secs(60);
 const HEALTHY_BACKLOG_MAX: u64 = 5000;
 
 /// Forwards commands to the leader.
-pub(crate) trait Forwarder: Send + Sync {
+pub trait Forwarder: Send + Sync {
     /// Sends a command to `leader`, to be appended in `term`. Does not wait. A refusal is reported
     /// to the [`Waiters`]; a command that may have been lost on the way is not.
     fn forward(&self, leader: u64, term: u64, proposal: Proposal);
@@ -76,7 +76,7 @@ enum Origin<'a> {
 }
 
 /// See the module documentation.
-pub(crate) struct Proposer {
+pub struct Proposer {
     pub(super) mailbox: Mailbox<RaftInput>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) published: Arc<Published>,
@@ -496,7 +496,7 @@ impl Proposer {
 }
 
 /// The change that a command makes to raft's configuration, in addition to the member records.
-pub(crate) fn change_of(request: &Request) -> Option<Change> {
+pub fn change_of(request: &Request) -> Option<Change> {
     let Request::MemberChange(change) = request else { return None };
     match change.change.as_ref()? {
         member_change::Change::Add(member) if member.is_learner => {

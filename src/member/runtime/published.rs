@@ -21,7 +21,7 @@ use crate::state::StateMachine;
 /// `auth_enabled`; the checkpoint thread writes `checkpoint_bytes` and `checkpoint_stored_bytes`; `lag_watch` writes
 /// `lags`; and the engine writes `caught_up`.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub struct Published {
     /// The current leader, as far as this member knows.
     pub role: watch::Sender<Role>,
     /// When `role` last changed.
@@ -108,7 +108,7 @@ impl Published {
     }
 
     /// Whether this member leads, or has ever applied an entry or a snapshot of a leader.
-    pub(crate) fn has_data(&self) -> bool {
+    pub fn has_data(&self) -> bool {
         // A new cluster starts in the bootstrap term without a leader, so every leader's entry has a later term.
         self.applied_term() > crate::log::BOOTSTRAP.term || self.role.borrow().is_leader
     }
@@ -120,7 +120,7 @@ impl Published {
     }
 
     /// The time of the last change of the role, such as the loss or the election of a leader.
-    pub(crate) fn role_changed_at(&self) -> Option<Instant> {
+    pub fn role_changed_at(&self) -> Option<Instant> {
         *self.role_changed_at.lock()
     }
 
@@ -165,7 +165,7 @@ impl Published {
 
     /// The ID of the member that the log's last removal entry removes, or 0 if there is no such entry. The entry need
     /// not be committed yet.
-    pub(crate) fn last_removed(&self) -> u64 {
+    pub fn last_removed(&self) -> u64 {
         self.last_removed.load(Ordering::Relaxed)
     }
 
@@ -272,7 +272,7 @@ impl Published {
     }
 
     /// Called by the raft thread when it ends.
-    pub(crate) fn set_stopped(&self) {
+    pub fn set_stopped(&self) {
         self.set_lone_leader(false);
         self.stopped.send_replace(true);
     }

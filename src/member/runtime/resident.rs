@@ -29,7 +29,7 @@ const OVERHEAD_BYTES: usize = 128;
 
 /// The versions that are in memory and on disk. See the module documentation.
 #[derive(Debug)]
-pub(crate) struct Resident {
+pub struct Resident {
     /// Oldest first.
     versions: VecDeque<Written>,
     bytes: usize,
@@ -38,7 +38,7 @@ pub(crate) struct Resident {
 
 /// New locations of versions, after a rewrite of the checkpoint.
 #[derive(Debug)]
-pub(crate) struct Moved {
+pub struct Moved {
     /// The key, the revision and the new location of each version, in revision order. A version that is now in sled
     /// comes with its bytes instead.
     pub(super) versions: Vec<(Box<[u8]>, Revision, Kv)>,

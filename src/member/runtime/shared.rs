@@ -34,7 +34,7 @@ const LOWEST_ESTIMATE_EVERY: u64 = 7;
 
 /// One member's shared data. Clones are handles to the same data.
 #[derive(Clone)]
-pub(crate) struct MemberHandles {
+pub struct MemberHandles {
     /// The IDs of this member and its cluster.
     pub identity: Identity,
     /// The behaviours that are turned on.
@@ -66,7 +66,7 @@ pub(crate) struct MemberHandles {
 impl MemberHandles {
     /// The handles of a member that starts with `state`. `boot` is different for every start and
     /// distinguishes this run's commands from those of earlier runs.
-    pub(crate) fn new(
+    pub fn new(
         state: StateMachine,
         boot: u64,
         clock: BootClock,
@@ -109,7 +109,7 @@ impl MemberHandles {
 
     /// Calls `read` under the state's shared lock. During a long write, the task is suspended instead of blocking its
     /// thread. `read` must be short and must not use the disk. If it violates an invariant, the member stops.
-    pub(crate) async fn read<T>(
+    pub async fn read<T>(
         &self,
         read: impl FnOnce(&StateMachine) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -117,7 +117,7 @@ impl MemberHandles {
     }
 
     /// Returns the factory for the snapshots that this member sends to others.
-    pub(crate) fn outgoing_snapshots(&self) -> OutgoingSnapshots {
+    pub fn outgoing_snapshots(&self) -> OutgoingSnapshots {
         let published = Arc::clone(&self.published);
         let count = AtomicU64::new(1);
         // A snapshot announces its estimated size on disk, and a receiver without that much space rejects it. Every few

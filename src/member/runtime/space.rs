@@ -91,7 +91,7 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether writes that need space are accepted, and if not, why.
 #[derive(Debug)]
-pub(crate) struct Shortage {
+pub struct Shortage {
     /// Whether a test simulates full disks.
     is_simulated: AtomicBool,
     disk_is_low: AtomicBool,
@@ -134,12 +134,12 @@ impl Default for Shortage {
 
 impl Shortage {
     /// Whether writes that need space are refused.
-    pub(crate) fn is_present(&self) -> bool {
+    pub fn is_present(&self) -> bool {
         self.disk_is_low.load(Ordering::Acquire) || self.checkpoint_waits.load(Ordering::Acquire)
     }
 
     /// Sets whether the disks count as full from the next check on.
-    pub(crate) fn simulate(&self, is_full: bool) {
+    pub fn simulate(&self, is_full: bool) {
         self.is_simulated.store(is_full, Ordering::Relaxed);
     }
 
@@ -345,7 +345,7 @@ pub(super) fn new_checkpoint_bytes(checkpoint_bytes: u64, reserve_bytes: u64) ->
 
 /// Whether a directory's disk has the space that a snapshot needs, and some for the log. Also `true` if the
 /// disk does not report its size.
-pub(crate) fn has_room_for_snapshot(directory: &Path, needed: SpaceNeeded) -> bool {
+pub fn has_room_for_snapshot(directory: &Path, needed: SpaceNeeded) -> bool {
     // The bytes for the version file count once. Records in sled can take a multiple of their size.
     DiskSpace::of(directory).is_none_or(|space| {
         let bytes =

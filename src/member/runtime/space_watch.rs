@@ -11,7 +11,7 @@ use crate::os::disk_space::DiskSpace;
 use crate::os::task;
 
 /// Checks the disks of `directories` until the future is dropped.
-pub(crate) async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
+pub async fn run(directories: Vec<PathBuf>, shared: MemberHandles) {
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -12,7 +12,7 @@ use crate::os::files;
 
 /// A reason to stop that later starts must know. Its text is the content of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum StopFile {
+pub enum StopFile {
     /// The member was removed. This file only prevents `--force-new-cluster`.
     #[error("other members have told this one that it was removed from its cluster")]
     Removed,
@@ -54,7 +54,7 @@ impl StopFile {
     }
 
     /// Creates the file durably, or logs that it cannot. Blocks. A member in memory has no directory.
-    pub(crate) fn write(self, member_dir: Option<&Path>) {
+    pub fn write(self, member_dir: Option<&Path>) {
         let Some(path) = member_dir.map(|dir| self.path(dir)) else { return };
         let written = files::create(&path).and_then(|mut file| {
             // An error is ignored, because an empty file is enough. Only the directory entry must be durable.

@@ -43,7 +43,7 @@ const _: () = assert!(PENDING_BYTES_MAX < PEER_MESSAGE_BYTES_MAX / 2);
 
 /// The answer to a proposer.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub enum Answer {
     /// The command was applied, with this result.
     Applied(Outcome),
     /// A leader refused the command; it is in no log.
@@ -56,7 +56,7 @@ pub(crate) enum Answer {
 }
 
 /// Proposals of this member that are not answered yet.
-pub(crate) struct Waiters {
+pub struct Waiters {
     member: u64,
     /// Random for each start, so that commands from an earlier run of this member do not match the
     /// callers of this run.
@@ -76,7 +76,7 @@ struct InFlight {
 }
 
 /// A caller that waits for its command.
-pub(crate) struct Waiter {
+pub struct Waiter {
     sender: oneshot::Sender<Answer>,
     /// The trace of its command, if it is sampled.
     pub(super) trace: Option<Trace>,
@@ -125,7 +125,7 @@ impl Waiters {
     }
 
     /// A header for the next command of this member.
-    pub(crate) fn next_header(&self) -> CommandHeader {
+    pub fn next_header(&self) -> CommandHeader {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         CommandHeader { member: self.member, boot: self.boot, sequence, gap: None }
     }
@@ -145,7 +145,7 @@ impl Waiters {
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] when too much is in flight already.
-    pub(crate) fn register(
+    pub fn register(
         &self,
         header: &CommandHeader,
         bytes: usize,
@@ -172,7 +172,7 @@ impl Waiters {
     }
 
     /// Removes and returns the waiting caller of the command with this header.
-    pub(crate) fn take(&self, header: &CommandHeader) -> Option<Waiter> {
+    pub fn take(&self, header: &CommandHeader) -> Option<Waiter> {
         // A command of another member, or of an earlier run (`boot`) of this one, can have the same sequence number.
         if header.member != self.member || header.boot != self.boot {
             return None;
@@ -181,12 +181,12 @@ impl Waiters {
     }
 
     /// Marks all commands in flight as possibly lost, because a connection to another member broke.
-    pub(crate) fn connection_broke(&self) {
+    pub fn connection_broke(&self) {
         self.in_flight.lock().maybe_lost_below = self.sequence.load(Ordering::Relaxed);
     }
 
     /// Reports that the proposal was refused and will never be applied.
-    pub(crate) fn refuse(&self, sequence: u64, refused: Refused) {
+    pub fn refuse(&self, sequence: u64, refused: Refused) {
         let waiter = self.in_flight.lock().remove(sequence);
         if let Some(waiter) = waiter {
             waiter.answer(Answer::Refused(refused));
@@ -216,7 +216,7 @@ impl Waiters {
 
     /// Answers all callers with `error`, because the member stops, or has skipped the entries that
     /// they wait for.
-    pub(crate) fn fail_all(&self, error: &Error) {
+    pub fn fail_all(&self, error: &Error) {
         let mut in_flight = self.in_flight.lock();
         in_flight.bytes = 0;
         let waiters = std::mem::take(&mut in_flight.waiters);

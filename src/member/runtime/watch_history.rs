@@ -11,7 +11,7 @@ use crate::snapshot::state_lock::StateLock;
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
 /// The state as the hub's [`History`].
-pub(crate) struct StateHistory {
+pub struct StateHistory {
     state: Arc<StateLock>,
     /// The previous versions of consecutive changes are spread over the file, so each page needs the same blocks.
     cache: Arc<ReadCache>,

@@ -194,7 +194,7 @@ fn campaign_of(
         let seconds = text.trim().parse().ok();
         seconds.unwrap_or_else(|| panic!("KVORUM_SIM_SECONDS is {text:?}, not a number like 3600"))
     });
-    let seeds = seeds.map(|text| crate::random::seed_range::parse("KVORUM_SIM_SEEDS", &text));
+    let seeds = seeds.map(|text| test_support::seeds::parse("KVORUM_SIM_SEEDS", &text));
     let endless = if seconds.is_some() { 0..u64::MAX } else { default };
     (seeds.unwrap_or(endless), seconds.map(Duration::from_secs))
 }

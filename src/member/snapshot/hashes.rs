@@ -55,7 +55,7 @@ impl HashJob {
 
 /// The hashes of the last compactions.
 #[derive(Debug, Default)]
-pub(crate) struct CompactionHashes {
+pub struct CompactionHashes {
     kept: watch::Sender<Kept>,
 }
 
@@ -119,7 +119,7 @@ impl Drop for UnderWay {
 }
 
 /// The apply thread's handle to the hash queue.
-pub(crate) struct HashQueue {
+pub struct HashQueue {
     jobs: mpsc::Sender<(HashJob, UnderWay)>,
     hashes: Arc<CompactionHashes>,
 }

@@ -17,7 +17,7 @@ use crate::version::ProtocolVersion;
 
 /// The state without keys and leases. Each field holds the result of the method of the same name on the state
 /// machine or its store.
-pub(crate) struct Outline {
+pub struct Outline {
     pub applied: LogId,
     pub revision: i64,
     pub compact_revision: i64,

@@ -46,7 +46,7 @@ impl Default for Pins {
 
 /// One reader's pin on a revision; released when dropped.
 #[derive(Debug)]
-pub struct Pin {
+pub(crate) struct Pin {
     pins: Arc<Pins>,
     revision: i64,
 }
@@ -56,7 +56,7 @@ pub struct Pin {
 /// It is pinned until [`ClientPin::release`], or until it keeps too much in memory. After that a
 /// compaction may remove it. If none has, the next step pins it again.
 #[derive(Debug)]
-pub struct ClientPin {
+pub(crate) struct ClientPin {
     pins: Arc<Pins>,
     revision: i64,
     held: Option<(Pin, Held)>,
@@ -65,7 +65,7 @@ pub struct ClientPin {
 impl Pins {
     /// Pins `revision`. Call this under the state's read lock, while it is certain that nothing of
     /// the revision was removed.
-    pub fn pin(self: &Arc<Pins>, revision: i64) -> Pin {
+    pub(crate) fn pin(self: &Arc<Pins>, revision: i64) -> Pin {
         *self.readers.lock().entry(revision).or_default() += 1;
         Pin { pins: Arc::clone(self), revision }
     }
@@ -89,27 +89,28 @@ impl Pins {
 
 impl Pin {
     /// The pinned revision.
-    pub fn revision(&self) -> i64 {
+    #[cfg(test)]
+    pub(crate) fn revision(&self) -> i64 {
         self.revision
     }
 
     /// Whether the state was replaced by one without the pinned revision. The answer is valid only
     /// while the caller holds the state's lock.
-    pub fn is_lost(&self) -> bool {
+    pub(crate) fn is_lost(&self) -> bool {
         self.revision < self.pins.lost_below.load(Ordering::Acquire)
     }
 }
 
 impl ClientPin {
     /// Pins `revision`; the conditions of [`Pins::pin`] apply.
-    pub fn new(pins: &Arc<Pins>, revision: i64) -> ClientPin {
+    pub(crate) fn new(pins: &Arc<Pins>, revision: i64) -> ClientPin {
         let held = Some((pins.pin(revision), Held::from(revision)));
         ClientPin { pins: Arc::clone(pins), revision, held }
     }
 
     /// Whether the revision can still be read. The answer is valid only while the caller holds the
     /// state's read lock.
-    pub fn is_readable(&mut self, store: &Store) -> bool {
+    pub(crate) fn is_readable(&mut self, store: &Store) -> bool {
         if let Some((pin, _)) = &self.held {
             return !pin.is_lost();
         }
@@ -121,13 +122,13 @@ impl ClientPin {
     }
 
     /// Allows compaction to remove the revision.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.held = None;
     }
 
     /// Allows compaction to remove the revision if that would free more than
     /// [`HELD_BYTES_MAX`](super::held::HELD_BYTES_MAX).
-    pub fn release_if_too_much(&mut self, state: &StateLock) {
+    pub(crate) fn release_if_too_much(&mut self, state: &StateLock) {
         if self.held.as_mut().is_some_and(|(_, held)| held.is_too_much(state)) {
             self.release();
         }

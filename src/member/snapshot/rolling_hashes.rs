@@ -28,7 +28,7 @@ pub(crate) struct At {
 
 /// The stored hashes. Written by the apply thread.
 #[derive(Debug)]
-pub(crate) struct RollingHashes {
+pub struct RollingHashes {
     kept: Mutex<Kept>,
 }
 

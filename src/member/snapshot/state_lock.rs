@@ -87,7 +87,7 @@ impl StateLock {
     }
 
     /// The outline as of the last write that has ended.
-    pub(crate) fn outline(&self) -> Arc<Outline> {
+    pub fn outline(&self) -> Arc<Outline> {
         Arc::clone(&self.outline.lock())
     }
 

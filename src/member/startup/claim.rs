@@ -83,7 +83,7 @@ impl Claim {
     }
 
     /// The locked data directory.
-    pub fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 }

@@ -204,7 +204,7 @@ pub enum Lost {
 
 impl OpenError {
     /// `--initial-cluster` lacks this `--name`.
-    pub(crate) fn not_listed(name: &str) -> OpenError {
+    pub fn not_listed(name: &str) -> OpenError {
         OpenError::CorrectFlags(format!(
             "--initial-cluster does not contain --name={name}; add {name}=<peer url> to it"
         ))
@@ -231,7 +231,7 @@ impl OpenError {
     }
 
     /// A suffix for the error text that suggests a rescue. Empty unless the data itself prevents the start.
-    pub(crate) fn advice(&self) -> String {
+    pub fn advice(&self) -> String {
         use OpenError::{Checkpoint, Choose, Log, MixedWithEtcd, PutBack, ReAdd, Restore, Storage};
         match self {
             Storage(StorageError::Locked { .. } | StorageError::NewerFormat { .. })

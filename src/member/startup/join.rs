@@ -121,7 +121,7 @@ pub fn check_version(cluster: &MembersResponse, own: &str) -> Result<(), JoinErr
 ///
 /// # Errors
 /// The flag and the cluster have different members, the flag lacks `name`, or there are over `max_learners` learners.
-pub fn find<'a>(
+pub(crate) fn find<'a>(
     cluster: &'a MembersResponse,
     named: &[(String, Vec<String>)],
     name: &str,

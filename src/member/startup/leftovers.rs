@@ -98,7 +98,7 @@ impl MemberDirs<'_> {
 
 /// Finds a directory `member` beside the data directory, as after a restore into the root of a volume whose
 /// subdirectory is `--data-dir`. It can also belong to another server.
-pub(crate) fn member_beside(data_dir: &Path) -> Option<PathBuf> {
+pub fn member_beside(data_dir: &Path) -> Option<PathBuf> {
     let data_dir = std::path::absolute(data_dir).ok()?;
     let beside = data_dir.parent()?.join("member");
     find_member_file(&beside).map(|_| beside)
@@ -106,7 +106,7 @@ pub(crate) fn member_beside(data_dir: &Path) -> Option<PathBuf> {
 
 /// Finds a member that was restored into another subdirectory of the data directory's parent, and has never started.
 /// A parent like `/tmp` is not searched, because its entries are unrelated.
-pub(crate) fn restored_beside(data_dir: &Path) -> Option<PathBuf> {
+pub fn restored_beside(data_dir: &Path) -> Option<PathBuf> {
     let data_dir = std::path::absolute(data_dir).ok()?;
     let parent = data_dir.parent()?;
     if parent.metadata().ok()?.mode() & STICKY != 0 {

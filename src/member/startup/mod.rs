@@ -18,7 +18,7 @@
 
 pub mod claim;
 pub(crate) mod current;
-pub(crate) mod decision;
+pub mod decision;
 pub mod defragment;
 mod directories;
 mod disposable;
@@ -28,10 +28,10 @@ pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
-pub(crate) mod leftovers;
+pub mod leftovers;
 mod overwritten;
 pub mod recover;
-pub(crate) mod repair;
+pub mod repair;
 pub mod rescue;
 pub mod restore;
 pub mod stage;

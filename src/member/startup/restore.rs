@@ -3,15 +3,15 @@
 //! The restored member gets the keys with all their revisions, the leases, the alarms, the users
 //! and roles, and the compact revision. It does not get the old members or the old raft log. The
 //! new members are those of `--initial-cluster`, each restored from the same file. Their logs begin
-//! at [`RESTORED`], where the log of a new empty member never begins. So if an operator forgets to
+//! at [`stage::RESTORED`], where the log of a new empty member never begins. So if an operator forgets to
 //! restore a member, the others send it a snapshot.
 
 use std::path::{Path, PathBuf};
 
 use super::claim::Claim;
 use super::overwritten;
+pub use super::stage::Revisions;
 use super::stage::{self, NewMember, Source, StageError, StagingDirectory};
-pub use super::stage::{RESTORED, Revisions};
 use crate::log::{Identity, Log};
 use crate::os::files;
 use crate::state::members::{Members, member_id};
@@ -24,19 +24,19 @@ pub struct Restore {
     /// `--data-dir`.
     pub data_dir: PathBuf,
     /// `--wal-dir`; if not set, the log is in the data directory.
-    pub wal_dir: Option<PathBuf>,
+    pub(crate) wal_dir: Option<PathBuf>,
     /// `--name`.
-    pub name: String,
+    pub(crate) name: String,
     /// `--initial-cluster`: the name and peer URLs of each member, already validated.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// `--initial-cluster-token`.
-    pub cluster_token: String,
+    pub(crate) cluster_token: String,
     /// `--skip-hash-check`.
-    pub skip_hash_check: bool,
+    pub(crate) skip_hash_check: bool,
     /// `--bump-revision`. A number above 0 implies `--mark-compacted`.
-    pub bump_revision: Option<u64>,
+    pub(crate) bump_revision: Option<u64>,
     /// `--disable-auth`.
-    pub disable_auth: bool,
+    pub(crate) disable_auth: bool,
 }
 
 /// Why the restore failed. Each text says what to do.
@@ -70,15 +70,15 @@ pub enum RestoreError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
     /// The member's id.
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     /// The cluster's id.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The revision of the snapshot.
     pub revision: i64,
     /// What becomes of it at the first start.
-    pub revisions: Revisions,
+    pub(crate) revisions: Revisions,
     /// The number of key versions.
-    pub records: u64,
+    pub(crate) records: u64,
 }
 
 /// Creates a data directory from a snapshot file. Blocks. `progress` receives the number of

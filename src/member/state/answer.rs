@@ -36,17 +36,17 @@ pub(crate) trait Answer {
 
 /// The answer to a range request.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct RangeAnswer {
+pub(crate) struct RangeAnswer {
     /// The header.
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     /// The keys that were found.
-    pub kvs: Vec<Kv>,
+    pub(crate) kvs: Vec<Kv>,
     /// Whether there are more keys than the limit.
-    pub more: bool,
+    pub(crate) more: bool,
     /// The number of keys in the range.
-    pub count: i64,
+    pub(crate) count: i64,
     /// Set if `kvs` are yet to be sorted by their values and cut to the limit.
-    pub by_value: Option<Box<ByValue>>,
+    pub(crate) by_value: Option<Box<ByValue>>,
 }
 
 /// The answer to a range request that is not part of a transaction.
@@ -57,19 +57,19 @@ pub(crate) struct ListAnswer {
 }
 
 /// The response of a [`ListAnswer`].
-pub(crate) struct List {
-    pub(crate) response: RangeResponse,
+pub struct List {
+    pub response: RangeResponse,
     /// The field `kvs` in wire format; empty if `response` holds the records instead. Records from disk are read
     /// into this buffer, so that a connection sends them without a second copy.
-    pub(crate) encoded_kvs: Bytes,
+    pub encoded_kvs: Bytes,
 }
 
 impl List {
     /// The number of the field `kvs`.
-    pub(crate) const KVS: u32 = 2;
+    pub const KVS: u32 = 2;
 
     /// The length of the whole `RangeResponse` in wire format.
-    pub(crate) fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         self.response.encoded_len() + self.encoded_kvs.len()
     }
 }
@@ -78,36 +78,36 @@ impl List {
 #[derive(Debug, Clone, PartialEq)]
 pub struct PutAnswer {
     /// The header.
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     /// The version that was replaced, if the client asked for it.
-    pub prev_kv: Option<Kv>,
+    pub(crate) prev_kv: Option<Kv>,
 }
 
 /// The answer to a delete.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DeleteAnswer {
     /// The header.
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     /// The number of deleted keys.
-    pub deleted: i64,
+    pub(crate) deleted: i64,
     /// The versions that were deleted, if the client asked for them.
-    pub prev_kvs: Vec<Kv>,
+    pub(crate) prev_kvs: Vec<Kv>,
 }
 
 /// The answer to a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TxnAnswer {
     /// The header.
-    pub header: Option<ResponseHeader>,
+    pub(crate) header: Option<ResponseHeader>,
     /// Whether all comparisons were true.
-    pub succeeded: bool,
+    pub(crate) succeeded: bool,
     /// The answers to the operations.
-    pub operations: Vec<OpAnswer>,
+    pub(crate) operations: Vec<OpAnswer>,
 }
 
 /// The answer to an operation of a transaction.
 #[derive(Debug, Clone, PartialEq)]
-pub enum OpAnswer {
+pub(crate) enum OpAnswer {
     /// To a range.
     Range(RangeAnswer),
     /// To a put.

@@ -33,7 +33,7 @@ pub(super) fn value_in(kv: Bytes) -> Result<Bytes, Error> {
 
 /// How to sort rows that are in key order.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ByValue {
+pub(crate) struct ByValue {
     /// The version of each row, with its value.
     pub(super) versions: Vec<Kv>,
     pub(super) descending: bool,

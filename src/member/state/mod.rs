@@ -19,26 +19,27 @@
 //! * `rolling`: a hash that differs between members that applied entries differently.
 
 pub(crate) mod allowance;
-pub(crate) mod answer;
+pub mod answer;
 pub(crate) mod auth;
 mod by_value;
-pub(crate) mod check;
+pub mod check;
 pub(crate) mod chunks;
 pub(crate) mod downgrade;
 pub(crate) mod machine;
 pub mod members;
-pub(crate) mod protocol;
-pub(crate) mod reconfig;
+pub mod protocol;
+pub mod reconfig;
 pub(crate) mod response;
 pub(crate) mod rolling;
 pub(crate) mod txn;
 
-pub(crate) use auth::{Access, AuthRow, AuthStore, AuthTable};
+pub use auth::Access;
+pub(crate) use auth::{AuthRow, AuthStore, AuthTable};
 pub use machine::StateMachine;
 #[cfg(test)]
 pub(crate) use machine::TRUSTS_STALE_LEADERS;
 pub(crate) use machine::{Delta, Dirty, Restored};
-pub use response::Effects;
-pub(crate) use response::{LeaseChange, Outcome, Response};
+pub use response::{Effects, Response};
+pub(crate) use response::{LeaseChange, Outcome};
 
 use crate::mvcc::watch::header;

@@ -89,7 +89,7 @@ assert_exhaustive! {
 
 /// Why bytes are not a command that this member can apply.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unknown {
+pub enum Unknown {
     /// The bytes are not a valid command.
     #[error(transparent)]
     Invalid(#[from] prost::DecodeError),
@@ -102,7 +102,7 @@ pub(crate) enum Unknown {
 ///
 /// # Errors
 /// [`Unknown`].
-pub(crate) fn decode(bytes: &Bytes) -> Result<Command, Unknown> {
+pub fn decode(bytes: &Bytes) -> Result<Command, Unknown> {
     let command = Command::decode(bytes.clone())?;
     // prost skips unknown fields, and members write nothing else that decoding drops. So a shorter encoding means
     // that there was an unknown field.

@@ -41,7 +41,7 @@ pub enum Response {
 
 impl Response {
     /// The name of the kind, for the log. The content may be secret.
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Response::Put(_) => "Put",
             Response::DeleteRange(_) => "DeleteRange",
@@ -59,7 +59,7 @@ impl Response {
 
     /// The header, in which only the revision is set. [`Response::Members`], for which etcd returns
     /// no revision, and those to internal commands have none.
-    pub fn header_mut(&mut self) -> Option<&mut Option<ResponseHeader>> {
+    pub(crate) fn header_mut(&mut self) -> Option<&mut Option<ResponseHeader>> {
         match self {
             Response::Put(response) => Some(&mut response.header),
             Response::DeleteRange(response) => Some(&mut response.header),
@@ -76,7 +76,7 @@ impl Response {
 
 /// A lease was granted or revoked. The leader updates its deadlines accordingly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LeaseChange {
+pub(crate) enum LeaseChange {
     /// The lease of this id was granted.
     Granted(i64),
     /// The lease of this id was revoked.
@@ -87,14 +87,14 @@ pub enum LeaseChange {
 #[derive(Default)]
 pub struct Effects {
     /// Key changes in revision order, for watchers.
-    pub changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
     /// Leases that were granted or revoked.
-    pub leases: Vec<LeaseChange>,
+    pub(crate) leases: Vec<LeaseChange>,
     /// Hash computations for compactions, started just before the compactions took effect.
-    pub compactions: Vec<HashKv>,
+    pub(crate) compactions: Vec<HashKv>,
     /// Whether the membership changed: the set of members, which of them are voters, their URLs, or
     /// the protocol version that they need.
-    pub members_changed: bool,
+    pub(crate) members_changed: bool,
     /// Whether the revision has jumped, which no watch may continue across.
-    pub has_jumped: bool,
+    pub(crate) has_jumped: bool,
 }

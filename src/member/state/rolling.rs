@@ -39,16 +39,16 @@ const AUTH_ROW_REMOVED: u64 = 11;
 
 /// See the module documentation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RollingHash(pub u64);
+pub(crate) struct RollingHash(pub(crate) u64);
 
 impl RollingHash {
     /// Adds an entry, whatever it does.
-    pub fn entry(&mut self, entry: LogId) {
+    pub(crate) fn entry(&mut self, entry: LogId) {
         self.fold([ENTRY, entry.index, entry.term]);
     }
 
     /// Adds a new version of a key, or its tombstone.
-    pub fn record(&mut self, revision: Revision, tombstone: bool, kv: &[u8]) {
+    pub(crate) fn record(&mut self, revision: Revision, tombstone: bool, kv: &[u8]) {
         let kind = RECORD | u64::from(tombstone) << 32;
         let Revision { main, sub } = revision;
         self.fold([kind, main.cast_unsigned(), sub.cast_unsigned(), checksum(kv)]);
@@ -56,7 +56,7 @@ impl RollingHash {
 
     /// Adds the new content of an authentication row; `None` if it was removed. A row is a stored user, role or
     /// setting. `table` says which, and goes into the upper half of the type tag.
-    pub fn auth_row(&mut self, table: u64, key: &[u8], value: Option<&[u8]>) {
+    pub(crate) fn auth_row(&mut self, table: u64, key: &[u8], value: Option<&[u8]>) {
         match value {
             Some(value) => self.fold([AUTH_ROW | table << 32, checksum(key), checksum(value)]),
             None => self.fold([AUTH_ROW_REMOVED | table << 32, checksum(key)]),
@@ -64,7 +64,7 @@ impl RollingHash {
     }
 
     /// Adds the new state of a lease; `None` if it has ended.
-    pub fn lease(&mut self, id: i64, lease: Option<&leasepb::Lease>) {
+    pub(crate) fn lease(&mut self, id: i64, lease: Option<&leasepb::Lease>) {
         match lease {
             Some(lease) => self.fold([
                 LEASE,
@@ -77,7 +77,7 @@ impl RollingHash {
     }
 
     /// Adds the new state of a member; `None` if it was removed.
-    pub fn member(&mut self, id: u64, member: Option<&MemberRecord>) {
+    pub(crate) fn member(&mut self, id: u64, member: Option<&MemberRecord>) {
         match member {
             Some(member) => self.fold([MEMBER, id, checksum(&member.encode_to_vec())]),
             None => self.fold([MEMBER_REMOVED, id]),
@@ -85,13 +85,13 @@ impl RollingHash {
     }
 
     /// Adds an alarm that was activated or disarmed.
-    pub fn alarm(&mut self, member: u64, alarm: i32, active: bool) {
+    pub(crate) fn alarm(&mut self, member: u64, alarm: i32, active: bool) {
         let what = if active { ALARM } else { ALARM_DISARMED };
         self.fold([what, member, u64::from(alarm.cast_unsigned())]);
     }
 
     /// Adds a compaction.
-    pub fn compaction(&mut self, revision: i64) {
+    pub(crate) fn compaction(&mut self, revision: i64) {
         self.fold([COMPACTION, revision.cast_unsigned()]);
     }
 

@@ -45,11 +45,11 @@ pub enum Layout {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The layout with which it was created.
-    pub layout: Layout,
+    pub(crate) layout: Layout,
     /// Whether its later versions are in the version file, despite [`Layout::Sled`].
-    pub has_overflowed: bool,
+    pub(crate) has_overflowed: bool,
     /// The [`counted_bytes`] of its records in both places, including compacted versions.
-    pub counted_bytes: u64,
+    pub(crate) counted_bytes: u64,
 }
 
 /// What so many records with this size of keys and values count for the limit.
@@ -81,25 +81,25 @@ impl SledLimit {
     }
 
     /// Lowers the limit to what the disk of this directory has room for now.
-    pub fn on_disk(self, dir: Option<&Path>) -> SledLimit {
+    pub(crate) fn on_disk(self, dir: Option<&Path>) -> SledLimit {
         let room = |space: DiskSpace| space.free_bytes.saturating_sub(DISK_SPARE_BYTES);
         self.at_most(dir.and_then(DiskSpace::of).map_or(u64::MAX, |it| room(it) / PART_OF_DISK))
     }
 
     /// The layout for a new checkpoint with so many [`counted_bytes`].
-    pub fn layout_for(self, counted_bytes: u64) -> Layout {
+    pub(crate) fn layout_for(self, counted_bytes: u64) -> Layout {
         if counted_bytes < self.0 { Layout::Sled } else { Layout::File }
     }
 
     /// Whether a checkpoint must overflow before it gets so many more [`counted_bytes`].
-    pub fn is_exceeded(self, usage: Usage, more_bytes: u64) -> bool {
+    pub(crate) fn is_exceeded(self, usage: Usage, more_bytes: u64) -> bool {
         usage.layout == Layout::Sled
             && self.layout_for(usage.counted_bytes.saturating_add(more_bytes)) == Layout::File
     }
 
     /// The layout for the checkpoint that replaces one with this usage. A store returns to sled only below half of
     /// the limit, so that it does not move back and forth.
-    pub fn layout_after(self, usage: Usage) -> Layout {
+    pub(crate) fn layout_after(self, usage: Usage) -> Layout {
         match usage.layout {
             Layout::Sled if usage.has_overflowed => Layout::File,
             Layout::Sled => self.layout_for(usage.counted_bytes),

@@ -52,8 +52,8 @@ pub(crate) use faulty::FaultyDisk;
 pub(crate) use faulty::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 pub(crate) use generations::MemoryGenerations;
 pub use generations::{DiskGenerations, Generations};
-pub use layout::Layout;
-pub(crate) use layout::{SledLimit, Usage, counted_bytes};
+pub use layout::{Layout, SledLimit};
+pub(crate) use layout::{Usage, counted_bytes};
 pub use memory::MemoryStorage;
 pub use sled_storage::SledStorage;
 pub(crate) use sled_storage::salvage::Tables;
@@ -130,13 +130,13 @@ impl Batch {
     }
 
     /// Removes a key. It need not exist.
-    pub fn delete(&mut self, table: Table, key: impl Into<Bytes>) {
+    pub(crate) fn delete(&mut self, table: Table, key: impl Into<Bytes>) {
         self.change(table, key.into(), None);
     }
 
     /// Whether the caller should write this batch and start another: it has [`BATCH_MAX_CHANGES`]
     /// or [`BATCH_MAX_BYTES`].
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.changes.len() >= BATCH_MAX_CHANGES || self.size_bytes >= BATCH_MAX_BYTES
     }
 

@@ -30,7 +30,7 @@ use crate::os::{files, large_file};
 
 /// Maximum number of received snapshots at a time. Each can become as large as the whole state.
 /// At the limit, the oldest inactive one is removed, or the sender is refused.
-pub const RECEIVED_SNAPSHOTS_MAX: usize = 2;
+pub(crate) const RECEIVED_SNAPSHOTS_MAX: usize = 2;
 /// Versions that cannot be linked are copied in steps of this size, in bytes.
 const COPY_STEP_BYTES: usize = 4 << 20;
 const PREFIX: &str = "incoming-";
@@ -81,11 +81,11 @@ impl Drop for Live {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceNeeded {
     /// The size of its data.
-    pub data_bytes: u64,
+    pub(crate) data_bytes: u64,
     /// What is yet to be written to version files.
-    pub versions_bytes: u64,
+    pub(crate) versions_bytes: u64,
     /// The size of the records that are yet to be written to sled.
-    pub records_bytes: u64,
+    pub(crate) records_bytes: u64,
 }
 
 /// A received snapshot, complete or partial.
@@ -214,31 +214,26 @@ impl ReceivedSnapshot {
     }
 
     /// The number of bytes received.
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.len
     }
 
     /// The space that their records take in a checkpoint.
-    pub fn stored_bytes(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         self.records_bytes + self.versions.as_ref().map_or(0, VersionFile::stored_bytes)
     }
 
     /// What their records count for a [`SledLimit`](super::SledLimit).
-    pub fn counted_bytes(&self) -> u64 {
+    pub(crate) fn counted_bytes(&self) -> u64 {
         self.counted_bytes
     }
 
     /// The space that is needed if `more_bytes` are stored before the installation.
-    pub fn space_needed(&self, more_bytes: u64) -> SpaceNeeded {
+    pub(crate) fn space_needed(&self, more_bytes: u64) -> SpaceNeeded {
         let data_bytes = self.stored_bytes().saturating_add(more_bytes);
         let copy_bytes = if self.has_links { 0 } else { data_bytes - self.records_bytes };
         let versions_bytes = more_bytes.saturating_add(copy_bytes);
         SpaceNeeded { data_bytes, versions_bytes, records_bytes: self.records_bytes }
-    }
-
-    /// Whether nothing has been received yet.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
     }
 
     /// Checks that the snapshot is complete and undamaged, and makes its files durable. Blocks on disk I/O.
@@ -260,7 +255,7 @@ impl ReceivedSnapshot {
     ///
     /// # Errors
     /// The checkpoint fails, or the snapshot cannot be read.
-    pub fn add_versions_to(
+    pub(crate) fn add_versions_to(
         &mut self,
         storage: &mut dyn Storage,
         is_stopped: &dyn Fn() -> bool,
@@ -298,7 +293,7 @@ impl ReceivedSnapshot {
     }
 
     /// The records that are not key versions: table, key and value.
-    pub fn other_records(&self) -> impl Iterator<Item = &(Table, Bytes, Bytes)> {
+    pub(crate) fn other_records(&self) -> impl Iterator<Item = &(Table, Bytes, Bytes)> {
         self.records.iter().filter(|(table, ..)| *table != Table::Mvcc)
     }
 }

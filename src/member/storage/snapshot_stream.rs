@@ -35,7 +35,7 @@ const PREFIX_BYTES: usize = 12;
 const FRAME_HEADER_BYTES: usize = 8;
 const RECORD_HEADER_BYTES: usize = 9;
 /// A frame is closed once its payload has this many bytes. The last record may exceed the limit.
-pub const FRAME_BYTES: usize = 256 << 10;
+pub(crate) const FRAME_BYTES: usize = 256 << 10;
 /// Maximum number of bytes that [`SnapshotWriter::take`] returns. Most frames fit, with their last record.
 pub const CHUNK_BYTES: usize = FRAME_BYTES + FRAME_BYTES / 4;
 
@@ -71,7 +71,7 @@ pub enum SnapshotError {
 }
 
 /// A record in a snapshot: its table, key and value.
-pub type SnapshotRecord<'a> = (Table, &'a [u8], &'a [u8]);
+pub(crate) type SnapshotRecord<'a> = (Table, &'a [u8], &'a [u8]);
 
 /// Creates a snapshot from records. Holds only the bytes that were not taken yet.
 #[derive(Debug)]
@@ -126,7 +126,8 @@ impl SnapshotWriter {
     }
 
     /// The number of bytes that can be taken now.
-    pub fn ready_bytes(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn ready_bytes(&self) -> usize {
         self.closed_bytes
     }
 
@@ -165,7 +166,7 @@ fn frame_crc(before: u32, len: [u8; 4], payload: &[u8]) -> u32 {
 
 /// Verifies a snapshot and splits it into records while it arrives. Holds one incomplete frame.
 #[derive(Debug, Default)]
-pub struct SnapshotReader {
+pub(crate) struct SnapshotReader {
     /// The bytes that are not verified yet.
     pending: Vec<u8>,
     /// The offset of their first one.
@@ -182,7 +183,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// The data is not a snapshot, or `visit` has failed. The reader must not be used then.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         bytes: &[u8],
         visit: &mut dyn FnMut(SnapshotRecord<'_>) -> Result<(), SnapshotError>,
@@ -225,7 +226,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// They are not.
-    pub fn end(&self) -> Result<(), SnapshotError> {
+    pub(crate) fn end(&self) -> Result<(), SnapshotError> {
         match self.ended {
             _ if self.offset == 0 => Err(SnapshotError::Foreign),
             false => Err(self.damaged("unexpected end")),

@@ -13,23 +13,23 @@ use super::Settings;
 
 /// Would begin the spans of a server.
 #[derive(Debug, Clone)]
-pub(crate) struct Tracer(Infallible);
+pub struct Tracer(Infallible);
 
 /// Would be a handle to a span.
 #[derive(Debug, Clone)]
-pub(crate) struct Trace(());
+pub struct Trace(());
 
 /// Would be an operation in progress.
 #[derive(Debug)]
-pub(crate) struct Span(Trace);
+pub struct Span(Trace);
 
 /// Would send the spans.
 #[derive(Debug)]
-pub(crate) struct Export(Infallible);
+pub struct Export(Infallible);
 
 /// An attribute without a content.
 #[derive(Debug)]
-pub(crate) struct KeyValue(());
+pub struct KeyValue(());
 
 /// The feature is missing. `Config::validate` refuses such settings earlier.
 #[derive(Debug, thiserror::Error)]
@@ -129,6 +129,6 @@ impl KeyValue {
 }
 
 /// See `spans`.
-pub(crate) fn text(_: &'static str, _: &[u8]) -> KeyValue {
+pub fn text(_: &'static str, _: &[u8]) -> KeyValue {
     KeyValue(())
 }

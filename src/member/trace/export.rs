@@ -71,7 +71,7 @@ impl SpanProcessor for Queue {
 
 /// The task that sends spans. When this value is dropped, the task sends what is left and ends.
 #[derive(Debug)]
-pub(crate) struct Export {
+pub struct Export {
     stopping: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
@@ -109,7 +109,7 @@ impl Export {
     }
 
     /// Sends what is left, for at most two seconds.
-    pub(crate) async fn finish(self) {
+    pub async fn finish(self) {
         self.stopping.send_replace(true);
         // An error means that the task panicked, so it has ended too.
         let _ = self.task.await;

@@ -25,16 +25,16 @@ mod export;
 mod spans;
 
 #[cfg(not(feature = "distributed-tracing"))]
-pub(crate) use absent::{Export, KeyValue, Span, Trace, Tracer, text};
+pub use absent::{Export, KeyValue, Span, Trace, Tracer, text};
 #[cfg(feature = "distributed-tracing")]
-pub(crate) use export::Export;
+pub use export::Export;
 #[cfg(feature = "distributed-tracing")]
-pub(crate) use spans::{KeyValue, Span, Trace, Tracer, text};
+pub use spans::{KeyValue, Span, Trace, Tracer, text};
 
 /// The settings of a [`Tracer`], from the flags `--distributed-tracing-…`.
 #[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "distributed-tracing"), expect(dead_code, reason = "nothing exports"))]
-pub(crate) struct Settings {
+pub struct Settings {
     /// Address of the collector: a gRPC target such as `host:port`.
     pub address: String,
     /// Name of the service.

@@ -41,7 +41,7 @@ const BLOCKS_PART_MAX: u64 = 4;
 const BLOCKS_BYTES_MAX: u64 = 64 << 20;
 
 /// See the module documentation.
-pub(crate) struct ReadCache {
+pub struct ReadCache {
     entries: Cache<Key, Entry, BySize>,
     /// A Bloom filter of the places that were read from disk in this period. The first read allocates it.
     read: OnceLock<Box<[AtomicU64]>>,
@@ -70,7 +70,7 @@ struct BySize;
 
 impl ReadCache {
     /// A cache that takes up to `bytes_max` bytes.
-    pub(crate) fn new(bytes_max: usize) -> ReadCache {
+    pub fn new(bytes_max: usize) -> ReadCache {
         ReadCache {
             entries: Cache::with_weighter(bytes_max / USUAL_BYTES, bytes_max as u64, BySize),
             read: OnceLock::new(),

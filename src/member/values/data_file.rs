@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 /// An open file. The methods block, and return the errors of those of [`File`].
-pub trait DataFile: Debug + Send + Sync {
+pub(crate) trait DataFile: Debug + Send + Sync {
     /// Fills `buffer` with the bytes at `offset`.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all `bytes` at `offset`.

@@ -40,7 +40,7 @@ impl ReadError {
 impl KvFile {
     /// A file that is open for reading. `path` is for error messages. A failed read creates the file
     /// `marker`.
-    pub fn new(file: Arc<dyn DataFile>, path: &Path, marker: Option<PathBuf>) -> KvFile {
+    pub(crate) fn new(file: Arc<dyn DataFile>, path: &Path, marker: Option<PathBuf>) -> KvFile {
         KvFile { file, path: path.to_owned(), marker, failure: Mutex::default() }
     }
 
@@ -97,7 +97,7 @@ impl KvFile {
     }
 
     /// The open file.
-    pub fn file(&self) -> &dyn DataFile {
+    pub(crate) fn file(&self) -> &dyn DataFile {
         &*self.file
     }
 }

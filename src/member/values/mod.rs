@@ -28,7 +28,7 @@ use bytes::Bytes;
 
 use crate::invariant::Must as _;
 
-pub(crate) use self::cache::ReadCache;
+pub use self::cache::ReadCache;
 pub(crate) use self::data_file::DataFile;
 pub(crate) use self::file::{KvFile, ReadError};
 pub(crate) use self::place::{Location, Place};
@@ -63,7 +63,7 @@ impl From<Bytes> for Kv {
 
 impl Kv {
     /// The length in bytes.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         match self {
             Kv::Memory(kv) => kv.len(),
             Kv::Disk(place) => place.len(),
@@ -71,7 +71,7 @@ impl Kv {
     }
 
     /// About how many bytes reading it alone processes: a compressed version needs its whole block.
-    pub fn read_bytes(&self) -> usize {
+    pub(crate) fn read_bytes(&self) -> usize {
         match self {
             Kv::Disk(place) if place.is_compressed() => place.len().max(block::CONTENT_BYTES),
             _ => self.len(),
@@ -79,12 +79,12 @@ impl Kv {
     }
 
     /// Whether it has no bytes.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The bytes, if they are in memory.
-    pub fn in_memory(&self) -> Option<&Bytes> {
+    pub(crate) fn in_memory(&self) -> Option<&Bytes> {
         match self {
             Kv::Memory(kv) => Some(kv),
             Kv::Disk(_) => None,
@@ -95,7 +95,7 @@ impl Kv {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub fn read(&self) -> Result<Bytes, ReadError> {
+    pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
         match self {
             Kv::Memory(kv) => Ok(kv.clone()),
             Kv::Disk(place) => place.read(),
@@ -106,7 +106,7 @@ impl Kv {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub fn into_bytes(self) -> Result<Bytes, ReadError> {
+    pub(crate) fn into_bytes(self) -> Result<Bytes, ReadError> {
         match self {
             Kv::Memory(kv) => Ok(kv),
             Kv::Disk(place) => place.read(),
@@ -115,7 +115,7 @@ impl Kv {
 
     /// Reads the bytes into memory, if that is possible without waiting for the disk. Returns whether
     /// they are in memory now.
-    pub fn load_now(&mut self) -> bool {
+    pub(crate) fn load_now(&mut self) -> bool {
         if let Kv::Disk(place) = self {
             let Some(kv) = place.read_now() else { return false };
             *self = Kv::Memory(kv);

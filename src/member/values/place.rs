@@ -22,7 +22,7 @@ const WHOLE_BLOCK: u16 = 1;
 /// Where an encoded `mvccpb.KeyValue` is in its file. The store has one for each version, so it is
 /// small.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Location {
+pub(crate) struct Location {
     /// The upper 48 bits are the offset of the bytes to read. If these are a compressed block, the lower
     /// 16 bits are the offset in its content, which is never 0.
     position: u64,
@@ -36,7 +36,7 @@ impl Location {
     pub(crate) const BYTES: usize = 16;
 
     /// Of `kv`, which was written at `offset` as it is.
-    pub fn plain(offset: u64, kv: &[u8]) -> Location {
+    pub(crate) fn plain(offset: u64, kv: &[u8]) -> Location {
         Location { position: offset << 16, len: len_of(kv), check: crc32c::crc32c(kv) }
     }
 
@@ -127,7 +127,7 @@ pub struct Place {
 
 impl Place {
     /// This location in this file.
-    pub fn new(file: &Arc<KvFile>, location: Location) -> Place {
+    pub(crate) fn new(file: &Arc<KvFile>, location: Location) -> Place {
         Place { file: Arc::clone(file), location }
     }
 
@@ -150,7 +150,7 @@ impl Place {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub fn read(&self) -> Result<Bytes, ReadError> {
+    pub(crate) fn read(&self) -> Result<Bytes, ReadError> {
         let at = self.location;
         let stored = self.file.read(at.offset(), at.stored_len())?;
         at.decode_alone(stored).ok_or_else(|| self.damaged())
@@ -189,7 +189,7 @@ impl Place {
 
     /// Reads the version if it is in the page cache. After an error too, the caller reads it again in
     /// the usual way.
-    pub fn read_now(&self) -> Option<Bytes> {
+    pub(crate) fn read_now(&self) -> Option<Bytes> {
         let at = self.location;
         at.decode_alone(self.file.read_now(at.offset(), at.stored_len())?)
     }

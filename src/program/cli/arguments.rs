@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command};
-use kvorum::internal::config::{closest, without_users};
+use kvorum_server::config::{closest, without_users};
 
 use super::{EXIT_BAD_FEATURE, Failure};
 

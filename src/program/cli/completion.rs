@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Arg, Command, ValueHint};
-use kvorum::internal::config::{FlagHelp, Values};
+use kvorum_server::config::help::{FlagHelp, Values};
 
 use super::Failure;
 use super::arguments::Arguments;

@@ -12,11 +12,11 @@ use std::time::Duration;
 use clap::Args;
 use clap::ValueHint::AnyPath;
 use kvorum::config::parse_int;
-use kvorum::internal::config::{closest, parse_duration, without_users};
-use kvorum::internal::remote::{Credentials, Link, Need, endpoint_url, has_tls};
-use kvorum::internal::tls::client::ClientTls;
-use kvorum::internal::tls::{Side, TlsSettings};
-use kvorum::internal::transport::connector::{CLIENT_PING_INTERVAL, Dial};
+use kvorum_server::client::remote::{Credentials, Link, Need, endpoint_url, has_tls};
+use kvorum_server::config::{closest, parse_duration, without_users};
+use kvorum_server::tls::client::ClientTls;
+use kvorum_server::tls::{Side, TlsSettings};
+use kvorum_server::transport::connector::{CLIENT_PING_INTERVAL, Dial};
 
 use super::arguments::{Choice, Format, filled, flags_of, format, items, variable};
 use super::{Failure, password};

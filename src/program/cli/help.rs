@@ -1,8 +1,8 @@
 //! The layout of help texts. They fit a terminal of 80 columns.
 
 use clap::{Arg, Command};
-use kvorum::internal::config::wrapped;
 use kvorum::version::ETCD_VERSION;
+use kvorum_server::config::help::wrapped;
 
 /// Names with what they do.
 pub(crate) type Rows = Vec<(String, String)>;

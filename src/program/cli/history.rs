@@ -8,11 +8,11 @@ use bytes::Bytes;
 use clap::Args;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
 use kvorum::saved_state::Change;
+use kvorum_server::client::remote::RANGE;
 use serde_json::Value;
 
 use super::Failure;

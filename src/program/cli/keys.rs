@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::internal::remote::{Paging, RANGE};
-use kvorum::internal::servers::{OnLeaderLoss, Subscription};
 use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::{Event, KeyValue};
+use kvorum_server::client::remote::{Paging, RANGE};
+use kvorum_server::client::servers::{OnLeaderLoss, Subscription};
 use prost::Message as _;
 
 use super::Failure;

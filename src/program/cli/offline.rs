@@ -7,11 +7,11 @@ use std::path::Path;
 
 use bytes::Bytes;
 use clap::Args;
-use kvorum::internal::etcd_files::decode;
-use kvorum::internal::etcd_files::file::SnapshotFile;
-use kvorum::internal::mvcc::Restore;
-use kvorum::internal::startup::defragment::defragment;
-use kvorum::internal::startup::rescue;
+use kvorum_member::etcd_files::decode;
+use kvorum_member::etcd_files::file::SnapshotFile;
+use kvorum_member::mvcc::Restore;
+use kvorum_member::startup::defragment::defragment;
+use kvorum_member::startup::rescue;
 
 use super::Failure;
 use super::arguments::{Arguments, Format, unsupported_format};

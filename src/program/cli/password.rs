@@ -5,7 +5,7 @@
 
 use std::io::{self, BufRead, IsTerminal as _, Write as _};
 
-use kvorum::internal::os::input;
+use kvorum_member::os::input;
 use rustix::termios::LocalModes;
 
 use super::Failure;

@@ -4,7 +4,7 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kvorum::internal::startup::rescue::{self, Missing, Rescued};
+use kvorum_member::startup::rescue::{self, Missing, Rescued};
 use tempfile::TempDir;
 
 use super::Failure;

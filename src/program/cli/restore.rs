@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::ValueHint::AnyPath;
 use kvorum::config::Url;
-use kvorum::internal::startup::join;
-use kvorum::internal::startup::restore::{self, Restore, Restored, Revisions};
+use kvorum_member::startup::join;
+use kvorum_member::startup::restore::{self, Restore, Restored, Revisions};
 
 use super::Failure;
 use super::arguments::{Arguments, filled, items, refuse_users};

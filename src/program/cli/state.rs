@@ -8,13 +8,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kvorum::Error;
 use kvorum::client::prefix_range;
-use kvorum::internal::config::parse_duration;
-use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use kvorum::saved_state::{Change, SavedState, Selection, Store};
+use kvorum_server::client::remote::RANGE;
+use kvorum_server::config::parse_duration;
 use serde_json::{Value, json};
 
 use super::Failure;

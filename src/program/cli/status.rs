@@ -4,9 +4,9 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kvorum::internal::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
-use kvorum::internal::etcd_files::status::{Status, status};
-use kvorum::internal::startup::stage;
+use kvorum_member::etcd_files::file::{LENGTH_UNIT_BYTES, SnapshotFile};
+use kvorum_member::etcd_files::status::{Status, status};
+use kvorum_member::startup::stage;
 
 use super::Failure;
 use super::arguments::{Arguments, Format, unsupported_format};

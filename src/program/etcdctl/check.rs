@@ -12,12 +12,12 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
-use kvorum::internal::random::Rng;
-use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse,
 };
+use kvorum_member::random::Rng;
+use kvorum_server::client::remote::RANGE;
 use tokio::time::{Instant, sleep_until};
 
 use super::endpoint::Targets;

@@ -8,11 +8,11 @@ use std::time::Instant;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use kvorum::config::parse_int;
-use kvorum::internal::remote::{MEMBER_LIST, RANGE, STATUS};
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
     MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
 };
+use kvorum_server::client::remote::{MEMBER_LIST, RANGE, STATUS};
 use prost::Message;
 
 use super::json::{self, Json};

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use clap::Args;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::internal::os::input::{DATA_BYTES_MAX, read_all};
-use kvorum::internal::remote::RANGE;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::os::input::{DATA_BYTES_MAX, read_all};
+use kvorum_server::client::remote::RANGE;
 use prost::Message as _;
 
 use super::json::Json;

@@ -6,13 +6,13 @@ use std::time::Instant;
 use clap::Subcommand;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kvorum::internal::remote::STATUS;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
     DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
 };
+use kvorum_server::client::remote::STATUS;
 use prost::Message as _;
 
 use super::endpoint::{Targets, each, took};

@@ -2,13 +2,13 @@
 
 use clap::{Args, Subcommand};
 use kvorum::config::Url;
-use kvorum::internal::config::without_users;
-use kvorum::internal::remote::MEMBER_LIST;
 use kvorum::pb::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
+use kvorum_server::client::remote::MEMBER_LIST;
+use kvorum_server::config::without_users;
 use prost::Message;
 
 use super::json::{self, Json};

@@ -9,11 +9,11 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kvorum::internal::os::input::{DATA_BYTES_MAX, read_line};
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::response_op::Response;
 use kvorum::pb::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
+use kvorum_member::os::input::{DATA_BYTES_MAX, read_line};
 use prost::Message as _;
 
 use super::json::Json;

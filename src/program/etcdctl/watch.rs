@@ -16,10 +16,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum::Error;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_line};
-use kvorum::internal::servers::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_line};
+use kvorum_server::client::servers::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use prost::Message as _;
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use kvorum::internal::config::decode_text;
-use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_server::config::decode_text;
 use socket2::{Domain, Socket, Type};
 
 use super::user_flags::values_of;

@@ -11,9 +11,9 @@ use axum::body::Body;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
-use kvorum::internal::tls::client::ClientTls;
-use kvorum::internal::tls::{Side, TlsSettings};
-use kvorum::internal::transport::connector::{Dial, send_http1};
+use kvorum_server::tls::client::ClientTls;
+use kvorum_server::tls::{Side, TlsSettings};
+use kvorum_server::transport::connector::{Dial, send_http1};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout_at};
 

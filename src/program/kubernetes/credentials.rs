@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kvorum::internal::tls::authority::{Authority, PemPair, Subject};
+use kvorum_server::tls::authority::{Authority, PemPair, Subject};
 use serde_json::{Value, json};
 
 use super::Name;

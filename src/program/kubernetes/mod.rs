@@ -36,8 +36,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
-use kvorum::internal::failover::RESTART_PAUSE;
-use kvorum::internal::os::atomic_file::{self, SHARED, Syncs};
+use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
+use kvorum_testing::failover::RESTART_PAUSE;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

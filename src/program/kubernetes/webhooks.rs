@@ -8,9 +8,9 @@ use std::{fs, io};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::Method;
-use kvorum::internal::os::atomic_file::{self, SHARED, Syncs};
-use kvorum::internal::tls::has_certificate;
 use kvorum::testing::Certificates;
+use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
+use kvorum_server::tls::has_certificate;
 use serde_json::Value;
 
 use super::Name;

@@ -366,7 +366,7 @@ mod tests {
         let outputs = [LogOutput::File(path.clone())];
         let (subscriber, log) =
             subscriber(LogLevel::Info, Style::Configured, Format::Json, &outputs, None).unwrap();
-        let metrics = kvorum::internal::metrics::Metrics::new().unwrap();
+        let metrics = kvorum_member::metrics::Metrics::new().unwrap();
         count_in(&metrics);
         // This is more than the queue holds. Nobody reads the pipe, and logging must not block.
         let text = "x".repeat(64 << 10);

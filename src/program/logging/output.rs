@@ -25,7 +25,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum::config::{LogOutput, LogRotation};
-use kvorum::internal::metrics::Metrics;
+use kvorum_member::metrics::Metrics;
 use parking_lot::{Condvar, Mutex};
 use serde_json::Map;
 use tracing::{Level, Metadata};

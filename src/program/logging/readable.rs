@@ -11,7 +11,7 @@ use std::io::{self, IsTerminal as _};
 use std::ops::Range;
 
 use kvorum::config::Notice;
-use kvorum::internal::log_event::{DETAIL, MILESTONE, NOTICE, STEP};
+use kvorum_member::log_event::{DETAIL, MILESTONE, NOTICE, STEP};
 use serde_json::{Map, Value};
 use tracing::Metadata;
 use url::Url;

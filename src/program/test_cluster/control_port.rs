@@ -4,8 +4,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::serve::Listener;
-use kvorum::internal::os::same_user::{Ancestor, SameUser};
-use kvorum::internal::testing::Journal;
+use kvorum_member::os::same_user::{Ancestor, SameUser};
+use kvorum_testing::trace::journal::Journal;
 use tokio::net::{TcpListener, TcpStream};
 
 /// A listener on 127.0.0.1.

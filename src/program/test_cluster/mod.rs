@@ -32,8 +32,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum::config::{Config, LogLevel};
-use kvorum::internal::text::Line;
 use kvorum::testing::{Builder, Cluster, Schedule, Timeline};
+use kvorum_testing::text::Line;
 use serde_json::{Value, json};
 
 use self::api::Control;

@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::failover::Exit;
-use kvorum::internal::testing::Journal;
 use kvorum::testing::Cluster;
+use kvorum_testing::failover::Exit;
+use kvorum_testing::trace::journal::Journal;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;

@@ -3,9 +3,9 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use kvorum::internal::os::input::{DATA_BYTES_MAX, SETTINGS_BYTES_MAX, read_file};
-use kvorum::internal::text::{Layout, Line};
 use kvorum::testing::Action;
+use kvorum_member::os::input::{DATA_BYTES_MAX, SETTINGS_BYTES_MAX, read_file};
+use kvorum_testing::text::{Layout, Line};
 use percent_encoding::percent_decode;
 use serde_json::Value;
 use ureq::Agent;

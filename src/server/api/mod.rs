@@ -27,19 +27,17 @@ pub mod gateway;
 pub mod http;
 mod intercept;
 mod services;
-pub(crate) mod status;
-
-pub(crate) use self::intercept::stops::deadline;
 
 use std::sync::Arc;
 
 use futures_util::TryFutureExt as _;
+use kvorum_member::engine::{Engine, Limits};
+use kvorum_member::metrics::Metrics;
 
+pub use self::intercept::stops::deadline;
 use self::intercept::{Intercept, Settings};
 use self::services::Services;
 pub(crate) use self::services::until_stopped::UntilStopped;
-use crate::engine::{Engine, Limits};
-use crate::metrics::Metrics;
 use crate::transport::listener;
 
 /// Bytes that a gRPC message can have in addition to `--max-request-bytes`. Larger messages are

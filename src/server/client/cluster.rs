@@ -1,8 +1,9 @@
 //! The members of the cluster, and the status of one of them.
 
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{self as pb, MemberListRequest, MemberRemoveRequest};
+
 use super::{Client, revision};
-use crate::error::Error;
-use crate::pb::etcdserverpb::{self as pb, MemberListRequest, MemberRemoveRequest};
 
 /// A member of the cluster, from [`Client::members`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +65,7 @@ impl Client {
     }
 
     /// Removes the member with this [ID](Member::id) for good, such as one whose machine is gone. A member that still
-    /// runs can [leave](crate::Server::leave) instead.
+    /// runs can [leave](crate::server::Server::leave) instead.
     ///
     /// # Errors
     /// [`Error::MemberNotFound`]; [`Error::NotEnoughStartedMembers`] or [`Error::UnhealthyCluster`] if the others would

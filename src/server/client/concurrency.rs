@@ -1,13 +1,13 @@
 //! Locks and elections. Both are a [`Queue`].
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::mvccpb::KeyValue;
 
 use super::data::copy;
 use super::queue::{Guard, Queue};
 use super::session::Session;
 use super::view::View;
-use crate::error::Error;
-use crate::pb::mvccpb::KeyValue;
 
 /// A lock of the whole cluster. [`Client::mutex`](super::Client::mutex) creates it.
 ///

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvorum_member::error::Error;
 use tonic::metadata::MetadataMap;
 
 use super::Client;
 use super::remote::{Credentials, Endpoints, Link, endpoint_url, has_tls};
 use super::servers::Servers;
-use crate::error::Error;
 use crate::tls::client::ClientTls;
 use crate::tls::{Side, TlsSettings};
 use crate::transport::connector::{CLIENT_PING_INTERVAL, Dial};

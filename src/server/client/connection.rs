@@ -8,6 +8,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use kvorum_member::engine::{Engine, WatchStream};
+use kvorum_member::error::Error;
+use kvorum_member::os::{paused_clock, task};
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -16,18 +28,6 @@ use tonic::{Status, Streaming};
 
 use super::remote::{KEEP_ALIVE, MEMBER_LIST, RANGE, Remote, STATUS, WATCH, error_of};
 use super::servers::{Effect, OnLeaderLoss, Servers, Subscription, error_of_failed};
-use crate::engine::{Engine, WatchStream};
-use crate::error::Error;
-use crate::os::{paused_clock, task};
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberListRequest, MemberListResponse, MemberRemoveRequest, MemberRemoveResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A call over a channel fails after this time. Servers answer earlier, if they run.
@@ -35,7 +35,7 @@ const CALL_MAX: Duration = Duration::from_secs(10);
 
 /// See the module documentation.
 #[derive(Debug, Clone)]
-pub(crate) enum Connection {
+pub enum Connection {
     Engine(Engine),
     Servers(Servers),
     Remote(Arc<Remote>),
@@ -45,7 +45,7 @@ pub(crate) enum Connection {
 macro_rules! calls {
     ($($name:ident($request:ty) -> $response:ty, $method:expr, $effect:expr;)+) => {
         impl Connection {$(
-            pub(crate) async fn $name(&self, request: $request) -> Result<$response, Error> {
+            pub async fn $name(&self, request: $request) -> Result<$response, Error> {
                 match self {
                     Connection::Engine(engine) => engine.$name(request).await,
                     Connection::Servers(servers) => {

@@ -13,8 +13,10 @@ use bytes::Bytes;
 /// | a `&str` or `&[u8]` of any lifetime, or one of the above that you still need | `&key` | It is copied |
 ///
 /// ```
-/// # async fn example(client: kvorum::Client) -> Result<(), kvorum::Error> {
-/// async fn store(client: &kvorum::Client, key: &str, value: &[u8]) -> Result<(), kvorum::Error> {
+/// # use kvorum_server::client::Client;
+/// # use kvorum_member::error::Error;
+/// # async fn example(client: kvorum_server::client::Client) -> Result<(), kvorum_member::error::Error> {
+/// async fn store(client: &Client, key: &str, value: &[u8]) -> Result<(), Error> {
 ///     client.put(&key, &value).await.map(drop)
 /// }
 /// # store(&client, "key", b"value").await

@@ -1,15 +1,15 @@
 //! Reads, puts and deletes, and their responses.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+pub use kvorum_member::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_member::pb::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
+use kvorum_member::pb::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::connection::Connection;
 use super::remote::{Page, Paging};
 use super::revision;
-use crate::error::Error;
-pub use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::pb::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest};
-use crate::pb::mvccpb::KeyValue;
 
 request! {
     /// The request of [`Client::get`](super::Client::get).

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
 use super::txn::Compare;
 use super::{Client, RETRY_BACKOFF};
-use crate::error::Error;
 
 /// Time between two looks at whether the session still uses the key. A wait for the turn itself would make a
 /// `try_lock` fail that directly follows a release.

@@ -1,11 +1,11 @@
 //! Leases.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
 use super::connection::Connection;
 use super::revision;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 
 /// A lease: keys that are attached to it ([`Put::lease`](super::Put::lease)) are deleted when it
 /// ends.

@@ -1,74 +1,6 @@
-//! etcd's calls as Rust methods with decoded responses, for a server in the same process or, with
-//! [`Client::connect`], for kvorum and etcd in other processes.
+//! etcd's calls as Rust methods with decoded responses, for a server in the same process or in other processes.
 //!
-//! ```
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use kvorum::client::{Compare, Event};
-//! use kvorum::{Config, Server};
-//!
-//! let server = Server::start(Config::in_memory()).await?;
-//! let client = server.client();
-//!
-//! // Reads and writes.
-//! client.put("fruit/apple", "red").await?;
-//! client.put("fruit/lemon", "yellow").await?;
-//! let apple = client.get("fruit/apple").await?.expect("it was put");
-//! assert_eq!((&apple.value[..], apple.version), (&b"red"[..], 1));
-//!
-//! // List keys, then watch from the next revision, so that no change is missed.
-//! let list = client.get_prefix("fruit/").await?;
-//! assert_eq!(list.kvs.len(), 2);
-//! let mut watcher = client.watch_prefix("fruit/").start_revision(list.revision + 1).await?;
-//!
-//! // A transaction that takes a lock only if it is free.
-//! let lease = client.lease_grant(10).await?;
-//! let taken = client
-//!     .txn()
-//!     .when(Compare::create_revision("fruit/lock").equal(0))
-//!     .then(client.put("fruit/lock", "mine").lease(lease.id()))
-//!     .otherwise(client.get("fruit/lock"))
-//!     .await?;
-//! assert!(taken.succeeded);
-//!
-//! // Revoking the lease deletes the lock. The watcher gets the put and the delete.
-//! lease.revoke().await?;
-//! let put = watcher.recv().await?;
-//! assert!(matches!(&put.events[..], [Event::Put { kv, .. }] if kv.value == "mine"));
-//! let delete = watcher.recv().await?;
-//! assert!(matches!(&delete.events[..], [Event::Delete { key, .. }] if key == "fruit/lock"));
-//! assert_eq!(delete.revision, taken.revision + 1);
-//!
-//! server.shutdown().await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! [`Client::put`] and the other methods return a request. Methods of the request set its options,
-//! and `.await` sends it. A request that is not awaited does nothing; it can be added to a [`Txn`]
-//! instead. Keys and values can be `"literals"`, `String`, `Vec<u8>` or `Bytes`. Pass any other
-//! `&str` or `&[u8]` as `&key`: see [`Data`].
-//!
-//! [`Session`], [`Mutex`] and [`Election`] coordinate programs, and a [`View`] keeps a copy of some keys.
-//! Renewals, waits and releases continue after temporary errors. All other calls return these errors.
-//!
-//! **Durability.** When a write returns `Ok`, it is on disk (in a cluster, on a majority of the
-//! members), every later read sees it, and watchers will get it. With `--unsafe-no-fsync` and for
-//! servers in memory, the write may not be on disk.
-//!
-//! **Consistency.** Reads are linearizable: they see every write that was acknowledged before the
-//! read began. `serializable()` reads this member's state without asking the other members.
-//!
-//! **Cancellation.** A future can be dropped at any time. This drops the response but does not
-//! cancel the write: it may have happened or may still happen.
-//!
-//! **Errors.** An [`Error`] means that nothing was changed, unless [`Error::is_ambiguous`] returns
-//! true. [`Error::is_temporary`] tells whether the same request can succeed later. After a server in this
-//! process has stopped, every call fails with [`Error::Stopped`].
-//!
-//! **Authentication.** The program that embeds the server may do everything, without a user.
-//!
-//! For calls that have no method here, use [`Client::try_engine`] with etcd's messages.
+//! `src/doc/client.md` has the guarantees, which users read as the page of `kvorum::client`.
 
 /// Defines a request of [`Client`]: its options are in `request`, and `.await` calls its method
 /// `run`.
@@ -83,7 +15,7 @@ macro_rules! request {
         }
 
         impl IntoFuture for $name {
-            type Output = Result<$response, $crate::error::Error>;
+            type Output = Result<$response, kvorum_member::error::Error>;
             type IntoFuture = ::std::pin::Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
             fn into_future(self) -> Self::IntoFuture {
@@ -102,11 +34,11 @@ mod kv;
 mod late_put;
 mod lease;
 mod queue;
-pub(crate) mod remote;
-pub(crate) mod servers;
+pub mod remote;
+pub mod servers;
 mod session;
 mod shared_view;
-pub(crate) mod snapshot_file;
+pub mod snapshot_file;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -117,6 +49,14 @@ mod watch;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_member::engine::{Engine, Snapshot};
+use kvorum_member::error::Error;
+use kvorum_member::error::advice::ONLY_IN_PROCESS;
+use kvorum_member::pb::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+    ResponseHeader, TxnRequest,
+};
+pub use kvorum_member::pb::mvccpb::KeyValue;
 use tonic::transport::Channel;
 
 pub use self::cluster::{Member, Status};
@@ -139,14 +79,6 @@ pub use self::shared_view::SharedView;
 pub use self::txn::{Compare, Comparison, Op, OpResponse, Txn, TxnResponse};
 pub use self::view::View;
 pub use self::watch::{Changes, Event, Watch, Watcher};
-use crate::engine::{Engine, Snapshot};
-use crate::error::Error;
-use crate::error::advice::ONLY_IN_PROCESS;
-use crate::pb::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
-    ResponseHeader, TxnRequest,
-};
-pub use crate::pb::mvccpb::KeyValue;
 
 /// In the protocol, this is the first key, and as the end of a range it means no upper limit.
 const ZERO: Bytes = Bytes::from_static(b"\0");
@@ -155,7 +87,8 @@ const ZERO: Bytes = Bytes::from_static(b"\0");
 /// client can outlive the server; its calls then fail with [`Error::Stopped`].
 #[derive(Debug, Clone)]
 pub struct Client {
-    pub(crate) connection: Connection,
+    #[doc(hidden)]
+    pub connection: Connection,
 }
 
 impl Client {
@@ -165,7 +98,8 @@ impl Client {
     }
 
     /// Creates a client of a server in another process.
-    pub(crate) fn remote(channel: Channel) -> Client {
+    #[doc(hidden)]
+    pub fn remote(channel: Channel) -> Client {
         Client { connection: Connection::Remote(Arc::new(Remote::new(channel, Credentials::None))) }
     }
 
@@ -178,8 +112,9 @@ impl Client {
     /// Connects to kvorum or etcd in other processes. Give the client URLs of all members.
     ///
     /// ```no_run
-    /// # async fn example() -> Result<(), kvorum::Error> {
-    /// let client = kvorum::Client::connect("10.0.0.1:2379,10.0.0.2:2379").user("app", "secret").await?;
+    /// # use kvorum_server::client::Client;
+    /// # async fn example() -> Result<(), kvorum_member::error::Error> {
+    /// let client = Client::connect("10.0.0.1:2379,10.0.0.2:2379").user("app", "secret").await?;
     /// # Ok(())
     /// # }
     /// ```

@@ -16,6 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::os::task;
+use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -25,9 +28,6 @@ use super::kv::{GetPrefix, Put, SortOrder, SortTarget};
 use super::session::{Session, Use};
 use super::txn::{Compare, OpResponse};
 use super::{Client, RETRY_BACKOFF};
-use crate::error::Error;
-use crate::os::task;
-use crate::pb::mvccpb::KeyValue;
 
 /// How often a session tries to take over its own key, which late requests can change meanwhile.
 const ADOPTIONS_MAX: usize = 8;

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvorum_member::error::Error;
+use kvorum_member::os::boot_clock::BootClock;
+use kvorum_member::os::task;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, watch};
@@ -19,9 +22,6 @@ use tokio::time::{sleep, timeout};
 use super::late_put::remove_orphans;
 use super::lease::Lease;
 use super::{Client, RETRY_BACKOFF};
-use crate::error::Error;
-use crate::os::boot_clock::BootClock;
-use crate::os::task;
 
 /// Renewals per TTL, as in etcd's client.
 const RENEWALS: u32 = 3;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::os::task;
+use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::sync::watch;
 
 use super::kv::GetResponse;
 use super::view::View;
 use super::watch::{Changes, Event};
-use crate::error::Error;
-use crate::os::task;
-use crate::pb::mvccpb::KeyValue;
 
 /// The result of [`View::share`]. Clones read the same copy, from any thread and without a request.
 ///

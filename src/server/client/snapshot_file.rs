@@ -10,18 +10,18 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::etcd_files::Digest;
+use kvorum_member::os::{files, task};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
 use super::Client;
 use super::connection::Connection;
 use super::remote::error_of;
-use crate::error::Error;
-use crate::etcd_files::Digest;
-use crate::os::{files, task};
 
 impl Client {
-    /// Writes a backup, from which [kvorum](crate::Config::restore) and etcd can be restored. It replaces `file` only
+    /// Writes a backup, from which [kvorum](crate::config::Config::restore) and etcd can be restored. It replaces `file` only
     /// when it is complete and synced. A server in this process needs no majority for that; without one, its data can be old.
     ///
     /// # Errors
@@ -175,7 +175,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn a_file_is_saved_in_a_directory_that_may_not_be_listed() {
-        crate::os::atomic_file::tests::in_unlistable_directory(|directory| {
+        test_support::scratch::in_unlistable_directory(|directory| {
             let target = directory.join("db");
             let mut part = Part::create(&target).unwrap();
             part.add(&Digest::new().finish()).unwrap();

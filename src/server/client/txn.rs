@@ -1,17 +1,17 @@
 //! Transactions: their conditions, their requests and their responses.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvorum_member::pb::etcdserverpb::request_op::Request;
+use kvorum_member::pb::etcdserverpb::response_op::Response;
+use kvorum_member::pb::etcdserverpb::{self as pb, RangeRequest, RequestOp, TxnRequest};
+use kvorum_member::state::check;
 
 use super::data::{Data, copy};
 use super::kv::{Delete, DeleteResponse, Get, GetPrefix, GetResponse, Put, PutResponse};
 use super::{prefix_range, range, revision};
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::response_op::Response;
-use crate::pb::etcdserverpb::{self as pb, RangeRequest, RequestOp, TxnRequest};
-use crate::state::check;
 
 request! {
     /// The request of [`Client::txn`](super::Client::txn): if all conditions added by `when` hold,

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::os::backoff::Backoff;
+use kvorum_member::pb::mvccpb::KeyValue;
 
 use super::Client;
 use super::data::Data;
 use super::txn::Compare;
-use crate::error::Error;
-use crate::os::backoff::Backoff;
-use crate::pb::mvccpb::KeyValue;
 
 /// An update fails after this many conflicts.
 const ATTEMPTS_MAX: u32 = 1000;
@@ -23,7 +23,7 @@ impl Client {
     /// Returns the key as it was written.
     ///
     /// ```
-    /// # async fn example(client: kvorum::Client) -> Result<(), kvorum::Error> {
+    /// # async fn example(client: kvorum_server::client::Client) -> Result<(), kvorum_member::error::Error> {
     /// client.update("log", |old| [old.map_or(&b""[..], |kv| &kv.value), b"a line\n"].concat()).await?;
     /// # Ok(())
     /// # }
@@ -43,8 +43,9 @@ impl Client {
     /// Like [`Client::update`], but `change` can refuse. Its error is returned, and nothing is written.
     ///
     /// ```
-    /// # async fn example(client: kvorum::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// let withdraw = |old: Option<&kvorum::client::KeyValue>| -> Result<String, Box<dyn std::error::Error>> {
+    /// # use kvorum_server::client::KeyValue;
+    /// # async fn example(client: kvorum_server::client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let withdraw = |old: Option<&KeyValue>| -> Result<String, Box<dyn std::error::Error>> {
     ///     let balance: u64 = std::str::from_utf8(&old.ok_or("no such account")?.value)?.parse()?;
     ///     Ok(balance.checked_sub(30).ok_or("the balance is too low")?.to_string())
     /// };

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::time::sleep;
 
 use super::RETRY_BACKOFF;
 use super::watch::{Changes, Event, Watch, Watcher};
-use crate::error::Error;
-use crate::pb::mvccpb::KeyValue;
 
 /// A copy of some keys at one revision. [`Client::view`](super::Client::view) and [`Watch::view`] create
 /// it, and [`View::recv`] moves it to the next change.

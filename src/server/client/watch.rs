@@ -6,6 +6,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::watch_create_request::FilterType;
+use kvorum_member::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use kvorum_member::pb::mvccpb::event::EventType;
+use kvorum_member::pb::mvccpb::{self, KeyValue};
 use prost::Message as _;
 use tokio_stream::Stream;
 
@@ -14,11 +19,6 @@ use super::kv::GetPrefix;
 use super::remote::error_in;
 use super::revision;
 use super::servers::UNREAD_TOO_LONG;
-use crate::error::Error;
-use crate::pb::etcdserverpb::watch_create_request::FilterType;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
-use crate::pb::mvccpb::event::EventType;
-use crate::pb::mvccpb::{self, KeyValue};
 
 request! {
     /// The request of [`Client::watch`](super::Client::watch),

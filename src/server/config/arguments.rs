@@ -4,7 +4,8 @@ use super::flag::{Config, FLAGS};
 
 impl Config {
     /// The flags whose values are not etcd's defaults: `--name=m1`.
-    pub(crate) fn arguments(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn arguments(&self) -> Vec<String> {
         let (mut config, mut default) = (self.clone(), Config::default());
         let texts =
             FLAGS.iter().map(|flag| (flag.name, flag.text(&mut config), flag.text(&mut default)));

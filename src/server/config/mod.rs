@@ -25,7 +25,7 @@
 
 mod arguments;
 mod builder;
-pub(crate) mod closest;
+mod closest;
 mod command_line;
 mod default_host;
 mod deprecated;
@@ -38,10 +38,10 @@ mod features;
 mod file;
 mod flag;
 mod go_number;
-pub(crate) mod help;
+pub mod help;
 mod known;
 mod log_rotation;
-mod parse;
+pub mod parse;
 mod presets;
 mod report;
 mod root_password;
@@ -54,15 +54,15 @@ mod url;
 mod validate;
 mod value;
 mod yaml;
-pub(crate) mod yaml_search;
+pub mod yaml_search;
 
 #[cfg(test)]
 mod tests;
 
-pub(crate) use closest::closest;
-pub(crate) use duration::parse as parse_duration;
+pub use closest::closest;
+pub use duration::parse as parse_duration;
 pub use effective::AutoCompaction;
-pub(crate) use encoding::decode as decode_text;
+pub use encoding::decode as decode_text;
 pub use features::{FeatureGates, Gate, Stage};
 pub(crate) use flag::DEFAULT_NAME;
 pub use flag::{Config, SAME_ORIGIN};
@@ -70,7 +70,7 @@ pub use go_number::parse_int;
 pub use log_rotation::LogRotation;
 pub use parse::{Outcome, parse};
 pub use report::{ConfigErrors, Notice, Origin, Problem, Warnings};
-pub(crate) use secrets::without_users;
+pub use secrets::without_users;
 pub use tls::CipherSuite;
 pub use url::{Address, InvalidUrl, Scheme, Url};
 pub use value::{

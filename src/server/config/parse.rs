@@ -11,14 +11,15 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_member::version;
+
 use super::builder::Builder;
 use super::command_line::{self, ScanEnd, scan};
 use super::environment::Environment;
 use super::flag::Config;
 use super::report::{ConfigErrors, Notice, Origin, Problem};
 use super::{default_host, help};
-use crate::os::input::{SETTINGS_BYTES_MAX, read_file};
-use crate::version;
 
 /// The result of parsing a command line.
 #[derive(Debug)]

@@ -49,9 +49,10 @@ impl Config {
     /// including this one, as in `--initial-cluster`.
     ///
     /// ```
+    /// # use kvorum_server::config::Config;
     /// let members = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
-    /// let config = kvorum::Config::member("a", "data", members)?;
-    /// # Ok::<(), kvorum::config::ConfigErrors>(())
+    /// let config = Config::member("a", "data", members)?;
+    /// # Ok::<(), kvorum_server::config::ConfigErrors>(())
     /// ```
     ///
     /// The member listens for its peers on its URL, or on all addresses if the URL has a host name. It does
@@ -87,8 +88,9 @@ impl Config {
     /// Joins the running cluster that has a member at one of these peer URLs, which are separated by commas.
     ///
     /// ```
-    /// let config = kvorum::Config::member("b", "data", "b=http://10.0.0.2:2380")?.join("http://10.0.0.1:2380")?;
-    /// # Ok::<(), kvorum::config::ConfigErrors>(())
+    /// # use kvorum_server::config::Config;
+    /// let config = Config::member("b", "data", "b=http://10.0.0.2:2380")?.join("http://10.0.0.1:2380")?;
+    /// # Ok::<(), kvorum_server::config::ConfigErrors>(())
     /// ```
     ///
     /// The server is ready when it has the data and votes. The setting can stay: a member with data just starts, and
@@ -111,9 +113,10 @@ impl Config {
     /// Creates the cluster if none of its members has data, and otherwise joins it: `--initial-cluster-state=auto`.
     ///
     /// ```
+    /// # use kvorum_server::config::Config;
     /// let members = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380";
-    /// let config = kvorum::Config::member("a", "data", members)?.create_or_join();
-    /// # Ok::<(), kvorum::config::ConfigErrors>(())
+    /// let config = Config::member("a", "data", members)?.create_or_join();
+    /// # Ok::<(), kvorum_server::config::ConfigErrors>(())
     /// ```
     ///
     /// The first start waits for all members. One that has lost its directory replaces its earlier member. A
@@ -123,7 +126,7 @@ impl Config {
         Config { initial_cluster_state: ClusterState::Auto, ..self }
     }
 
-    /// Starts with the data of a [backup](crate::Client::save_snapshot), if the member has no data and joins no cluster.
+    /// Starts with the data of a [backup](crate::client::Client::save_snapshot), if the member has no data and joins no cluster.
     ///
     /// The revision then rises above all that clients can have seen, so no [fencing token](crate::client::Guard::revision)
     /// repeats, and earlier watches end as compacted. [`Config::initial_snapshot_bump_revision`] changes that.

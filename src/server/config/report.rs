@@ -1,8 +1,9 @@
 //! The results of parser and checks: mistakes that prevent the start, and notices for the log.
 
-use crate::log_event::NOTICE;
 use std::fmt;
 use std::path::PathBuf;
+
+use kvorum_member::log_event::NOTICE;
 
 /// The source of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,10 +192,10 @@ impl Notice {
     pub fn log(&self) {
         match self {
             Notice::EnvironmentUsed { name, value } => {
-                tracing::info!(name: NOTICE, "variable-name" = name, "variable-value" = value, "{self}");
+                tracing::info!(name: NOTICE, { "variable-name" = name, "variable-value" = value }, "{self}");
             }
             Notice::EnvironmentUnknown { variable } => {
-                tracing::warn!(name: NOTICE, "environment-variable" = variable, "{self}");
+                tracing::warn!(name: NOTICE, { "environment-variable" = variable }, "{self}");
             }
             Notice::EnvironmentSpecial { value } => {
                 tracing::warn!(name: NOTICE, key = "ETCD_VERSION", value, "{self}")
@@ -206,20 +207,20 @@ impl Notice {
                 tracing::info!(name: NOTICE, path = %path.display(), "{self}")
             }
             Notice::FileKeyUsed { flag } => {
-                tracing::debug!(name: NOTICE, "flag-name" = flag, "{self}")
+                tracing::debug!(name: NOTICE, { "flag-name" = flag }, "{self}")
             }
             Notice::FileKeyUnknown { key } => tracing::warn!(name: NOTICE, key, "{self}"),
             Notice::Deprecated { flag, detail } => {
-                tracing::warn!(name: NOTICE, "flag-name" = flag, detail, "{self}")
+                tracing::warn!(name: NOTICE, { "flag-name" = flag, detail }, "{self}")
             }
             Notice::NoEffect { flag, value, reason } => {
-                tracing::info!(name: NOTICE, "flag-name" = flag, value, reason, "{self}");
+                tracing::info!(name: NOTICE, { "flag-name" = flag, value, reason }, "{self}");
             }
             Notice::Advice { warning: true, flag, .. } => {
-                tracing::warn!(name: NOTICE, "flag-name" = flag, "{self}")
+                tracing::warn!(name: NOTICE, { "flag-name" = flag }, "{self}")
             }
             Notice::Advice { warning: false, flag, .. } => {
-                tracing::info!(name: NOTICE, "flag-name" = flag, "{self}")
+                tracing::info!(name: NOTICE, { "flag-name" = flag }, "{self}")
             }
         }
     }

@@ -151,7 +151,8 @@ impl Url {
 
     /// Marks a URL of 127.0.0.1 that kvorum has chosen itself. Nobody has asked it to serve other users of the
     /// machine there, so its listener refuses them.
-    pub(crate) fn for_same_user(self) -> Url {
+    #[doc(hidden)]
+    pub fn for_same_user(self) -> Url {
         Url { is_for_same_user: true, ..self }
     }
 

@@ -12,11 +12,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvorum_member::os::input::SETTINGS_BYTES_MAX;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
 
 use super::flag;
 use super::tidy::is_blank;
-use crate::os::input::SETTINGS_BYTES_MAX;
 
 /// Limit of nested sections. A deeper file is refused.
 const DEPTH_MAX: usize = 20;

@@ -2,11 +2,12 @@
 
 use std::sync::LazyLock;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::invariant::Must as _;
+
 use super::{Server, StartError};
 use crate::client::Client;
 use crate::config::Config;
-use crate::engine::Engine;
-use crate::invariant::Must as _;
 
 /// Only a server can create an engine. The thread is needed because the caller can be in a runtime.
 static ABSENT: LazyLock<Engine> = LazyLock::new(|| {

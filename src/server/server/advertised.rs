@@ -11,14 +11,14 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::MemberUpdateRequest;
+use kvorum_member::startup::join;
 use tokio::time::{Instant, sleep};
 
 use super::blocking::blocking;
 use crate::config::{ClusterState, Config, Url};
-use crate::engine::Engine;
-use crate::os::task;
-use crate::pb::etcdserverpb::MemberUpdateRequest;
-use crate::startup::join;
 
 /// The pause between two attempts to store new URLs. DNS can be late.
 const RETRY_BACKOFF: Duration = Duration::from_secs(2);

@@ -1,8 +1,8 @@
 //! Runs the blocking steps of a start.
 
-use crate::invariant;
-use crate::os::task;
-use crate::runtime::fatal::Fatal;
+use kvorum_member::invariant;
+use kvorum_member::os::task;
+use kvorum_member::runtime::fatal::Fatal;
 
 /// Runs a disk operation or a long computation on a thread that may block. On a thread of the runtime it
 /// would delay other tasks, for example those of other members in this process.

@@ -4,22 +4,24 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use kvorum_member::error::Error;
+use kvorum_member::mvcc::{Revision, Store};
+use kvorum_member::pb::etcdserverpb::alarm_request::AlarmAction;
+use kvorum_member::pb::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    MemberAddRequest, PutRequest,
+};
+use kvorum_member::pb::kvorumpb::Command;
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_member::runtime::fatal::Fatal;
+use kvorum_member::state::Effects;
 use prost::Message as _;
+use test_support::ports::free_port;
 use tokio::time::{sleep, timeout};
 
 use super::{Server, StartError};
 use crate::config::{ClusterState, Config, Gate, Url};
-use crate::error::Error;
-use crate::mvcc::{Revision, Store};
-use crate::os::test_ports::free_port;
-use crate::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    MemberAddRequest, PutRequest, alarm_request::AlarmAction,
-};
-use crate::pb::kvorumpb::{Command, command::Request};
-use crate::pb::mvccpb::KeyValue;
-use crate::runtime::fatal::Fatal;
-use crate::state::Effects;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,7 +72,7 @@ pub(super) async fn put(server: &Server, key: &str) -> Result<(), Error> {
 /// Makes one member apply a command that was never committed.
 async fn plant(server: &Server) {
     server.engine().linearizable_barrier().await.expect("it has a leader");
-    let mut state = server.engine().state().write();
+    let mut state = server.engine().shared().state.write();
     let put = PutRequest { key: "planted".into(), ..PutRequest::default() };
     let command = Command { request: Some(Request::Put(put)), ..Command::default() };
     let applied = state.applied();
@@ -87,7 +89,7 @@ async fn reveal(server: &Server) {
 /// Changes the value of the only key, "before", as if memory had been corrupted.
 async fn tamper(server: &Server) {
     server.engine().linearizable_barrier().await.expect("it has a leader");
-    let mut state = server.engine().state().write();
+    let mut state = server.engine().shared().state.write();
     let revision = Revision { main: 2, sub: 0 };
     let kv = KeyValue {
         key: "before".into(),
@@ -351,7 +353,7 @@ async fn a_quota_that_one_member_has_reached_refuses_writes_at_all() {
 /// Checks that both members have the same applied index and the same rolling hash.
 async fn assert_alike(one: &Server, other: &Server) {
     let at = |server: &Server| {
-        let state = server.engine().state().blocking_read();
+        let state = server.engine().shared().state.blocking_read();
         (state.applied(), state.rolling_hash())
     };
     let alike = async {

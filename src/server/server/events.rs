@@ -1,13 +1,13 @@
 //! Logs the start and the shutdown of a server with etcd's messages and fields, because scripts and
 //! container entrypoints wait for them. docs/logging.md lists them.
 
+use kvorum_member::engine::Engine;
+use kvorum_member::log_event::{MILESTONE, STEP};
+use kvorum_member::version;
 use tracing::info;
 
 use crate::config::{Config, Url};
-use crate::engine::Engine;
-use crate::log_event::{MILESTONE, STEP};
 use crate::transport::listener::Listener;
-use crate::version;
 
 fn texts(urls: &[Url]) -> Vec<&str> {
     urls.iter().map(Url::as_str).collect()
@@ -42,24 +42,30 @@ pub(super) fn serving_metrics(listener: &Listener) {
 
 /// All listeners are bound. The member may have no leader yet.
 pub(super) fn listening(config: &Config, engine: &Engine, client_urls: &[String]) {
-    info!(name: STEP,
-        "local-member-id" = format!("{:x}", engine.member_id()),
-        "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
-        "listen-peer-urls" = ?texts(&config.listen_peer_urls),
-        "advertise-client-urls" = ?client_urls,
-        "listen-client-urls" = ?texts(&config.listen_client_urls),
-        "listen-metrics-urls" = ?texts(&config.listen_metrics_urls),
+    info!(
+        name: STEP,
+        {
+            "local-member-id" = format!("{:x}", engine.member_id()),
+            "initial-advertise-peer-urls" = ?texts(&config.initial_advertise_peer_urls),
+            "listen-peer-urls" = ?texts(&config.listen_peer_urls),
+            "advertise-client-urls" = ?client_urls,
+            "listen-client-urls" = ?texts(&config.listen_client_urls),
+            "listen-metrics-urls" = ?texts(&config.listen_metrics_urls)
+        },
         "now serving peer/client/metrics"
     );
 }
 
 pub(super) fn published(engine: &Engine, name: &str, client_urls: &[String]) {
     let attributes = format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" "));
-    info!(name: STEP,
-        "local-member-id" = format!("{:x}", engine.member_id()),
-        "local-member-attributes" = attributes,
-        "cluster-id" = format!("{:x}", engine.header().cluster_id),
-        "publish-timeout" = ?engine.request_timeout(),
+    info!(
+        name: STEP,
+        {
+            "local-member-id" = format!("{:x}", engine.member_id()),
+            "local-member-attributes" = attributes,
+            "cluster-id" = format!("{:x}", engine.header().cluster_id),
+            "publish-timeout" = ?engine.request_timeout()
+        },
         "published local member to cluster through raft"
     );
 }

@@ -28,14 +28,14 @@ use std::path::PathBuf;
 
 use axum::Router;
 use futures_util::future::join_all;
+use kvorum_member::engine::Engine;
+use kvorum_member::os::runtime::WeakRuntime;
+use kvorum_member::peer::identity::Secret;
 
 use super::StartError;
 use super::peer_port::confirming_router;
 use super::sockets::{bind_peers, peer_serve_options};
 use crate::config::Config;
-use crate::engine::Engine;
-use crate::os::runtime::WeakRuntime;
-use crate::peer::identity::Secret;
 use crate::transport::listener::{self, Listener, refuse, serve};
 
 /// The peer listeners, bound on demand.

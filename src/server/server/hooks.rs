@@ -2,29 +2,29 @@
 
 use std::sync::Arc;
 
+use kvorum_member::os::faults::{Faults, Gate};
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::runtime::mailbox::Mailbox;
+use kvorum_member::runtime::messages::RaftInput;
+use kvorum_member::runtime::policies::Policies;
 use tokio::sync::oneshot;
 
 use super::Server;
 use super::running::Running;
-use crate::os::faults::{Faults, Gate};
-use crate::runtime::fatal::FatalCell;
-use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::RaftInput;
-use crate::runtime::policies::Policies;
 use crate::transport::connector::Wire;
 use crate::transport::in_process::Restartable;
 use crate::transport::listener::Grpc;
 
 /// How a test cluster reaches into a server that it starts.
-pub(crate) struct Hooks {
+pub struct Hooks {
     /// The member's policies, instead of the default ones.
-    pub(crate) policies: Arc<Policies>,
+    pub policies: Arc<Policies>,
     /// Faults of the member's disk and threads.
-    pub(crate) faults: Faults,
+    pub faults: Faults,
     /// Faults of its connections to peers.
-    pub(crate) wire: Wire,
+    pub wire: Wire,
     /// Faults of the requests of its clients.
-    pub(crate) layer: Wrap,
+    pub layer: Wrap,
 }
 
 /// Puts a layer in front of the gRPC services.
@@ -33,7 +33,8 @@ pub(crate) type Wrap = Arc<dyn Fn(Grpc) -> Grpc + Send + Sync>;
 impl Server {
     /// Ends the server as the end of its process would: nothing is handed over, and connections
     /// break. When this returns, its threads have ended and its files are closed.
-    pub(crate) async fn kill(self) {
+    #[doc(hidden)]
+    pub async fn kill(self) {
         let Some(mut running) = self.running.lock().take() else { return };
         for listener in self.take_listeners(&mut running) {
             // An error means that the task was aborted.
@@ -43,7 +44,8 @@ impl Server {
     }
 
     /// Like [`Server::kill`], but blocks the calling thread, and needs no runtime.
-    pub(crate) fn kill_blocking(self) {
+    #[doc(hidden)]
+    pub fn kill_blocking(self) {
         let Some(mut running) = self.running.lock().take() else { return };
         drop(self.take_listeners(&mut running));
         running.stop.finish_blocking();
@@ -63,7 +65,8 @@ impl Server {
     }
 
     /// Lets the raft thread wait while the gate is held, and returns when it does.
-    pub(crate) async fn wait_at(&self, gate: Gate) {
+    #[doc(hidden)]
+    pub async fn wait_at(&self, gate: Gate) {
         let (arrived, there) = oneshot::channel();
         if let Some(raft) = self.raft_thread() {
             // An error means that the thread has ended. Then there is nothing to wait for.
@@ -77,12 +80,14 @@ impl Server {
     }
 
     /// Lets the channels of `clients` connect to this server.
-    pub(crate) fn serve_in_process(&self, clients: &Restartable, gate: Gate) {
+    #[doc(hidden)]
+    pub fn serve_in_process(&self, clients: &Restartable, gate: Gate) {
         clients.serve(self.router.clone(), gate);
     }
 
     /// Where a fatal error is reported.
-    pub(crate) fn fatal(&self) -> &FatalCell {
+    #[doc(hidden)]
+    pub fn fatal(&self) -> &FatalCell {
         &self.fatal
     }
 }

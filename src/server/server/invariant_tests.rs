@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+use kvorum_member::invariant::violated;
+use kvorum_member::mvcc::Store;
+use kvorum_member::pb::etcdserverpb::{HashKvRequest, PutRequest, RangeRequest};
 use tokio::time::timeout;
 
 use super::Server;
 use super::blocking::blocking;
 use super::corruption_tests::put;
 use crate::config::Config;
-use crate::error::Error;
-use crate::invariant::violated;
-use crate::mvcc::Store;
-use crate::pb::etcdserverpb::{HashKvRequest, PutRequest, RangeRequest};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,11 +28,14 @@ async fn stops(who: &str, damage: fn(&mut Store), reach: impl AsyncFnOnce(&Serve
     let start = async || Server::start(Config::on_disk(directory.path())).await.unwrap();
     let server = start().await;
     put(&server, "k").await.unwrap();
-    damage(server.engine().state().write().store_mut());
+    damage(server.engine().shared().state.write().store_mut());
     timeout(WAIT_TIMEOUT, reach(&server)).await.expect("the call ends");
     let fatal =
         timeout(WAIT_TIMEOUT, server.wait_for_failure()).await.expect("it stops").to_string();
-    assert!(fatal.starts_with(&format!("{who}: an invariant is violated at src/mvcc/")), "{fatal}");
+    assert!(
+        fatal.starts_with(&format!("{who}: an invariant is violated at src/member/mvcc/")),
+        "{fatal}"
+    );
     let serializable = RangeRequest { serializable: true, ..all_keys() };
     assert_eq!(server.engine().range(serializable).await, Err(Error::Stopped));
     let stopped = timeout(WAIT_TIMEOUT, server.shutdown()).await.expect("its threads end");

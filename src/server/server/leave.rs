@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+use kvorum_member::os::paused_clock;
+use kvorum_member::pb::etcdserverpb::MemberRemoveRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::Server;
-use crate::error::Error;
-use crate::os::paused_clock;
-use crate::pb::etcdserverpb::MemberRemoveRequest;
 
 /// No new attempt begins after this time. It is longer than a new connection needs to count as healthy.
 const ATTEMPTS_FOR: Duration = Duration::from_secs(15);
@@ -45,7 +45,7 @@ impl Server {
     }
 
     /// Removes this member from its cluster, and waits until it has stopped serving. Call [`Server::shutdown`] afterwards.
-    /// To [join](crate::Config::join) again, it needs an empty directory. As with `member remove`, let one member leave at a time.
+    /// To [join](crate::config::Config::join) again, it needs an empty directory. As with `member remove`, let one member leave at a time.
     ///
     /// # Errors
     /// [`Error::NotEnoughStartedMembers`] for the last member, [`Error::UnhealthyCluster`] if the others would have no

@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_member::error::Error;
+use kvorum_member::os::faults::Faults;
+use kvorum_member::pb::etcdserverpb::{
+    MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest,
+};
+use kvorum_member::state::reconfig::HEALTHY_AFTER;
+use test_support::ports::free_port;
 use tokio::time::{sleep, timeout};
 
 use super::corruption_tests::{configs, put, shut_down, start};
 use super::{Hooks, OpenSockets, Server, Start};
 use crate::config::{ClusterState, Config};
-use crate::error::Error;
-use crate::os::faults::Faults;
-use crate::os::test_ports::free_port;
-use crate::pb::etcdserverpb::{MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest};
-use crate::state::reconfig::HEALTHY_AFTER;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -115,7 +117,7 @@ async fn a_follower_that_has_yet_to_apply_a_change_gets_no_further_one_accepted(
     let (leader, follower) = (&servers[0], &servers[1]);
     add(follower, false).await.unwrap();
     {
-        let blocks_apply = follower.engine().state().write();
+        let blocks_apply = follower.engine().shared().state.write();
         add(leader, false).await.unwrap();
         let mut adding = std::pin::pin!(add(follower, false));
         timeout(A_WHILE, &mut adding).await.expect_err("it waits for the other change");

@@ -1,28 +1,6 @@
 //! Starts and stops a complete server: the member, its listeners and its client handles.
 //!
-//! ```
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
-//! let urls = server.client_urls(); // any etcd client can connect there
-//! server.client().put("key", "value").await?; // or call it directly
-//! server.shutdown().await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! The server never exits or panics the process. A fatal error stops only that server, and
-//! [`Server::wait_for_failure`] returns the reason. Inside another program, the traffic between members has a tokio
-//! runtime of its own, so that a blocked runtime of that program causes no election.
-//!
-//! Each server has its own data, metrics and TLS settings. This state is global to the process:
-//! - the memory budget for large responses, because all servers share the memory limit of the process;
-//! - sled's lock and its threads for writes;
-//! - the stopped engine that [`Client::engine`] returns for a remote client;
-//! - a flag for a hint to the allocator, which is given once.
-//!
-//! Servers on a runtime whose clock is paused also share the record of how long that clock has stood still.
-//!
+//! `src/doc/server.md`, the page of `kvorum::server`, lists the state that is global to the process.
 //! `start` has the phases of a start. `running` has those of a shutdown.
 
 mod absent_engine;
@@ -30,7 +8,7 @@ mod advertised;
 mod blocking;
 #[cfg(test)]
 mod corruption_tests;
-pub(crate) mod discovery;
+pub mod discovery;
 mod events;
 mod first_start;
 mod hooks;
@@ -43,7 +21,7 @@ mod member;
 mod membership_tests;
 mod open_sockets;
 mod own_urls;
-pub(crate) mod peer_port;
+pub mod peer_port;
 mod peer_service;
 #[cfg(test)]
 mod read_tests;
@@ -62,37 +40,36 @@ mod wiring_tests;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Shared};
+#[doc(inline)]
+pub use kvorum_member::auth::tokens::TokenOptionError;
+use kvorum_member::engine::{Engine, Inconsistent};
+use kvorum_member::error::Error;
+use kvorum_member::os::runtime::Runtime;
+#[doc(inline)]
+pub use kvorum_member::runtime::fatal::Fatal;
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::startup::error::OpenError;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub(crate) use self::hooks::Hooks;
-use self::leave::Departure;
-use self::running::Running;
-pub(crate) use self::sockets::tls_settings as client_tls_settings;
-use crate::client::Client;
-use crate::config::{Config, ConfigErrors};
-use crate::engine::{Engine, Inconsistent};
-use crate::error::Error;
-use crate::os::runtime::Runtime;
-use crate::runtime::fatal::FatalCell;
-use crate::startup::error::OpenError;
-use crate::transport::in_process::in_process_channel;
-
 #[doc(inline)]
 pub use self::discovery::peers::NobodyAnswered;
+pub use self::hooks::Hooks;
+use self::leave::Departure;
 pub use self::open_sockets::OpenSockets;
 #[doc(inline)]
 pub use self::own_urls::NotAdvertised;
 #[doc(inline)]
 pub use self::repair::NotHealed;
+use self::running::Running;
+pub use self::sockets::tls_settings as client_tls_settings;
 pub use self::status::{Status, StatusChanges};
-#[doc(inline)]
-pub use crate::auth::tokens::TokenOptionError;
-#[doc(inline)]
-pub use crate::runtime::fatal::Fatal;
+use crate::client::Client;
+use crate::config::{Config, ConfigErrors};
 #[doc(inline)]
 pub use crate::tls::TlsError;
+use crate::transport::in_process::in_process_channel;
 
 /// The workers for the traffic between members, in a program that embeds the server.
 const PEER_WORKERS_MAX: usize = 2;
@@ -118,7 +95,7 @@ pub enum StartError {
     #[error(transparent)]
     Discover(#[from] NobodyAnswered),
     /// The checkpoint is damaged, and no peer sent a usable copy of its state.
-    #[error("{0}. {advice}", advice = crate::error::advice::RESCUE)]
+    #[error("{0}. {advice}", advice = kvorum_member::error::advice::RESCUE)]
     NotHealed(#[from] NotHealed),
     /// The snapshot directory cannot be used.
     #[error("cannot use the snapshot directory member/snap in --data-dir: {0}")]
@@ -160,7 +137,7 @@ impl std::fmt::Debug for StartError {
 }
 
 /// When a start returns, and from when the client listeners serve.
-pub(crate) enum Start {
+pub enum Start {
     /// Both when the member is ready.
     WhenReady,
     /// The same in a process whose runtime and working directory belong to the server.
@@ -248,8 +225,9 @@ impl Server {
         Server::start_with(config, sockets, Start::InOwnProcess).await
     }
 
-    /// [Boxed](crate::os::task).
-    pub(crate) fn start_with(
+    /// [Boxed](kvorum_member::os::task).
+    #[doc(hidden)]
+    pub fn start_with(
         config: Config,
         sockets: OpenSockets,
         start: Start,
@@ -333,9 +311,9 @@ impl Server {
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use kvorum::pb::etcdserverpb::{RangeRequest, kv_client::KvClient};
+    /// # use kvorum_member::pb::etcdserverpb::{RangeRequest, kv_client::KvClient};
     ///
-    /// # let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
+    /// # let server = kvorum_server::server::Server::start(kvorum_server::config::Config::in_memory()).await?;
     /// let mut kv = KvClient::new(server.channel());
     /// let range = RangeRequest { key: "k".into(), ..Default::default() };
     /// assert_eq!(kv.range(range).await?.into_inner().count, 0);

@@ -11,11 +11,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kvorum_member::startup::join;
 use tokio::time::{Instant, sleep};
 
 use super::StartError;
 use super::blocking::blocking;
-use crate::startup::join;
 
 /// No new lookup starts later than this after the first one; etcd's value.
 const LOOKUPS_FOR: Duration = Duration::from_secs(30);
@@ -71,8 +71,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
-    use crate::Server;
     use crate::config::Config;
+    use crate::server::Server;
 
     async fn compare(
         in_cluster: &str,

@@ -10,35 +10,35 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_member::engine::{Credentials, Engine, RaftStatus};
+use kvorum_member::error::Error;
+use kvorum_member::metrics::PeerMetrics;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::*;
+use kvorum_member::pb::kvorumpb::join_response::Outcome;
+use kvorum_member::pb::kvorumpb::{
+    self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder,
+    RollingHash, RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
+};
+use kvorum_member::peer::directories::Directories;
+use kvorum_member::peer::identity::{Identity, Secret};
+use kvorum_member::peer::pull::{self, ImageChunks};
+use kvorum_member::peer::reverse::Reverse;
+use kvorum_member::peer::snapshot::{Incoming, SnapshotSource as _};
+use kvorum_member::peer::{PeerCall, Receiver, Refusals, SnapshotReplies};
+use kvorum_member::raft::Refused;
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::runtime::mailbox::Mailbox;
+use kvorum_member::runtime::messages::{Proposal, ProposedChange, RaftInput, Traced};
+use kvorum_member::runtime::proposer::change_of;
+use kvorum_member::runtime::stop_file::StopFile;
+use kvorum_member::snapshot::transfer::OutgoingSnapshots;
+use kvorum_member::state::{Access, protocol};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 
 use crate::config::Config;
-use crate::engine::{Credentials, Engine, RaftStatus};
-use crate::error::Error;
-use crate::metrics::PeerMetrics;
-use crate::os::task;
-use crate::pb::etcdserverpb::*;
-use crate::pb::kvorumpb::join_response::Outcome;
-use crate::pb::kvorumpb::{
-    self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder,
-    RollingHash, RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
-};
-use crate::peer::directories::Directories;
-use crate::peer::identity::{Identity, Secret};
-use crate::peer::pull::{self, ImageChunks};
-use crate::peer::reverse::Reverse;
-use crate::peer::snapshot::{Incoming, SnapshotSource as _};
-use crate::peer::{PeerCall, Receiver, Refusals, SnapshotReplies};
-use crate::raft::Refused;
-use crate::runtime::fatal::FatalCell;
-use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::{Proposal, ProposedChange, RaftInput, Traced};
-use crate::runtime::proposer::change_of;
-use crate::runtime::stop_file::StopFile;
-use crate::snapshot::transfer::OutgoingSnapshots;
-use crate::state::{Access, protocol};
 
 /// How long a request waits for a majority to confirm the member list, or that authentication is off.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,12 +3,12 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::request_op::Request;
+use kvorum_member::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::Server;
 use crate::config::Config;
-use crate::error::Error;
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 /// More than a read looks at in one step.
 const KEYS: u64 = 5000;

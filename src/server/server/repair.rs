@@ -8,7 +8,7 @@
 //!        ─▶ no usable snapshot within REPAIR_FOR: refuse to start
 //! ```
 //!
-//! `crate::startup::repair` explains why this is safe. The repair runs before this member takes
+//! `kvorum_member::startup::repair` explains why this is safe. The repair runs before this member takes
 //! part in raft; its peer port only confirms that the requests are its own. Peers answer without a leader, so this also works while a
 //! whole cluster starts and no leader is elected yet. A peer's state may be too old until the
 //! cluster commits more entries, so the member tries more than once.
@@ -21,23 +21,23 @@
 
 use std::time::Duration;
 
+use kvorum_member::os::task;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::peer::directories::{Age, Directories};
+use kvorum_member::peer::identity::Caller;
+use kvorum_member::peer::proofs::Proofs;
+use kvorum_member::peer::pull::{PullError, Pulled, pull};
+use kvorum_member::peer::{Connector, Timeouts, refusal};
+use kvorum_member::runtime::fatal::{Fatal, FatalCell};
+use kvorum_member::startup::error::OpenError;
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation, Recovery};
+use kvorum_member::startup::repair::{Damage, ReplaceError};
+use kvorum_member::storage::received_snapshot::ReceivedSnapshots;
 use tokio::time::{Instant, sleep};
 
 use super::blocking::blocking;
 use super::first_start::PeerListeners;
 use super::{StartError, discovery};
-use crate::os::task;
-use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::peer::directories::{Age, Directories};
-use crate::peer::identity::Caller;
-use crate::peer::proofs::Proofs;
-use crate::peer::pull::{PullError, Pulled, pull};
-use crate::peer::{Connector, Timeouts, refusal};
-use crate::runtime::fatal::{Fatal, FatalCell};
-use crate::startup::error::OpenError;
-use crate::startup::recover::{self, Bootstrap, DataLocation, Recovery};
-use crate::startup::repair::{Damage, ReplaceError};
-use crate::storage::received_snapshot::ReceivedSnapshots;
 
 /// No new attempt starts later than this after the first one.
 const REPAIR_FOR: Duration = Duration::from_secs(60);
@@ -243,12 +243,12 @@ mod tests {
     use std::sync::Arc;
 
     use axum::routing::post;
+    use kvorum_member::pb::kvorumpb::{MemberRecord, MembersResponse};
+    use kvorum_member::peer::BadUrl;
 
     use super::discovery::peers::tests::{answering, refusing};
     use super::*;
     use crate::config::Config;
-    use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
-    use crate::peer::BadUrl;
     use crate::transport::in_process::in_process_channel;
 
     async fn open(

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::invariant::Must as _;
 use tokio::sync::watch;
 
 use super::peer_service::PeerService;
@@ -9,8 +11,6 @@ use super::{StartError, hooks, peer_port};
 use crate::api;
 use crate::api::http::{self, AccessControl, HealthSource};
 use crate::config::{Config, Url};
-use crate::engine::Engine;
-use crate::invariant::Must as _;
 use crate::transport::listener;
 use crate::transport::spin::Spin;
 

@@ -10,16 +10,16 @@
 
 use std::sync::Arc;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::os::runtime::Runtime;
+use kvorum_member::os::{paused_clock, task};
+use kvorum_member::runtime::messages::CheckpointTask;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::events::Closing;
 use super::stop::Stop;
-use crate::engine::Engine;
-use crate::os::runtime::Runtime;
-use crate::os::{paused_clock, task};
-use crate::runtime::messages::CheckpointTask;
 
 /// Dropping it stops the server, but does not wait.
 pub(super) struct Running {

@@ -7,11 +7,11 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::IntoResponse as _;
 use http::StatusCode;
+use kvorum_member::error::Error;
+use kvorum_member::error::advice::LASTING_RUNTIME;
+use kvorum_member::error::status::status;
 use tokio::sync::watch;
 
-use crate::api::status::status;
-use crate::error::Error;
-use crate::error::advice::LASTING_RUNTIME;
 use crate::transport::listener::{self, Listener, ServeOptions, Spare};
 
 /// Starts that thread if it is dropped before the server stops.

@@ -4,11 +4,12 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
+use kvorum_member::peer::{Connector, Timeouts};
+use kvorum_member::storage::snapshot_stream::CHUNK_BYTES;
+
 use super::StartError;
 use super::open_sockets::adopt;
 use crate::config::{Config, Gate, Url};
-use crate::peer::{Connector, Timeouts};
-use crate::storage::snapshot_stream::CHUNK_BYTES;
 use crate::tls::client::ClientTls;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings, TlsVersion};
 use crate::transport::connector::{
@@ -174,7 +175,8 @@ fn cipher_suites(config: &Config) -> Vec<u16> {
     config.tls_cipher_suites().iter().map(|suite| suite.id).collect()
 }
 
-pub(crate) fn tls_settings(config: &Config) -> TlsSettings {
+/// The TLS settings of the client port.
+pub fn tls_settings(config: &Config) -> TlsSettings {
     TlsSettings {
         side: Side::Client,
         cert_file: config.cert_file.clone(),

@@ -1,10 +1,9 @@
 //! Whether a server is ready, and who leads its cluster.
 
+use kvorum_member::engine::Engine;
+use kvorum_member::raft::Role;
+use kvorum_member::runtime::fatal::{Fatal, FatalCell};
 use tokio::sync::watch;
-
-use crate::engine::Engine;
-use crate::raft::Role;
-use crate::runtime::fatal::{Fatal, FatalCell};
 
 /// What a member knows now: see [`Server::status`](super::Server::status).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,24 +7,23 @@
 //! Each stage stops after the stage before it, so that no work in its queue is lost. A panic in a
 //! thread is a fatal error.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle as ThreadHandle;
 
+use kvorum_member::error::Error;
+use kvorum_member::os::task;
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::runtime::mailbox::Mailbox;
+use kvorum_member::runtime::messages::{CheckpointTask, RaftInput};
+use kvorum_member::runtime::shared::MemberHandles;
+use kvorum_member::runtime::waiters::Waiters;
+use kvorum_member::runtime::watch_hub::HubHandle;
+use kvorum_member::trace::Export;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::StartError;
-use crate::error::Error;
-use crate::os::task;
-use crate::runtime::fatal::FatalCell;
-use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::{CheckpointTask, RaftInput};
-use crate::runtime::shared::MemberHandles;
-use crate::runtime::waiters::Waiters;
-use crate::runtime::watch_hub::HubHandle;
-use crate::trace::Export;
 
 /// Stops all tasks and threads.
 pub(super) struct Stop {
@@ -200,13 +199,13 @@ impl Drop for PanicGuard {
 mod tests {
     use std::time::Duration;
 
+    use kvorum_member::pb::etcdserverpb::RangeRequest;
     use tokio::time::timeout;
 
     use super::super::first_start::PeerListeners;
     use super::super::start;
     use super::*;
     use crate::config::Config;
-    use crate::pb::etcdserverpb::RangeRequest;
 
     /// Time limit for steps that hang. It is far longer than a shutdown takes.
     const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,23 +3,23 @@
 
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::DowngradeRequest;
+use kvorum_member::pb::etcdserverpb::downgrade_request::DowngradeAction;
+use kvorum_member::pb::kvorumpb::VersionsSet;
+use kvorum_member::state::{Response, StateMachine};
 use tokio::time::{sleep, timeout};
 
 use super::Server;
 use super::corruption_tests::{configs, shut_down, start};
 use crate::config::Config;
-use crate::error::Error;
-use crate::pb::etcdserverpb::DowngradeRequest;
-use crate::pb::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::pb::kvorumpb::VersionsSet;
-use crate::state::{Response, StateMachine};
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sets the cluster version and the target of a downgrade on one member only.
 fn plant(server: &Server, cluster: &str, target: &str) {
-    let mut state = server.engine().state().write();
+    let mut state = server.engine().shared().state.write();
     let index = state.applied().index;
     let (cluster_version, downgrade_target) = (cluster.to_owned(), target.to_owned());
     let versions = VersionsSet { cluster_version, downgrade_target, decided_at: index };
@@ -28,7 +28,7 @@ fn plant(server: &Server, cluster: &str, target: &str) {
 
 async fn reaches(server: &Server, what: &str, condition: impl Fn(&StateMachine) -> bool) {
     let reached = async {
-        while !condition(&server.engine().state().blocking_read()) {
+        while !condition(&server.engine().shared().state.blocking_read()) {
             sleep(Duration::from_millis(5)).await;
         }
     };

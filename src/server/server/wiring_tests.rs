@@ -4,25 +4,26 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kvorum_member::log::{BOOTSTRAP, Identity};
+use kvorum_member::pb::etcdserverpb::{
+    HashKvRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberAddRequest,
+    MemberRemoveRequest, PutRequest,
+};
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::{Command, CommandHeader, Proposal};
+use kvorum_member::peer::identity::{Caller, Secret};
+use kvorum_member::peer::refusal;
+use kvorum_member::raft::Refused;
+use kvorum_member::runtime::waiters::Answer;
 use prost::Message as _;
+use test_support::ports::free_port;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Endpoint;
 
 use super::Server;
 use super::corruption_tests::{configs, put, start};
 use crate::config::Config;
-use crate::log::{BOOTSTRAP, Identity};
-use crate::os::test_ports::free_port;
-use crate::pb::etcdserverpb::{
-    HashKvRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, MemberAddRequest,
-    MemberRemoveRequest, PutRequest,
-};
-use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::pb::kvorumpb::{Command, CommandHeader, Proposal, command::Request};
-use crate::peer::identity::{Caller, Secret};
-use crate::peer::refusal;
-use crate::raft::Refused;
-use crate::runtime::waiters::Answer;
 
 /// Time limit for steps that hang. It is far longer than any step takes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
 
-pub(crate) fn test_certificates(_: &[String]) -> io::Result<[String; 3]> {
+pub fn test_certificates(_: &[String]) -> io::Result<[String; 3]> {
     Err(io::Error::other("this build lacks the feature `tls`"))
 }
 

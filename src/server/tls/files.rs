@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kvorum_member::os::input::{DATA_BYTES_MAX, read_file};
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::sign::{CertifiedKey, SigningKey};
@@ -11,7 +12,6 @@ use super::pem::{self, Block};
 use super::revoked::Revoked;
 use super::x509::Certificate;
 use super::{Side, TlsError};
-use crate::os::input::{DATA_BYTES_MAX, read_file};
 
 pub(super) fn content(flag: &str, path: &Path, reason: impl Into<String>) -> TlsError {
     TlsError::Content { flag: flag.to_owned(), path: path.to_owned(), reason: reason.into() }

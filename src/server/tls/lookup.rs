@@ -7,8 +7,7 @@
 use std::net::IpAddr;
 
 use futures_util::{StreamExt as _, stream};
-
-use crate::os::dns::Resolver;
+use kvorum_member::os::dns::Resolver;
 
 /// Limit of concurrent lookups for one address.
 const LOOKUPS_AT_ONCE: usize = 8;

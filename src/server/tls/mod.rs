@@ -63,7 +63,7 @@ use self::x509::Roots;
 pub(crate) use reload::RELOAD_CHECK_INTERVAL;
 pub(crate) use settings::{AutoTls, TlsVersion};
 pub use settings::{Side, TlsError, TlsSettings};
-pub(crate) use test_certificates::test_certificates;
+pub use test_certificates::test_certificates;
 #[cfg(test)]
 pub(crate) use tests::common_name;
 pub(crate) use verifier::{Outcome, Refusal};
@@ -161,7 +161,7 @@ impl Tls {
     /// # Errors
     ///
     /// See [`Tls::load`].
-    pub fn load_with_crl(
+    pub(crate) fn load_with_crl(
         settings: TlsSettings,
         crl_file: Option<PathBuf>,
     ) -> Result<Tls, TlsError> {
@@ -204,7 +204,7 @@ impl Tls {
     /// Also compares the address of each client with the IP addresses and DNS names in its
     /// certificate, as etcd does for peers unless `--peer-skip-client-san-verification` is set.
     #[must_use]
-    pub fn with_san_check(self) -> Tls {
+    pub(crate) fn with_san_check(self) -> Tls {
         Tls { san_check: Some(Arc::default()), ..self }
     }
 

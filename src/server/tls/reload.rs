@@ -4,17 +4,16 @@
 //! [`RELOAD_CHECK_INTERVAL`] ago. If the new files are invalid, it logs a warning and keeps the old
 //! value.
 
-use std::fmt;
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, fs};
 
+use kvorum_member::os::task;
 use parking_lot::Mutex;
 
 use super::TlsError;
-use crate::os::task;
 
 /// Minimum time between two checks for changed files.
 pub(crate) const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,18 +3,17 @@
 //! Files that cannot be used are renamed, never deleted. The certificate is written after its key,
 //! so both files are complete if both exist.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use std::{fs, io};
 
+use kvorum_member::os::atomic_file::{self, Syncs};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
 use super::generated_key::generate_key;
 use super::x509::{Certificate, LEAF};
 use super::{AutoTls, Side, TlsError, files};
-use crate::os::atomic_file::{self, Syncs};
 
 /// etcd's length of a year for the validity of a self-signed certificate.
 const DAYS_PER_YEAR: u32 = 365;

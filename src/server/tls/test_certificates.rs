@@ -11,7 +11,7 @@ use super::generated_key::generate_key;
 
 /// Returns the CA, a certificate for servers and clients on this machine, and its key, in PEM. The
 /// certificate has no common name, so it stands for no user.
-pub(crate) fn test_certificates(more_hosts: &[String]) -> io::Result<[String; 3]> {
+pub fn test_certificates(more_hosts: &[String]) -> io::Result<[String; 3]> {
     let params = |organization: &str, hosts: &[&str]| {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts)?;

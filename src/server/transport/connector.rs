@@ -22,6 +22,9 @@ use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::uri::{Authority, Scheme};
 use hyper_util::rt::TokioIo;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::{dns, localhost, task};
+use kvorum_member::peer::{BadUrl, Connector};
 #[cfg(target_os = "linux")]
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
@@ -33,20 +36,17 @@ use super::http2::windows::CONNECTION_WINDOW_BYTES;
 use super::keepalive::{self, LATE_PING_FACTOR};
 use super::listener::{Io, unix_path};
 use super::shared_task::SharedTask;
-use crate::invariant::Must as _;
-use crate::os::{dns, localhost, task};
-use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
 
 /// Time limit for setting up a connection: name resolution, TCP and TLS.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two pings on a connection to a peer, also if it is idle.
-pub const PING_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// The ping interval for gRPC clients such as `kvorum snapshot save`. Servers close connections
 /// that ping more often than `--grpc-keepalive-min-time` (5 s). etcd's clients use the same value.
 pub const CLIENT_PING_INTERVAL: Duration = Duration::from_secs(10);
 /// Time to wait for the response to a ping before the connection is closed.
-pub const PING_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// h2 counts each late response to a dropped call as an error of the server, and by default closes the connection
 /// after 1,024 of them, with all other calls. So there is no limit: each such reset needs a call of this client.
@@ -59,7 +59,7 @@ const BODY_BYTES_MAX: usize = 16 << 20;
 const LOCALHOST: &str = "localhost";
 
 /// A connection that is being set up.
-pub type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
+pub(crate) type Connecting = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
 
 /// Takes the URL of a peer and a new connection to it, and returns the connection to use. A test can
 /// thus break, delay or hold connections between members.
@@ -137,7 +137,7 @@ pub fn connector_with(dial: Dial, tls: Option<ClientTls>) -> Connector {
 
 /// Like [`connector_with`], but `tls` is called only when the first URL needs it. Use it if no flag
 /// configures TLS. Connections pass through `wire`, if there is one.
-pub fn lazy_connector(
+pub(crate) fn lazy_connector(
     dial: Dial,
     wire: Option<Wire>,
     tls: impl Fn() -> Option<ClientTls> + Send + Sync + 'static,

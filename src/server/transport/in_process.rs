@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
+use kvorum_member::os::faults::{Gate, Gated};
+use kvorum_member::os::task;
 use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::http2::windows::CONNECTION_WINDOW_BYTES;
 use super::listener;
-use crate::os::faults::{Gate, Gated};
-use crate::os::task;
 
 /// Buffer size of an in-process connection in each direction, in bytes.
 const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
@@ -74,7 +74,7 @@ pub(crate) async fn serve(server: DuplexStream, router: axum::Router) {
 
 /// A member that can stop and start again while clients have channels to it.
 #[derive(Clone, Default)]
-pub(crate) struct Restartable {
+pub struct Restartable {
     current: Arc<Mutex<Option<(axum::Router, Gate)>>>,
 }
 
@@ -85,12 +85,12 @@ impl Restartable {
     }
 
     /// Refuses connections until [`Restartable::serve`] is called.
-    pub(crate) fn refuse(&self) {
+    pub fn refuse(&self) {
         *self.current.lock() = None;
     }
 
     /// A channel that connects to the current server, and again after it has ended.
-    pub(crate) fn channel(&self) -> Channel {
+    pub fn channel(&self) -> Channel {
         let current = Arc::clone(&self.current);
         let connector = tower::service_fn(move |_: Uri| {
             let connected = match &*current.lock() {

@@ -7,7 +7,7 @@ pub(crate) mod counted;
 mod gather;
 pub(crate) mod half_closed;
 mod http2;
-pub(crate) mod in_process;
+pub mod in_process;
 mod keepalive;
 pub mod listener;
 mod self_wakes;

@@ -10,10 +10,10 @@ use std::task::Poll;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use kvorum_member::os::task;
 use tokio::sync::mpsc;
 
 use super::self_wakes::absorb_self_wakes;
-use crate::os::task;
 
 /// The most futures in the task. That is enough for a connection with a few calls. Further ones get tasks of their
 /// own, because they would use up tokio's budget for the task before the connection has its turn.

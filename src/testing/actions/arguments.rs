@@ -7,11 +7,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_server::config::parse_duration;
 
-use crate::config::parse_duration;
-use crate::error::Error;
-use crate::testing::actions::occasion::needs_method;
-use crate::testing::actions::selector::{Selector, escaped, unescaped, unknown};
+use crate::actions::occasion::needs_method;
+use crate::actions::selector::{Selector, escaped, unescaped, unknown};
 
 /// Which member an action is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,6 +22,7 @@ mod tests;
 use std::fmt;
 use std::str::FromStr;
 
+use kvorum_server::config::closest;
 use percent_encoding::percent_decode_str;
 
 use self::arguments::Words;
@@ -29,8 +30,7 @@ pub use self::arguments::{InvalidAction, Target};
 pub use self::table::Action;
 pub(super) use self::table::Meets;
 use self::table::{ENTRIES, Entry, Lasts, Until};
-use crate::config::closest;
-use crate::testing::actions::selector::Selector;
+use crate::actions::selector::Selector;
 
 impl Action {
     /// How each action is written, for help texts: `kill MEMBER`, `cut FROM TO`, …

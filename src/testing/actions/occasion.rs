@@ -1,7 +1,8 @@
 //! Which methods can get which errors from etcd. `fail-request` causes no other ones.
 
+use kvorum_member::error::Error;
+
 use super::method::{Method, Methods};
-use crate::error::Error;
 
 /// The requests to which etcd can return an error.
 #[derive(Clone, Copy, PartialEq)]

@@ -3,10 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
+use kvorum_server::config::closest;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use super::method::Methods;
-use crate::config::closest;
 
 /// The bytes of a key that are written as `%20`, because they separate parts of a schedule or a URL.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
@@ -17,7 +17,7 @@ pub(crate) const PARTS: u32 = 1_000_000;
 /// Which requests or watchers a fault is for. The default is the next write of any client, or all watchers.
 ///
 /// ```
-/// use kvorum::testing::Selector;
+/// # use kvorum_testing::Selector;
 ///
 /// let some = Selector::default().prefix("/jobs/").client("worker").probability(0.1);
 /// assert_eq!(some.to_string(), " prefix=/jobs/ client=worker probability=0.1");
@@ -55,7 +55,7 @@ impl Selector {
         }
     }
 
-    /// Only those of a client of [`Cluster::add_client`](crate::testing::Cluster::add_client).
+    /// Only those of a client of [`Cluster::add_client`](crate::Cluster::add_client).
     pub fn client(self, name: &str) -> Selector {
         Selector { clients: vec![name.to_lowercase()], ..self }
     }
@@ -70,7 +70,7 @@ impl Selector {
     }
 
     /// So many requests. The default is one, or with a probability all until
-    /// [`Cluster::heal`](crate::testing::Cluster::heal).
+    /// [`Cluster::heal`](crate::Cluster::heal).
     pub fn count(self, count: u32) -> Selector {
         Selector { count: Some(count), ..self }
     }

@@ -12,8 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::arguments::{Argument, InvalidAction, Target, Words};
-
-use crate::testing::actions::selector::Selector;
+use crate::actions::selector::Selector;
 
 /// What the fault of an action meets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,14 +61,14 @@ macro_rules! actions {
         $({$($(#[$doc:meta])* $named:ident: $named_type:ty,)+})?
         = $syntax:literal, $help:literal, $until:ident, $meets:ident, $lasts:ident;
     )+) => {
-        /// An operation of a [`Cluster`](crate::testing::Cluster), see [`Cluster::apply`](crate::testing::Cluster::apply). The method with the same name has the details.
+        /// An operation of a [`Cluster`](crate::Cluster), see [`Cluster::apply`](crate::Cluster::apply). The method with the same name has the details.
         ///
         /// ```
-        /// use kvorum::testing::{Action, Target};
+        /// # use kvorum_testing::{Action, Target};
         ///
         /// assert_eq!("Kill  leader".parse(), Ok(Action::Kill(Target::Leader)));
         /// assert_eq!("cut m1 m2".parse::<Action>()?.to_string(), "cut m1 m2");
-        /// # Ok::<(), kvorum::testing::InvalidAction>(())
+        /// # Ok::<(), kvorum_testing::InvalidAction>(())
         /// ```
         #[derive(Debug, Clone, PartialEq, Eq)]
         #[non_exhaustive]
@@ -146,7 +145,7 @@ actions! {
 
     LoseResponse(requests: Selector) = "lose-response [OPTIONS]",
         "applies a write, and answers that it timed out", Heal, Selected, Temporary;
-    FailRequest(error: crate::Error, requests: Selector) = "fail-request ERROR [OPTIONS]",
+    FailRequest(error: kvorum_member::error::Error, requests: Selector) = "fail-request ERROR [OPTIONS]",
         "refuses a request with words of an error of etcd, such as leader-changed", Heal, Selected, Temporary;
     DelayRequest(by: Duration, requests: Selector) = "delay-request DURATION [OPTIONS]",
         "applies a write late, even if its client has given up", Heal, Selected, Temporary;

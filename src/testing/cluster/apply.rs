@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
+use kvorum_member::os::same_user::Ancestor;
 
 use super::Cluster;
-use crate::os::same_user::Ancestor;
-use crate::testing::actions::{Action, Meets, Target};
-use crate::testing::error::Error;
-use crate::testing::members::Member;
-use crate::testing::state::State::{self, Down, Paused, Running};
-use crate::testing::trace::Event;
+use crate::actions::{Action, Meets, Target};
+use crate::error::Error;
+use crate::members::Member;
+use crate::state::State::{self, Down, Paused, Running};
+use crate::trace::Event;
 
 /// The members that `all` means.
 const UP: &[State] = &[Running, Paused];
@@ -45,7 +45,7 @@ impl Cluster {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = kvorum::testing::Cluster::start(3).await?;
+    /// # let cluster = kvorum_testing::Cluster::start(3).await?;
     /// cluster.apply(&"kill leader".parse()?).await?;
     /// cluster.apply(&"restart all".parse()?).await?;
     /// # Ok(())
@@ -104,7 +104,7 @@ impl Cluster {
         result
     }
 
-    /// [Boxed](crate::os::task).
+    /// [Boxed](kvorum_member::os::task).
     fn take_effect(&self, action: Action) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             match action {

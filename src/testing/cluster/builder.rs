@@ -6,24 +6,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvorum_member::os::task;
+use kvorum_server::config::{Config, Url};
 use parking_lot::RwLock;
 
 use super::Cluster;
 use super::settings::{Certificates, Change, Prepared, Settings};
 use super::unmet::UnmetFaults;
-use crate::config::{Config, Url};
-use crate::os::task;
-use crate::testing::error::Error;
-use crate::testing::faults::layer::Layer;
-use crate::testing::faults::named_clients::Names;
-use crate::testing::faults::network::Network;
-use crate::testing::members::Common;
-use crate::testing::members::directory::Directory;
-use crate::testing::members::own_runtime::OwnRuntime;
-use crate::testing::members::process::Processes;
-use crate::testing::timeline::Timeline;
-use crate::testing::trace::file::TraceFile;
-use crate::testing::trace::journal::Journal;
+use crate::error::Error;
+use crate::faults::layer::Layer;
+use crate::faults::named_clients::Names;
+use crate::faults::network::Network;
+use crate::members::Common;
+use crate::members::directory::Directory;
+use crate::members::own_runtime::OwnRuntime;
+use crate::members::process::Processes;
+use crate::timeline::Timeline;
+use crate::trace::file::TraceFile;
+use crate::trace::journal::Journal;
 
 /// The highest number of members at the start of a test cluster.
 pub const MEMBERS_MAX: usize = 9;
@@ -117,7 +117,7 @@ impl Builder {
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-    /// use kvorum::testing::Cluster;
+    /// # use kvorum_testing::Cluster;
     ///
     /// let cluster = Cluster::builder().program("etcd").start().await?;
     /// let old = cluster.leader().await?;
@@ -219,7 +219,7 @@ impl Builder {
         self.start_boxed().await
     }
 
-    /// [Boxed](crate::os::task).
+    /// [Boxed](kvorum_member::os::task).
     fn start_boxed(self) -> BoxFuture<'static, Result<Cluster, Error>> {
         Box::pin(self.start_members())
     }

@@ -12,23 +12,23 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kvorum_member::os::listening::Listening;
+use kvorum_member::os::same_user::{Ancestor, SameUser};
+use kvorum_member::os::task;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::Cluster;
-use crate::os::listening::Listening;
-use crate::os::same_user::{Ancestor, SameUser};
-use crate::os::task;
-use crate::testing::error::Error;
-use crate::testing::faults::named_clients::{Names, UNNAMED};
-use crate::testing::faults::network::{ClientRules, Network};
-use crate::testing::members::Member;
-use crate::testing::members::directory::Port;
-use crate::testing::state::State;
-use crate::testing::trace::Event;
-use crate::testing::trace::journal::Journal;
-use crate::testing::trace::seen::Seen;
-use crate::testing::wait::POLL_INTERVAL;
+use crate::error::Error;
+use crate::faults::named_clients::{Names, UNNAMED};
+use crate::faults::network::{ClientRules, Network};
+use crate::members::Member;
+use crate::members::directory::Port;
+use crate::state::State;
+use crate::trace::Event;
+use crate::trace::journal::Journal;
+use crate::trace::seen::Seen;
+use crate::wait::POLL_INTERVAL;
 
 /// The most named clients of a cluster. Each one has a port for each member.
 const CLIENTS_MAX: usize = 100;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::Cluster;
-use crate::testing::error::Error;
-use crate::testing::members::{Change, View};
-use crate::testing::state::State;
-use crate::testing::wait::until;
+use crate::error::Error;
+use crate::members::{Change, View};
+use crate::state::State;
+use crate::wait::until;
 
 /// Maximum time to wait for an election. It takes less than a second, but the machine may be busy.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,7 +19,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Error::NoLeader`] after 30 seconds; [`Error::NoMajority`] after
-    /// [`Builder::fail_without_majority`](crate::testing::Builder::fail_without_majority).
+    /// [`Builder::fail_without_majority`](crate::Builder::fail_without_majority).
     pub async fn leader(&self) -> Result<usize, Error> {
         self.wait_for_leader(|_| true).await
     }
@@ -51,7 +51,9 @@ impl Cluster {
         let leader = self.member(self.leader().await?)?;
         let mut moved = leader.request(Change::MoveLeader(target_id)).await;
         for _ in 0..TRANSFER_RETRIES_MAX {
-            if moved != Err(crate::Error::LeaderTransferTimeout) || target.running().is_none() {
+            if moved != Err(kvorum_member::error::Error::LeaderTransferTimeout)
+                || target.running().is_none()
+            {
                 break;
             }
             let connected = self.followed_leader().filter(|leader| self.are_connected(*leader, to));

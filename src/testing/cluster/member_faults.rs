@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use super::Cluster;
 use super::leader::WAIT_TIMEOUT;
-use crate::testing::error::Error;
-use crate::testing::members::{Member, Simulated};
-use crate::testing::state::State;
-use crate::testing::wait::{POLL_INTERVAL, until};
+use crate::error::Error;
+use crate::members::{Member, Simulated};
+use crate::state::State;
+use crate::wait::{POLL_INTERVAL, until};
 
 /// What to use instead of a full disk.
 const FULL_INSTEAD: &str = "set a small --quota-backend-bytes with Builder::config or a script";

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use kvorum_server::config::{ClusterState, Url};
+
 use super::Cluster;
-use crate::config::{ClusterState, Url};
-use crate::testing::error::Error;
-use crate::testing::members::{Change, Member};
-use crate::testing::state::State;
+use crate::error::Error;
+use crate::members::{Change, Member};
+use crate::state::State;
 
 impl Cluster {
     /// Ends a member as `kill -9` does: it hands over nothing, and its connections break.

@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kvorum_server::client::Client;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tonic::transport::Channel;
@@ -28,20 +29,19 @@ use self::observer::Observer;
 use self::settings::{Certificates, Settings};
 use self::status::Disks;
 use self::unmet::UnmetFaults;
-use crate::client::Client;
-use crate::testing::actions::Action;
-use crate::testing::error::Error;
-use crate::testing::faults::layer::{Held, Layer};
-use crate::testing::faults::named_clients::Names;
-use crate::testing::faults::network::Network;
-use crate::testing::members::Member;
-use crate::testing::members::admin::Admin;
-use crate::testing::members::directory::Directory;
-use crate::testing::members::own_runtime::OwnRuntime;
-use crate::testing::state::State;
-use crate::testing::timeline::Timeline;
-use crate::testing::trace::file::TraceFile;
-use crate::testing::trace::journal::{Journal, Recording};
+use crate::actions::Action;
+use crate::error::Error;
+use crate::faults::layer::{Held, Layer};
+use crate::faults::named_clients::Names;
+use crate::faults::network::Network;
+use crate::members::Member;
+use crate::members::admin::Admin;
+use crate::members::directory::Directory;
+use crate::members::own_runtime::OwnRuntime;
+use crate::state::State;
+use crate::timeline::Timeline;
+use crate::trace::file::TraceFile;
+use crate::trace::journal::{Journal, Recording};
 
 /// Members with faults on demand, in this process or in processes of their own. See the
 /// [module](super).
@@ -103,7 +103,7 @@ impl Cluster {
     /// ```
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// use kvorum::testing::Cluster;
+    /// # use kvorum_testing::Cluster;
     ///
     /// let cluster = Cluster::builder()
     ///     .members(1)
@@ -135,7 +135,7 @@ impl Cluster {
     }
 
     /// A client of a member, without a socket if the member is in this process. After the member has
-    /// ended, its calls fail with [`Error::Stopped`](crate::Error::Stopped), so get a new client after a
+    /// ended, its calls fail with [`Error::Stopped`](kvorum_member::error::Error::Stopped), so get a new client after a
     /// restart.
     ///
     /// While a member is paused, calls fail with a timeout, but serializable reads of a member in this
@@ -265,7 +265,7 @@ impl Cluster {
     }
 
     /// The members by index, also those that were removed.
-    pub(in crate::testing) fn all(&self) -> Vec<Arc<dyn Member>> {
+    pub(crate) fn all(&self) -> Vec<Arc<dyn Member>> {
         self.members.read().clone()
     }
 

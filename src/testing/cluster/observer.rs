@@ -8,13 +8,13 @@ use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};
 
 use super::status::{Disks, MemberStatus, statuses};
-use crate::testing::faults::layer::{Layer, quietly};
-use crate::testing::faults::named_clients::{Names, UNNAMED};
-use crate::testing::faults::network::Network;
-use crate::testing::members::Member;
-use crate::testing::state::State;
-use crate::testing::trace::journal::Journal;
-use crate::testing::trace::{self, Event, Lane, Situation};
+use crate::faults::layer::{Layer, quietly};
+use crate::faults::named_clients::{Names, UNNAMED};
+use crate::faults::network::Network;
+use crate::members::Member;
+use crate::state::State;
+use crate::trace::journal::Journal;
+use crate::trace::{self, Event, Lane, Situation};
 
 /// The time between two looks at members and faults.
 const INTERVAL: Duration = Duration::from_millis(10);

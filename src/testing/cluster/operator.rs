@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use kvorum_member::pb::etcdserverpb::{StatusRequest, StatusResponse};
 
 use super::Cluster;
 use super::member_faults::simulated;
 use super::membership::in_cluster;
-use crate::pb::etcdserverpb::{StatusRequest, StatusResponse};
-use crate::testing::error::Error;
-use crate::testing::state::State;
-use crate::testing::trace::Event;
+use crate::error::Error;
+use crate::state::State;
+use crate::trace::Event;
 
 /// The name of the file in the cluster's directory.
 const SNAPSHOT: &str = "snapshot.db";

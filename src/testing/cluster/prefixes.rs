@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::config::closest;
+use kvorum_server::config::closest;
 
 /// The most slashes in a prefix: `/registry/GROUP/RESOURCE/NAMESPACE/`.
 const DEPTH_MAX: usize = 5;

@@ -1,22 +1,22 @@
-//! Faults of requests, watchers and leases. [`crate::testing::faults::layer`] carries out the first two.
+//! Faults of requests, watchers and leases. [`crate::faults::layer`] carries out the first two.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_member::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use crate::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-use crate::pb::mvccpb::KeyValue;
+use crate::actions::Action;
+use crate::actions::selector::{Selector, escaped};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::faults::layer::{Fault, quietly};
+use crate::members::admin::Admin;
 use crate::saved_state::IDENTITY_LEASE;
-use crate::testing::actions::Action;
-use crate::testing::actions::selector::{Selector, escaped};
-use crate::testing::cluster::Cluster;
-use crate::testing::error::Error;
-use crate::testing::faults::layer::{Fault, quietly};
-use crate::testing::members::admin::Admin;
-use crate::testing::wait::until;
+use crate::wait::until;
 
 /// How long `compact-watch` waits for events that a watcher lacks.
 const EVENTS_MAX: Duration = Duration::from_secs(5);
@@ -43,7 +43,11 @@ impl Cluster {
     ///
     /// # Errors
     /// Those of [`Cluster::lose_response`]; [`Error::Invalid`] if etcd never returns it to this method.
-    pub async fn fail_request(&self, error: crate::Error, requests: Selector) -> Result<(), Error> {
+    pub async fn fail_request(
+        &self,
+        error: kvorum_member::error::Error,
+        requests: Selector,
+    ) -> Result<(), Error> {
         let action = Action::FailRequest(error.clone(), requests.clone());
         self.add_fault(Fault::FailRequest(error), &action, requests)
     }

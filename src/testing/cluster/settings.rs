@@ -5,15 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvorum_server::config::{self, ClusterState, Config, Outcome, Url};
+use kvorum_server::tls::test_certificates;
 use tokio::runtime::Handle;
 
-use crate::config::{self, ClusterState, Config, Outcome, Url};
-use crate::testing::error::Error;
-use crate::testing::members::directory::{Directory, Ports};
-use crate::testing::members::in_process::InProcess;
-use crate::testing::members::process::{Process, Processes};
-use crate::testing::members::{Common, Identity, Member};
-use crate::tls::test_certificates;
+use crate::error::Error;
+use crate::members::directory::{Directory, Ports};
+use crate::members::in_process::InProcess;
+use crate::members::process::{Process, Processes};
+use crate::members::{Common, Identity, Member};
 
 /// Time between two heartbeats, in milliseconds.
 const HEARTBEAT_MS: u64 = 20;
@@ -288,7 +288,7 @@ impl Certificates {
 fn url(port: u16, has_tls: bool) -> Result<Url, Error> {
     let scheme = if has_tls { "https" } else { "http" };
     let url = format!("{scheme}://127.0.0.1:{port}").parse();
-    url.map_err(|reason: crate::config::InvalidUrl| Error::Io {
+    url.map_err(|reason: kvorum_server::config::InvalidUrl| Error::Io {
         what: "use the URL of a member",
         error: io::Error::other(reason),
         next: "please report this bug",

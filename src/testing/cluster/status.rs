@@ -7,9 +7,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Cluster;
-use crate::testing::faults::network::Rules;
-use crate::testing::members::{Member, Simulated};
-use crate::testing::state::State;
+use crate::faults::network::Rules;
+use crate::members::{Member, Simulated};
+use crate::state::State;
 
 /// One member of a [`Cluster`], as it is now.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::prefixes::Prefixes;
-use crate::testing::actions::selector::escaped;
-use crate::testing::actions::{Action, Meets};
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, Reader};
+use crate::actions::selector::escaped;
+use crate::actions::{Action, Meets};
+use crate::trace::seen::Seen;
+use crate::trace::{Event, Reader};
 
 /// The most faults that are remembered, and the most warnings about them.
 const FAULTS_MAX: usize = 1000;
@@ -114,7 +114,7 @@ impl UnmetFaults {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::{Cluster, Selector};
+    use crate::{Cluster, Selector};
 
     #[tokio::test]
     #[should_panic = "the fault `lose-response` had no effect"]

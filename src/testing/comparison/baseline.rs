@@ -8,7 +8,7 @@ use super::difference::{Difference, differences};
 use super::facts::Facts;
 use super::mask::{Mask, without_numbers};
 use super::test_run::TestRun;
-use crate::testing::actions::method::Method;
+use crate::actions::method::Method;
 
 /// Clean runs differ too much if one lacks more than one in this many of the writes of another.
 const LACKING_ONE_IN: usize = 3;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
 
 use super::facts::{FIELDS_MAX, Facts};
-use crate::error::Error;
-use crate::testing::actions::method::Method;
-use crate::testing::trace::seen::{
+use crate::actions::method::Method;
+use crate::trace::seen::{
     CallError, Interruption, Range, Request, Seen, contains, overlap, quoted,
 };
 

@@ -8,7 +8,7 @@
 //! | `facts`, `difference`, `mask` | compare keys and values, without what varies |
 //! | `crash` | whether a run has crashed |
 //!
-//! The [rules](crate::testing::rules::explore) decide which differences are bugs.
+//! The [rules](crate::rules::explore) decide which differences are bugs.
 
 pub(crate) mod baseline;
 pub(crate) mod calls;

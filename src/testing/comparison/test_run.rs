@@ -7,8 +7,8 @@ use super::calls::Call;
 use super::crash::crashes;
 use super::facts::Facts;
 use super::output::Output;
-use crate::testing::model::Symptom;
-use crate::testing::trace::{Exception, Raised};
+use crate::model::Symptom;
+use crate::trace::{Exception, Raised};
 
 /// A shorter delay is within the usual variation of the length of a run.
 const DELAY_MIN: Duration = Duration::from_millis(500);

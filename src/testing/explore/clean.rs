@@ -4,12 +4,12 @@
 //! differences would be masked, and with them the bugs. So they count only if they agree with runs that were alone.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvorum_member::os::same_user::explain_refusal;
 
-use crate::os::same_user::explain_refusal;
-use crate::testing::comparison::baseline::{Baseline, Variation};
-use crate::testing::comparison::calls::{BYTES_MAX, CALLS_MAX};
-use crate::testing::comparison::test_run::TestRun;
-use crate::testing::error::{Error, advice_without_requests};
+use crate::comparison::baseline::{Baseline, Variation};
+use crate::comparison::calls::{BYTES_MAX, CALLS_MAX};
+use crate::comparison::test_run::TestRun;
+use crate::error::{Error, advice_without_requests};
 
 /// The least number of clean runs at the usual pace.
 const CLEAN_RUNS: usize = 3;

@@ -3,16 +3,17 @@
 use std::fmt;
 use std::mem::discriminant;
 
+use kvorum_member::os::shell::quoted;
+
 use super::known::for_test;
 use super::outcome::{Exploration, Group, PlanVerdict, Report};
-use crate::os::shell::quoted;
-use crate::testing::comparison::output::at_most;
-use crate::testing::report::document::{
+use crate::comparison::output::at_most;
+use crate::report::document::{
     Block, Cell, Column, Document, Field, Row, Section, Status, Style, Table, TestCase,
 };
-use crate::testing::report::terminal;
-use crate::testing::rules::explore::TestSymptom;
-use crate::testing::text::{Layout, Line, Tone, plain};
+use crate::report::terminal;
+use crate::rules::explore::TestSymptom;
+use crate::text::{Layout, Line, Tone, plain};
 
 /// The most symptoms and other plans that a report shows, except in JSON.
 const SHOWN_MAX: usize = 5;

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::outcome::{Exploration, Group, PlanVerdict, Report};
-use crate::testing::report::{ms, terminal};
-use crate::testing::rules::explore::TestSymptom;
+use crate::report::{ms, terminal};
+use crate::rules::explore::TestSymptom;
 
 /// The version of the JSON. It changes when a program that reads it must change.
 const JSON_VERSION: u32 = 1;

@@ -13,15 +13,16 @@ use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_server::config::decode_text;
+
 use super::outcome::Report;
 use super::plan::Plan;
-use crate::config::decode_text;
-use crate::os::input::{SETTINGS_BYTES_MAX, read_file};
-use crate::testing::actions::selector::unknown;
-use crate::testing::error::Error;
-use crate::testing::rules::Kind;
-use crate::testing::rules::explore::TestSymptom;
-use crate::testing::timeline::Timeline;
+use crate::actions::selector::unknown;
+use crate::error::Error;
+use crate::rules::Kind;
+use crate::rules::explore::TestSymptom;
+use crate::timeline::Timeline;
 
 const HEAD: &str = "# For `kvorum explore`. It tries each `failed` plan first, and reports no bug after `accept`.\n";
 

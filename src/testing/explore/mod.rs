@@ -1,29 +1,6 @@
-//! Runs a test again and again, each time with one fault at one of its requests, and compares the results.
+//! Runs a test many times, each time with one fault, and compares each run with those without faults.
 //!
-//! ```
-//! # #[tokio::main]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use kvorum::testing::Explorer;
-//!
-//! let explorer = Explorer::default().faults("lose-response")?;
-//! let exploration = explorer.run(async |cluster| {
-//!     let etcd = cluster.connect(0);
-//!     // The bug: an order that has timed out may exist nevertheless.
-//!     for id in 1.. {
-//!         if etcd.put(format!("orders/{id}"), "book").await.is_ok() {
-//!             break;
-//!         }
-//!     }
-//!     Ok::<_, kvorum::Error>(())
-//! });
-//! let exploration = exploration.await?;
-//! assert_eq!(exploration.reports[0].schedule, "at the 1st put below orders/1: lose-response");
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! A *clean run* has no fault. A *plan* is one fault at one request. A *symptom* is what a run with a fault shows, and
-//! the clean runs do not.
+//! `src/doc/explore.md` is the page of `kvorum::testing::explore`, and defines *clean run*, *plan* and *symptom*.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -35,11 +12,11 @@
 //! | `results`, `outcome` | group the verdicts; the result |
 //! | `document`, `json` | its formats |
 //!
-//! `testing::comparison` tells how a run differs from the clean ones, and `testing::rules` which differences are bugs.
+//! `comparison` tells how a run differs from the clean ones, and `rules` which differences are bugs.
 //!
 //! For example, a lost response becomes a verdict in these steps:
 //! 1. The clean runs record the program's requests. `plan` makes a schedule with one step for one of the writes.
-//! 2. `testing::schedule` runs it on a new cluster. When the write arrives, the request layer gets a rule for it.
+//! 2. `schedule` runs it on a new cluster. When the write arrives, the request layer gets a rule for it.
 //! 3. The layer lets the member apply the write, and replaces the response with etcd's timeout error.
 //! 4. The journal records each request, its result, the fault, and the program's output.
 //! 5. These events and the final keys are compared with the clean runs. A difference is a bug only if a repetition of
@@ -48,7 +25,7 @@
 mod clean;
 mod document;
 mod json;
-pub(crate) mod known;
+pub mod known;
 mod outcome;
 mod panic;
 mod plan;
@@ -56,7 +33,7 @@ mod results;
 mod search;
 #[cfg(test)]
 mod tests;
-pub(crate) mod trial;
+pub mod trial;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -70,13 +47,13 @@ use futures_util::FutureExt as _;
 pub use self::outcome::{Exploration, Group, PlanVerdict as Verdict, Report};
 use self::plan::Plan;
 use self::trial::Test;
-use crate::testing::cluster::Cluster;
-use crate::testing::cluster::builder::Builder;
-use crate::testing::comparison::fault;
-use crate::testing::error::Error;
-pub use crate::testing::rules::explore::TestSymptom as Symptom;
-use crate::testing::schedule::select;
-use crate::testing::text::Line;
+use crate::cluster::Cluster;
+use crate::cluster::builder::Builder;
+use crate::comparison::fault;
+use crate::error::Error;
+pub use crate::rules::explore::TestSymptom as Symptom;
+use crate::schedule::select;
+use crate::text::Line;
 
 const BUDGET: Duration = Duration::from_secs(300);
 /// Limits of the default number of runs at a time. It is twice the number of processors, because tests also wait.

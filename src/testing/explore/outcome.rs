@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::testing::rules::explore::TestSymptom;
+use crate::rules::explore::TestSymptom;
 
 /// What an [`Explorer`](super::Explorer) has tried and found. Its text is a report for a terminal.
 #[derive(Debug, Clone, Default)]
@@ -93,7 +93,7 @@ pub struct Report {
     pub clean: Vec<String>,
     /// The test's output from the moment of the fault, after a few earlier lines.
     pub output: String,
-    /// The [schedule](crate::testing::schedule) that repeats it.
+    /// The [schedule](crate::schedule) that repeats it.
     pub schedule: String,
     /// How long the run took.
     pub length: Duration,

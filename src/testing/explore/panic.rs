@@ -6,8 +6,9 @@
 
 use std::any::Any;
 
-use crate::error::Error;
-use crate::testing::trace::{Exception, Raised};
+use kvorum_member::error::Error;
+
+use crate::trace::{Exception, Raised};
 
 /// The longest message in a report's summary. The output has the rest.
 const MESSAGE_CHARS_MAX: usize = 300;

@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::error::Error;
-use crate::testing::actions::Action;
-use crate::testing::actions::Target;
-use crate::testing::actions::method::{Method, Methods};
-use crate::testing::actions::selector::Selector;
-use crate::testing::comparison::calls::Call;
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::mask::Mask;
-use crate::testing::faults::layer::{ETCD_TIMEOUT, Point, REPEAT_TIME, REPEATS_MAX};
-use crate::testing::faults::named_clients::UNNAMED;
-use crate::testing::schedule::Schedule;
+use kvorum_member::error::Error;
+
+use crate::actions::method::{Method, Methods};
+use crate::actions::selector::Selector;
+use crate::actions::{Action, Target};
+use crate::comparison::calls::Call;
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::mask::Mask;
+use crate::faults::layer::{ETCD_TIMEOUT, Point, REPEAT_TIME, REPEATS_MAX};
+use crate::faults::named_clients::UNNAMED;
+use crate::schedule::Schedule;
 
 /// The most plans.
 pub(super) const PLANS_MAX: usize = 10_000;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::outcome::{Exploration, Group, PlanVerdict, Report};
 use super::plan::Plan;
-use crate::testing::comparison::test_run::TestRun;
-use crate::testing::rules::explore::{Note, TestSymptom, ordered};
+use crate::comparison::test_run::TestRun;
+use crate::rules::explore::{Note, TestSymptom, ordered};
 
 /// A budget that is enough has this factor for what cannot be known in advance.
 const MARGIN: f64 = 1.5;

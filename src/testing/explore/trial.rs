@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kvorum_member::error::Error as Refusal;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::RangeRequest;
+use kvorum_member::pb::mvccpb::KeyValue;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
 use super::plan::Plan;
-use crate::error::Error as Refusal;
-use crate::invariant::Must as _;
-use crate::os::task;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::mvccpb::KeyValue;
-use crate::testing::actions::Action;
-use crate::testing::cluster::Cluster;
-use crate::testing::cluster::builder::Builder;
-use crate::testing::comparison::calls::Calls;
-use crate::testing::comparison::facts::{FIELDS_MAX, Facts};
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::test_run::{ClientBug, FaultSite, TestRun};
-use crate::testing::error::Error;
-use crate::testing::schedule::Schedule;
-use crate::testing::timeline::clients::Held;
-use crate::testing::timeline::{Finding, Timeline};
-use crate::testing::trace::{Entry, Event, Reader};
+use crate::actions::Action;
+use crate::cluster::Cluster;
+use crate::cluster::builder::Builder;
+use crate::comparison::calls::Calls;
+use crate::comparison::facts::{FIELDS_MAX, Facts};
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::test_run::{ClientBug, FaultSite, TestRun};
+use crate::error::Error;
+use crate::schedule::Schedule;
+use crate::timeline::clients::Held;
+use crate::timeline::{Finding, Timeline};
+use crate::trace::{Entry, Event, Reader};
 
 /// Time for the cluster to recover after the test, and to list its keys.
 const DATA_TIME_MAX: Duration = Duration::from_secs(30);

@@ -1,10 +1,10 @@
 //! The hint for each verdict. It fits the kind of program, and asks for nothing that the user has done already.
 
 use super::scenario::ScenarioFault;
-use crate::testing::model::hints::{ALL_ENDPOINTS, Circumstances, LOG_IN};
-use crate::testing::model::{Gap, MissingEvidence, Problem, Symptom};
-use crate::testing::rules::failover::Cause;
-use crate::testing::trace::seen::Library;
+use crate::model::hints::{ALL_ENDPOINTS, Circumstances, LOG_IN};
+use crate::model::{Gap, MissingEvidence, Problem, Symptom};
+use crate::rules::failover::Cause;
+use crate::trace::seen::Library;
 
 const LONGER_LEASE: &str = "An operator stops leading if it cannot renew its Lease within RenewDeadline, by default 10 s. Longer times \
     outlast the loss of a member, such as LeaseDuration 137 s, RenewDeadline 107 s and RetryPeriod 26 s.";

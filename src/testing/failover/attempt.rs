@@ -10,15 +10,15 @@ use tokio::time::{sleep, timeout};
 use super::scenario::{ScenarioFault, Victim};
 use super::texts::quote_last_lines;
 use super::{Exit, Failover, Service, election, survey};
-use crate::testing::actions::{Action, Target};
-use crate::testing::cluster::Cluster;
-use crate::testing::error::Error;
-use crate::testing::model::{Invariant, Model, ServiceModel};
-use crate::testing::rules::failover::{self as rules, EVIDENCE_WAIT_MAX, ScenarioVerdict};
-use crate::testing::state::State;
-use crate::testing::text::Line;
-use crate::testing::trace::journal::Recording;
-use crate::testing::trace::{CheckResult, Event, Expected, Profile};
+use crate::actions::{Action, Target};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::model::{Invariant, Model, ServiceModel};
+use crate::rules::failover::{self as rules, EVIDENCE_WAIT_MAX, ScenarioVerdict};
+use crate::state::State;
+use crate::text::Line;
+use crate::trace::journal::Recording;
+use crate::trace::{CheckResult, Event, Expected, Profile};
 
 /// The time between two looks at the service and at the verdict. A look that is this much later was held up by the machine.
 const INTERVAL: Duration = Duration::from_millis(50);

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::texts::seconds;
-use crate::testing::actions::Action;
-use crate::testing::report::clock;
-use crate::testing::rules::Kind;
-use crate::testing::rules::failover::Cause;
-use crate::testing::timeline::{CheckRun, Timeline};
+use crate::actions::Action;
+use crate::report::clock;
+use crate::rules::Kind;
+use crate::rules::failover::Cause;
+use crate::timeline::{CheckRun, Timeline};
 
 /// `None` if the cause is not a check of the user.
 pub(super) fn time_of_failure(cause: &Cause, timeline: &Timeline) -> Option<String> {

@@ -6,14 +6,14 @@ use serde_json::{Map, Value, json};
 
 use super::summary::{Label, Outcome, Summary};
 use super::texts::{last_lines, seconds};
-use crate::testing::report::chart::{self, BlamedWatch};
-use crate::testing::report::document::{
+use crate::report::chart::{self, BlamedWatch};
+use crate::report::document::{
     Block, Cell, Column, Document, Field, Row, Section, Status, Table, TestCase,
 };
-use crate::testing::report::{ms, terminal};
-use crate::testing::rules::failover::{Cause, ScenarioVerdict};
-use crate::testing::text::{Layout, Line, Tone, plain};
-use crate::testing::trace::seen::quoted;
+use crate::report::{ms, terminal};
+use crate::rules::failover::{Cause, ScenarioVerdict};
+use crate::text::{Layout, Line, Tone, plain};
+use crate::trace::seen::quoted;
 
 /// The version of the JSON. It changes when a program that reads it must change.
 const JSON_VERSION: u32 = 1;

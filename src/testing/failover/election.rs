@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::scenario::CUT_OFF_MIN;
-use crate::testing::actions::Action;
-use crate::testing::cluster::Cluster;
-use crate::testing::error::Error;
-use crate::testing::model::{Holder, ServiceModel};
-use crate::testing::trace::Event;
-use crate::testing::trace::journal::Recording;
+use crate::actions::Action;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::model::{Holder, ServiceModel};
+use crate::trace::Event;
+use crate::trace::journal::Recording;
 
 /// A new leader gets this time to learn of its election. Otherwise it might never act as a leader.
 const LEADING_MIN: Duration = Duration::from_secs(2);

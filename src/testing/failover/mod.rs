@@ -29,37 +29,37 @@ mod texts;
 use std::time::Duration;
 
 pub use self::attempt::RESTART_PAUSE;
-pub use self::scenario::{MEMBERS, Scenario};
+pub use self::scenario::Scenario;
 pub use self::summary::Summary;
-use crate::testing::cluster::builder::Builder;
-use crate::testing::error::Error;
-use crate::testing::text::Line;
-pub use crate::testing::trace::InstanceExit;
+use crate::cluster::builder::Builder;
+use crate::error::Error;
+use crate::text::Line;
+pub use crate::trace::InstanceExit;
 
 /// The settings of the scenarios.
 pub struct Failover {
-    /// For a cluster of [`MEMBERS`].
-    pub builder: Builder,
+    /// For a cluster of three members.
+    pub(crate) builder: Builder,
     /// What to try.
-    pub scenarios: Vec<Scenario>,
+    pub(crate) scenarios: Vec<Scenario>,
     /// The number of scenarios at a time.
-    pub parallel: usize,
+    pub(crate) parallel: usize,
     /// The time that the service has to recover.
-    pub within: Duration,
+    pub(crate) within: Duration,
     /// The time that it has to become ready without a fault.
-    pub start_max: Duration,
+    pub(crate) start_max: Duration,
     /// Whether it is started again after an exit.
     pub is_supervised: bool,
     /// A shell command that prepares the store for it.
-    pub setup: Option<String>,
+    pub(crate) setup: Option<String>,
     /// A shell command that succeeds when it is ready.
-    pub ready: Option<String>,
+    pub(crate) ready: Option<String>,
     /// A shell command that uses it.
-    pub probe: Option<String>,
+    pub(crate) probe: Option<String>,
     /// A shell command that must succeed at all times, also during the faults.
-    pub invariant: Option<String>,
+    pub(crate) invariant: Option<String>,
     /// Gets each line about the progress.
-    pub say: fn(Line),
+    pub(crate) say: fn(Line),
 }
 
 impl std::fmt::Debug for Failover {
@@ -98,7 +98,7 @@ pub trait Service {
 #[derive(Debug)]
 pub struct Exit {
     /// `None` if it has not ended.
-    pub code: Option<u8>,
+    pub(crate) code: Option<u8>,
     /// The end of its output.
     pub output: String,
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
+use kvorum_member::os::task;
 use tokio::sync::watch;
 
 use super::advice::GivenFlags;
@@ -13,15 +14,14 @@ use super::attempt::Attempt;
 use super::scenario::{MEMBERS, Scenario, ScenarioFault};
 use super::summary::{Outcome, Summary};
 use super::{Exit, Failover, Service};
-use crate::os::task;
-use crate::testing::cluster::Cluster;
-use crate::testing::error::Error;
-use crate::testing::model::hints::Circumstances;
-use crate::testing::model::{Invariant, Model};
-use crate::testing::rules::Kind;
-use crate::testing::rules::failover::{Cause, ScenarioVerdict};
-use crate::testing::text::{Layout, Line};
-use crate::testing::trace::Profile;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::model::hints::Circumstances;
+use crate::model::{Invariant, Model};
+use crate::rules::Kind;
+use crate::rules::failover::{Cause, ScenarioVerdict};
+use crate::text::{Layout, Line};
+use crate::trace::Profile;
 
 /// If a scenario is for one member, the service is started at most this often until it uses that member.
 const STARTS_MAX: usize = 10;

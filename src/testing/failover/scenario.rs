@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kvorum_member::pb::etcdserverpb::RangeRequest;
 use tokio::time::sleep;
 
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::testing::actions::{Action, Target};
-use crate::testing::cluster::Cluster;
-use crate::testing::error::Error;
-use crate::testing::schedule::{select, words};
-use crate::testing::trace::{Event, Profile};
+use crate::actions::{Action, Target};
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::schedule::{select, words};
+use crate::trace::{Event, Profile};
 
 /// The number of members.
-pub const MEMBERS: usize = 3;
+pub(crate) const MEMBERS: usize = 3;
 
 /// How long a member is down in a rolling restart, and how long all run before the next one stops.
 const RESTART_TIME: Duration = Duration::from_secs(1);

@@ -6,14 +6,14 @@ use super::advice::{Advisor, GivenFlags};
 use super::diagnosis::{check_output, time_of_failure};
 use super::scenario::Scenario;
 use super::texts::{CHECK_LINES_MAX, last_lines, quote_last_line, seconds, sentence};
-use crate::testing::model::hints::Circumstances;
-use crate::testing::model::{FailedProbes, Problem, Symptom};
-use crate::testing::rules::failover::{Cause, ScenarioVerdict};
-use crate::testing::text::{Line, Tone};
-use crate::testing::timeline::Timeline;
-use crate::testing::timeline::clients::Held;
-use crate::testing::trace::UNNAMED;
-use crate::testing::trace::seen::quoted;
+use crate::model::hints::Circumstances;
+use crate::model::{FailedProbes, Problem, Symptom};
+use crate::rules::failover::{Cause, ScenarioVerdict};
+use crate::text::{Line, Tone};
+use crate::timeline::Timeline;
+use crate::timeline::clients::Held;
+use crate::trace::UNNAMED;
+use crate::trace::seen::quoted;
 
 /// A result names this many things that were not seen, or that may be harmless.
 const REASONS_MAX: usize = 3;

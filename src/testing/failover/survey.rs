@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kvorum_member::os::same_user::explain_refusal;
+
 use super::scenario::MEMBERS;
 use super::texts::{exited, quote_last_lines};
-use crate::os::same_user::explain_refusal;
-use crate::testing::error::advice_without_requests;
-use crate::testing::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
-use crate::testing::rules::failover::busy_machine;
-use crate::testing::trace::download::DOWNLOAD_WAIT_MAX;
-use crate::testing::trace::{Profile, RequestGroup};
+use crate::error::advice_without_requests;
+use crate::model::{ClientModel, Model, PROBES_MIN, START_TIME, ServiceModel};
+use crate::rules::failover::busy_machine;
+use crate::trace::download::DOWNLOAD_WAIT_MAX;
+use crate::trace::{Profile, RequestGroup};
 
 /// The run without faults lasts at least this long after the start, so that it sees requests that are sent every ten seconds.
 const LENGTH_MIN: Duration = Duration::from_secs(12);

@@ -7,14 +7,14 @@ use super::advice::{Advisor, GivenFlags};
 use super::scenario::ScenarioFault;
 use super::summary::{Outcome, Summary};
 use super::survey::{is_warm, profile};
-use crate::testing::model::hints::Circumstances;
-use crate::testing::model::tests::{STEP, events};
-use crate::testing::model::{MissingEvidence, ServiceModel};
-use crate::testing::rules::failover::{Cause, verdict};
-use crate::testing::state::State;
-use crate::testing::timeline::Timeline;
-use crate::testing::trace::seen::Library;
-use crate::testing::trace::{Event, Expected, InstanceExit, Profile, Reader, RequestGroup};
+use crate::model::hints::Circumstances;
+use crate::model::tests::{STEP, events};
+use crate::model::{MissingEvidence, ServiceModel};
+use crate::rules::failover::{Cause, verdict};
+use crate::state::State;
+use crate::timeline::Timeline;
+use crate::trace::seen::Library;
+use crate::trace::{Event, Expected, InstanceExit, Profile, Reader, RequestGroup};
 
 #[test]
 fn a_fault_waits_for_the_lock_that_the_service_usually_takes() {

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::testing::rules::failover::{Cause, Checked, ScenarioVerdict};
-use crate::testing::text::Tone;
-use crate::testing::trace::InstanceExit;
-use crate::testing::trace::seen::Library;
+use crate::rules::failover::{Cause, Checked, ScenarioVerdict};
+use crate::text::Tone;
+use crate::trace::InstanceExit;
+use crate::trace::seen::Library;
 
 /// A result shows this many lines of a script that has failed.
 pub(super) const CHECK_LINES_MAX: usize = 10;

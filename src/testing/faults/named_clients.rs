@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub(crate) use crate::testing::trace::UNNAMED;
+pub(crate) use crate::trace::UNNAMED;
 
 /// The addresses of a connection to a member: its source and its destination.
 pub(crate) type Addresses = (SocketAddr, SocketAddr);

@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use kvorum_member::os::faults::Gate;
+use kvorum_member::os::task;
+use kvorum_server::transport::connector::Wire;
+use kvorum_server::transport::listener::Io;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
 use tokio::sync::{mpsc, watch};
-
-use crate::os::faults::Gate;
-use crate::os::task;
-use crate::transport::connector::Wire;
-use crate::transport::listener::Io;
 
 /// Bytes that are read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -363,7 +362,7 @@ mod tests {
         drop(far);
         assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
         let (mut near, _far) = connection(&network, &gate).await;
-        gate.set(crate::os::faults::Passage::Closed);
+        gate.set(kvorum_member::os::faults::Passage::Closed);
         assert_eq!(timeout(WAIT_TIMEOUT, near.read(&mut [0])).await.unwrap().unwrap(), 0);
     }
 }

@@ -1,17 +1,17 @@
 //! The calls that a test cluster itself sends to a member. They meet no faults of requests, and are sent
 //! as root if the cluster knows the password.
 
-use prost::Message;
-use tonic::transport::Channel;
-use tonic::{Code, Status};
-
-use crate::client::remote::{Credentials, KEEP_ALIVE, RANGE, Remote};
-use crate::pb::etcdserverpb::{
+use kvorum_member::pb::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     CompactionRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
 };
-use crate::testing::faults::layer::OWN_CALL;
+use kvorum_server::client::remote::{Credentials, KEEP_ALIVE, RANGE, Remote};
+use prost::Message;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::faults::layer::OWN_CALL;
 
 const ROOT: &str = "root";
 

@@ -16,10 +16,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use kvorum_member::os::atomic_file::{self, Syncs};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::geteuid;
-
-use crate::os::atomic_file::{self, Syncs};
 
 /// How the names of these directories begin.
 pub(crate) const PREFIX: &str = "kvorum-test-cluster-";

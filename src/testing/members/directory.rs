@@ -10,11 +10,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvorum_member::os::disk_space::DiskSpace;
+use kvorum_member::os::listening::Listening;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::cleaner::{Cleaner, PREFIX, remove_abandoned};
-use crate::os::disk_space::DiskSpace;
-use crate::os::listening::Listening;
 
 /// The memory of the machine as a file system.
 const MEMORY: &str = "/dev/shm";

@@ -10,6 +10,17 @@ use std::time::Duration;
 use axum::body::Body;
 use futures_util::StreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
+use kvorum_member::engine::Engine;
+use kvorum_member::os::faults::{Disk, Faults, Gate, Passage};
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{
+    LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
+};
+use kvorum_server::client::Client;
+use kvorum_server::config::{ClusterState, Config, Url};
+use kvorum_server::server::{Fatal, Hooks, OpenSockets, Server, Start};
+use kvorum_server::transport::in_process::Restartable;
+use kvorum_server::transport::listener::Grpc;
 use parking_lot::Mutex;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::task::AbortHandle;
@@ -19,20 +30,9 @@ use super::admin::Admin;
 use super::directory::Ports;
 use super::policies::policies;
 use super::{Change, Common, Identity, Member, Simulated, View};
-use crate::client::Client;
-use crate::config::{ClusterState, Config, Url};
-use crate::engine::Engine;
-use crate::os::faults::{Disk, Faults, Gate, Passage};
-use crate::os::task;
-use crate::pb::etcdserverpb::{
-    LeaseTimeToLiveRequest, MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest,
-};
-use crate::server::{Fatal, Hooks, OpenSockets, Server, Start};
-use crate::testing::error::Error;
-use crate::testing::state::State;
-use crate::testing::wait::until;
-use crate::transport::in_process::Restartable;
-use crate::transport::listener::Grpc;
+use crate::error::Error;
+use crate::state::State;
+use crate::wait::until;
 
 /// Time until a member must have noticed that its disk is full, or no longer is. It looks ten times
 /// a second.
@@ -348,8 +348,8 @@ impl Member for InProcess {
         Ok(())
     }
 
-    async fn request(&self, change: Change) -> Result<(), crate::Error> {
-        let engine = self.engine().ok_or(crate::Error::Stopped)?;
+    async fn request(&self, change: Change) -> Result<(), kvorum_member::error::Error> {
+        let engine = self.engine().ok_or(kvorum_member::error::Error::Stopped)?;
         match change {
             Change::MoveLeader(target_id) => {
                 engine.move_leader(MoveLeaderRequest { target_id }).await.map(drop)

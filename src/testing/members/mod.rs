@@ -3,7 +3,7 @@
 
 pub(super) mod admin;
 mod cleaner;
-pub(crate) mod directory;
+pub mod directory;
 pub(super) mod in_process;
 pub(super) mod own_runtime;
 mod policies;
@@ -14,16 +14,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::engine::RaftStatus;
+use kvorum_server::client::Client;
+use kvorum_server::config::Url;
 use tonic::transport::Channel;
 
 use self::admin::Admin;
-use crate::client::Client;
-use crate::config::Url;
-use crate::engine::RaftStatus;
-use crate::testing::error::Error;
-use crate::testing::faults::layer::Layer;
-use crate::testing::faults::network::Network;
-use crate::testing::state::State;
+use crate::error::Error;
+use crate::faults::layer::Layer;
+use crate::faults::network::Network;
+use crate::state::State;
 
 /// What does not change while a member exists.
 pub(crate) struct Identity {
@@ -127,7 +127,7 @@ pub(crate) trait Member: Send + Sync {
     async fn resume(&self) -> Result<(), Error>;
 
     /// Asks the member for a change of the cluster.
-    async fn request(&self, change: Change) -> Result<(), crate::Error>;
+    async fn request(&self, change: Change) -> Result<(), kvorum_member::error::Error>;
 
     /// A channel that reaches the member again after a restart.
     fn channel(&self) -> Channel;
@@ -137,7 +137,7 @@ pub(crate) trait Member: Send + Sync {
     /// For the cluster's own calls.
     fn admin(&self) -> &Admin;
 
-    /// Where clients reach its [layer](crate::testing::faults::layer).
+    /// Where clients reach its [layer](crate::faults::layer).
     fn layer_url(&self) -> &Url;
 
     /// Its disk and its clock, if they can be changed.

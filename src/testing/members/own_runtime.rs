@@ -3,11 +3,11 @@
 
 use std::io;
 
+use kvorum_member::os::runtime::Runtime;
+use kvorum_member::os::{paused_clock, task};
 use tokio::runtime::Handle;
 
-use crate::os::runtime::Runtime;
-use crate::os::{paused_clock, task};
-use crate::testing::error::Error;
+use crate::error::Error;
 
 /// Many tests run at the same time, each with its own cluster.
 const WORKERS_MAX: usize = 4;

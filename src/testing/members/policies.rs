@@ -1,7 +1,7 @@
 //! The policies of a member in a test cluster. docs/test-cluster.md lists their effects under "etcd's errors".
 
-use crate::os::faults::Gate;
-use crate::runtime::policies::{Policies, Switch};
+use kvorum_member::os::faults::Gate;
+use kvorum_member::runtime::policies::{Policies, Switch};
 
 /// `gate` pauses the member. The cluster's observer sets `keep_leader` while the member runs.
 pub(super) fn policies(has_etcd_errors: bool, gate: &Gate) -> Policies {

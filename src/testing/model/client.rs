@@ -15,7 +15,7 @@ use super::locks::Locks;
 use super::requests::Requests;
 use super::watches::Watches;
 use super::writes::Writes;
-use crate::testing::trace::seen::{Library, Seen};
+use crate::trace::seen::{Library, Seen};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClientModel {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::evidence::MissingEvidence;
 use super::faults::{Faults, Moment};
 use super::symptom::{Problem, Symptom};
-use crate::testing::trace::Profile;
+use crate::trace::Profile;
 
 /// The most watches, leases or keys that a state machine follows.
 pub(super) const FOLLOWED_MAX: usize = 100_000;

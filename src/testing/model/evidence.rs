@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::testing::trace::RequestGroup;
-use crate::testing::trace::seen::quoted;
+use crate::trace::RequestGroup;
+use crate::trace::seen::quoted;
 
 /// Something that has not been seen to work since the faults. Its text is the rest of a sentence about a client.
 #[derive(Debug, Clone, PartialEq)]

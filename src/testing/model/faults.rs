@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::actions::{Action, Meets, Target};
-use crate::testing::state::State;
-use crate::testing::trace::{Event, Lane, Situation};
+use crate::actions::{Action, Meets, Target};
+use crate::state::State;
+use crate::trace::{Event, Lane, Situation};
 
 /// The effects of a fault can arrive this long after its end.
 pub(crate) const FAULT_EFFECT_DELAY: Duration = Duration::from_secs(1);

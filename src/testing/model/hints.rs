@@ -1,8 +1,8 @@
 //! The hint for each symptom, in the terms of the client's library.
 
 use super::symptom::{Gap, Problem, Symptom};
-use crate::testing::state::State;
-use crate::testing::trace::seen::{Interruption, Library};
+use crate::state::State;
+use crate::trace::seen::{Interruption, Library};
 
 pub(crate) const ALL_ENDPOINTS: &str =
     "Give the client all endpoints, and let it try the next one after an error.";

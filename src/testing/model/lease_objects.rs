@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::testing::trace::{Event, UNNAMED};
+use crate::trace::{Event, UNNAMED};
 
 const LEASE_OBJECTS: &[u8] = b"/registry/leases/";
 /// The Leases of API servers and of nodes.
@@ -123,7 +123,7 @@ fn decode_spec(value: &[u8]) -> Option<LeaseSpec> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::trace::seen::{Put, Request, Seen};
+    use crate::trace::seen::{Put, Request, Seen};
 
     /// A write of a Lease for 137 seconds, through the API server of an instance.
     fn write(instance: &str, lease: &str, identity: &str, succeeded: bool) -> Event {

@@ -14,7 +14,7 @@
 //! | `service` | all of these for one scenario of `failover`, with its probes |
 //!
 //! An [`Assessment`] says what is wrong at a given time, and what has not been seen to work since the faults. The
-//! [rules](crate::testing::rules) decide how long that may last. The pictures draw the [`Change`]s.
+//! [rules](crate::rules) decide how long that may last. The pictures draw the [`Change`]s.
 //!
 //! The processes and threads of one name count as one client, so what one of them does right can hide what another does
 //! wrong. Only unfinished things count against the limits of memory, so a run can have any length.
@@ -57,8 +57,8 @@ use self::process::Process;
 pub(crate) use self::requests::SUCCESSES_MAX;
 pub(crate) use self::service::{FailedProbes, Invariant, PROBES_MIN, ServiceModel};
 pub(crate) use self::symptom::{Gap, Problem, Symptom};
-use crate::testing::trace::seen::Library;
-use crate::testing::trace::{Event, Profile, Reader, UNNAMED};
+use crate::trace::seen::Library;
+use crate::trace::{Event, Profile, Reader, UNNAMED};
 
 /// See the module documentation.
 #[derive(Debug, Clone, Default)]

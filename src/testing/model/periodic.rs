@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::context::two_intervals;
 use super::faults::Faults;
 use super::process::Process;
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, Expected, RequestGroup};
+use crate::trace::seen::Seen;
+use crate::trace::{Event, Expected, RequestGroup};
 
 /// Requests this soon after the service is ready belong to its start.
 pub(crate) const START_TIME: Duration = Duration::from_secs(1);

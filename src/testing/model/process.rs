@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use super::faults::Faults;
 use super::lease_objects::is_lease_object_of_operator;
-use crate::testing::trace::download::{DOWNLOAD_WAIT_MAX, DownloadEvent};
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, InstanceExit, UNNAMED};
+use crate::trace::download::{DOWNLOAD_WAIT_MAX, DownloadEvent};
+use crate::trace::seen::Seen;
+use crate::trace::{Event, InstanceExit, UNNAMED};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Process {

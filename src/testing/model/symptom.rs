@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::faults::Moment;
-use crate::testing::actions::Target;
-use crate::testing::trace::seen::{Interruption, quoted};
+use crate::actions::Target;
+use crate::trace::seen::{Interruption, quoted};
 
 /// A symptom of a client. Its text is the rest of a sentence about that client.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Model;
-use crate::testing::actions::method::Method;
-use crate::testing::state::State;
-use crate::testing::trace::seen::{CallError, Interruption, Put, Request, Seen};
-use crate::testing::trace::{CheckResult, Event, Member, Reader, Situation};
+use crate::actions::method::Method;
+use crate::state::State;
+use crate::trace::seen::{CallError, Interruption, Put, Request, Seen};
+use crate::trace::{CheckResult, Event, Member, Reader, Situation};
 
 /// The time between two steps.
 pub(crate) const STEP: Duration = Duration::from_millis(250);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::context::{Context, Effects};
 use super::faults::Moment;
 use super::symptom::Symptom;
-use crate::testing::trace::seen::{Put, Request, Seen, stem};
+use crate::trace::seen::{Put, Request, Seen, stem};
 
 /// The values of a client count as unique after this many writes of similar keys.
 const SERIES_MIN: usize = 3;

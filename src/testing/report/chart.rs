@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use super::markup::escaped;
 use super::times::{clock, length, seconds};
-use crate::testing::state::State;
-use crate::testing::timeline::clients::{Client, Held, Span};
-use crate::testing::timeline::{
-    CheckRun, Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline,
-};
+use crate::state::State;
+use crate::timeline::clients::{Client, Held, Span};
+use crate::timeline::{CheckRun, Disturbance, Lane, Member, MemberState, SLOW, Series, Timeline};
 
 /// The width of the chart, of the names at its left, and of the margin at its right.
 const WIDTH: f64 = 1000.0;

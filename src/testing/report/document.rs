@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::testing::text::{Layout, Line, Tone};
+use crate::text::{Layout, Line, Tone};
 
 pub(crate) struct Document {
     /// The command of kvorum: `run`, `explore` or `failover`.

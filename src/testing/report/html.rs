@@ -3,7 +3,7 @@
 use super::chart::COLOURS;
 use super::document::{Block, Cell, Column, Document, Field, Row, Section, Style, Table};
 use super::markup::escaped;
-use crate::testing::text::{Layout, Line, Tone};
+use crate::text::{Layout, Line, Tone};
 
 /// The most rows of a table. The JSON has more.
 const ROWS_MAX: usize = 500;

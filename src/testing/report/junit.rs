@@ -4,7 +4,7 @@
 use super::document::{Document, Status, TestCase};
 use super::markup::escaped;
 use super::terminal;
-use crate::testing::text::plain;
+use crate::text::plain;
 
 impl Document {
     pub(crate) fn to_junit(&self) -> String {

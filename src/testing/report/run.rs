@@ -10,9 +10,9 @@ use super::document::{
 use super::html::capitalized;
 use super::terminal;
 use super::times::{clock, length, seconds};
-use crate::testing::text::{Line, Tone, plain};
-use crate::testing::timeline::clients::{Client, Held};
-use crate::testing::timeline::{ActionRecord, Finding, Met, SLOW, Timeline, Unavailable};
+use crate::text::{Line, Tone, plain};
+use crate::timeline::clients::{Client, Held};
+use crate::timeline::{ActionRecord, Finding, Met, SLOW, Timeline, Unavailable};
 
 /// The most findings, and kinds of faults, on a terminal.
 const TERMINAL_ENTRIES_MAX: usize = 40;

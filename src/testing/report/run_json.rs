@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Map, Value, json};
 
 use super::times::ms;
-use crate::testing::timeline::clients::{Client, Failure, Held, Span};
-use crate::testing::timeline::{
+use crate::timeline::clients::{Client, Failure, Held, Span};
+use crate::timeline::{
     ActionRecord, Disturbance, Fault, Finding, Lane, Leader, Member, MemberState, Outage, SLOW,
     Series, Timeline,
 };

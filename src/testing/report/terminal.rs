@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::document::{Block, Cell, Column, Field, Section, Style, Table};
-use crate::testing::comparison::output::shortened;
-use crate::testing::text::{Layout, Line};
+use crate::comparison::output::shortened;
+use crate::text::{Layout, Line};
 
 /// A field that may be shortened has this many of its first and of its last lines.
 const SHORTENED_LINES: usize = 8;

@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use super::chart::{self, BlamedWatch};
 use super::markup::escaped;
-use crate::testing::model::tests::{STEP, events};
-use crate::testing::timeline::Timeline;
-use crate::testing::timeline::tests::leader_is_killed;
-use crate::testing::trace::Reader as _;
+use crate::model::tests::{STEP, events};
+use crate::timeline::Timeline;
+use crate::timeline::tests::leader_is_killed;
+use crate::trace::Reader as _;
 
 #[test]
 fn json_has_the_unavailable_times_of_each_action() {

@@ -1,6 +1,6 @@
 //! The kinds of bugs that `run`, `failover` and `explore` report, with their names.
 
-use crate::testing::model::Symptom;
+use crate::model::Symptom;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {

@@ -1,4 +1,4 @@
-//! The rules that turn a [model](crate::testing::model) or a [comparison](crate::testing::comparison) into findings and
+//! The rules that turn a [model](crate::model) or a [comparison](crate::comparison) into findings and
 //! verdicts. This module has no clock.
 //!
 //! | Module | Decides |

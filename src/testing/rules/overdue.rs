@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::testing::model::{Problem, Symptom};
+use crate::model::{Problem, Symptom};
 
 /// A problem counts only when it has this age. The client may be repairing it at this moment.
 const PROBLEM_AGE_MIN: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::kind::Kind;
 use super::overdue::is_overdue;
-use crate::testing::model::{ClientModel, Model, Problem, Symptom};
-use crate::testing::trace::UNNAMED;
+use crate::model::{ClientModel, Model, Problem, Symptom};
+use crate::trace::UNNAMED;
 
 /// A client has this time to repair something, beyond what the faults take from it.
 const REPAIR_TIME: Duration = Duration::from_secs(8);

@@ -9,14 +9,14 @@
 //! that are older than the saved state must also agree with it.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::RangeRequest;
+use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_server::client::remote;
 
 use super::selection::ranges;
 use super::store::{self, Store};
 use super::{SavedState, StateError, identity, kubernetes};
-use crate::client::remote;
-use crate::error::Error;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::mvccpb::KeyValue;
 
 /// Of some keys with the saved revisions, the values are compared too: of the first so many, and of up to so
 /// many at equal distances.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use bytes::Bytes;
+use kvorum_member::pb::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::compare::{Pair, Purpose, differences};
 use super::kubernetes::{self, Object};
 use super::{SavedState, StateError, Store, text};
-use crate::pb::mvccpb::KeyValue;
 
 /// The text shows so many fields of a key, and so many characters of a value.
 const SHOWN_FIELDS_MAX: usize = 50;

@@ -12,10 +12,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use kvorum_member::os::atomic_file::{self, Syncs};
 use prost::Message as _;
 
 use super::{BYTES_MAX, Contents, SavedState, StateError};
-use crate::os::atomic_file::{self, Syncs};
 
 const MAGIC: &[u8] = b"kvorum state ";
 const HEAD: &[u8] = b"kvorum state 1\n";

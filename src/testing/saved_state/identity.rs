@@ -4,9 +4,10 @@
 //! save marks a store with a lease, whose TTL is random and lasts for decades. Unlike a key, a lease without keys changes
 //! no revision and causes no event. Its ID is fixed, so a store never has more than one.
 
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+
 use super::store::Store;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 
 /// The ID of the lease: "kvorum" in ASCII.
 pub(crate) const IDENTITY_LEASE: i64 = 0x6b76_6f72_756d;

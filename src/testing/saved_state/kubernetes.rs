@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvorum_member::pb::mvccpb::KeyValue;
 use prost::Message;
 use serde_json::{Value, json};
-
-use crate::pb::mvccpb::KeyValue;
 
 /// The default of the API server's `--etcd-prefix`.
 const REGISTRY: &[u8] = b"/registry/";

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use crc32c::{crc32c, crc32c_append};
+use kvorum_member::pb::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use prost::Message;
 
 use super::{BYTES_MAX, SavedState};
-use crate::pb::mvccpb::KeyValue;
 
 const HEAD: &[u8] = b"kvorum marks 1\n";
 /// The file is written after this many new marks.

@@ -1,28 +1,6 @@
-//! Saves the keys of a store, shows what has changed since, and puts them back while the store and its
-//! clients run. `kvorum state` does the same.
+//! Saves the keys of a store, shows what has changed since, and puts them back. It uses only etcd's API.
 //!
-//! ```
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! use kvorum::saved_state::{SavedState, Selection};
-//!
-//! let server = kvorum::Server::start(kvorum::Config::in_memory()).await?;
-//! let client = server.client();
-//! client.put("colour", "red").await?;
-//! let saved = SavedState::save(&client, Selection::default()).await?;
-//!
-//! client.put("colour", "green").await?;
-//! assert_eq!(saved.diff(&client).await?.to_string(), "~ colour\n    value: \"red\" -> \"green\"\n");
-//! saved.reset(&client).await?;
-//! assert!(saved.diff(&client).await?.changes.is_empty());
-//! # server.shutdown().await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! Only etcd's API is used, so the [`Store`] can also be a cluster or an etcd. A reset makes ordinary
-//! writes: revisions increase, and watchers get events. It is safe under a running Kubernetes API server;
-//! `docs/state.md` in the repository has its limits.
+//! `src/doc/saved_state.md` is the page of `kvorum::saved_state`.
 
 mod compare;
 mod diff;
@@ -39,6 +17,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{fmt, io};
 
+use kvorum_member::error::Error as StoreError;
+use kvorum_member::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use kvorum_member::pb::mvccpb::KeyValue;
+
 pub use self::diff::{Change, ChangeKind, Diff, Field};
 pub(crate) use self::identity::IDENTITY_LEASE;
 pub use self::kubernetes::Object;
@@ -46,8 +28,6 @@ use self::marks::Marks;
 pub use self::reset::Reset;
 pub use self::selection::Selection;
 pub use self::store::Store;
-use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
-use crate::pb::mvccpb::KeyValue;
 
 /// A saved state is held in memory, and can have this size.
 const BYTES_MAX: usize = 1 << 30;
@@ -87,7 +67,7 @@ struct Contents {
 pub enum StateError {
     /// A request failed. A reset may be incomplete; the next one completes it.
     #[error(transparent)]
-    Store(#[from] crate::Error),
+    Store(#[from] StoreError),
     /// Another client has changed keys for as long as a save has waited. These were the last ones.
     #[error("another client keeps changing {}; stop it before the save, or exclude these keys", reset::first_of(.0))]
     Unsettled(Vec<bytes::Bytes>),
@@ -141,7 +121,7 @@ pub enum StateError {
         /// The key.
         key: bytes::Bytes,
         /// The error of the request.
-        error: crate::Error,
+        error: StoreError,
     },
     /// These keys changed again after each pass of the reset.
     #[error(

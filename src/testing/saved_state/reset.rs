@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvorum_member::pb::etcdserverpb::request_op::Request;
+use kvorum_member::pb::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use kvorum_member::pb::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::compare::{Pair, Purpose, differences};
 use super::store::{Store, pipelined};
 use super::{SavedState, StateError, kubernetes, text};
-use crate::error::Error;
-use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
-use crate::pb::mvccpb::KeyValue;
 
 /// Passes that write. The controllers of Kubernetes usually cause a second one.
 const PASSES_MAX: usize = 20;

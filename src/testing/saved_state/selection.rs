@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-
-use crate::client::prefix_range;
+use kvorum_server::client::prefix_range;
 
 /// The smallest key. As the end of a range, it means that there is no end.
 const ZERO: Bytes = Bytes::from_static(b"\0");

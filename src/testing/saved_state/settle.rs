@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::RangeRequest;
+use kvorum_member::pb::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::marks::Rest;
 use super::selection::ranges;
 use super::store::Store;
 use super::{Reset, SavedState, Selection, StateError, kubernetes};
-use crate::error::Error;
-use crate::pb::etcdserverpb::RangeRequest;
-use crate::pb::mvccpb::KeyValue;
 
 /// The time between two looks at a store that should stay as it is.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);

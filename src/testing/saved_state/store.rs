@@ -1,18 +1,18 @@
 //! The requests that go to a store.
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+};
+use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_server::client::Client;
+use kvorum_server::client::remote::Paging;
 use tonic::transport::Channel;
 
 use super::selection::{Selection, ranges};
 use super::{BYTES_MAX, StateError, kubernetes};
-use crate::client::Client;
-use crate::client::remote::Paging;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
-};
-use crate::pb::mvccpb::KeyValue;
 
 /// Requests that wait for their responses at the same time.
 const IN_FLIGHT_MAX: usize = 64;

@@ -10,13 +10,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::str::FromStr;
 use std::time::Duration;
 
+use kvorum_member::random::Rng;
+
 use super::{Schedule, Timed, written};
-use crate::random::Rng;
-use crate::testing::actions::Action::{self, *};
-use crate::testing::actions::Target::{All, Follower, Leader, Member};
-use crate::testing::actions::selector::Selector;
-use crate::testing::actions::selector::unknown;
-use crate::testing::error::Error;
+use crate::actions::Action::{self, *};
+use crate::actions::Target::{All, Follower, Leader, Member};
+use crate::actions::selector::{Selector, unknown};
+use crate::error::Error;
 
 /// What a fault needs to meet something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,9 +109,9 @@ const FAULTS: &[Fault] = faults! { |draw|
     "late", "delay-request", "requests", Need::Write
         => 0; DelayRequest(Duration::from_secs(draw.pick([1, 3, 6])), draw.write());
     "fail write", "fail-request", "requests", Need::Write
-        => 0; FailRequest(draw.pick([crate::Error::Timeout, crate::Error::ProposalDropped]), draw.write());
+        => 0; FailRequest(draw.pick([kvorum_member::error::Error::Timeout, kvorum_member::error::Error::ProposalDropped]), draw.write());
     "fail read", "fail-request", "requests", Need::Read
-        => 0; FailRequest(crate::Error::LeaderChanged, draw.pick([any(), any().count(2)]));
+        => 0; FailRequest(kvorum_member::error::Error::LeaderChanged, draw.pick([any(), any().count(2)]));
     "cancel", "cancel-watch", "watchers", Need::Watcher => 0; HoldWatch(any()), 1000; CancelWatch(any()), 1000; Heal;
     "cancel twice", "cancel-watch", "watchers", Need::Watcher
         => 0; HoldWatch(any()), 1000; CancelWatch(any().count(2)), 1000; Heal;
@@ -203,11 +203,11 @@ const LENGTH: Duration = Duration::from_secs(3600);
 /// As text, it is a list of kinds and groups. `-pause` removes one from the default, and `+expire-lease` adds one.
 ///
 /// ```
-/// use kvorum::testing::schedule::Faults;
+/// # use kvorum_testing::schedule::Faults;
 ///
 /// assert!("requests,kill".parse::<Faults>()?.contains("lose-response"));
 /// assert!(!"-members".parse::<Faults>()?.contains("kill"));
-/// # Ok::<(), kvorum::testing::Error>(())
+/// # Ok::<(), kvorum_testing::Error>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Faults(BTreeSet<&'static str>);
@@ -427,7 +427,7 @@ impl Mix {
 impl Schedule {
     /// The default mix of faults, for about an hour, as it is for a program that has watchers, leases and tokens.
     /// [`Run::mix`](super::run::Run::mix) adapts it to the program. The cluster needs a named client
-    /// ([`Cluster::add_client`](crate::testing::Cluster::add_client)).
+    /// ([`Cluster::add_client`](crate::Cluster::add_client)).
     #[expect(clippy::expect_used, reason = "a test reads all of its steps")]
     pub fn mix(seed: u64, members: usize) -> Schedule {
         let (mut mix, mut text) = (Mix::new(seed, &Faults::default()), String::new());

@@ -35,13 +35,14 @@ mod tests;
 use std::fmt;
 use std::time::Duration;
 
+use kvorum_member::random::Rng;
+
 pub use self::mix::Faults;
 pub(super) use self::mix::{select, words};
 use self::random::{Fault, Random};
-use crate::random::Rng;
-use crate::testing::actions::method::Methods;
-use crate::testing::actions::{Action, Meets, Target};
-use crate::testing::faults::layer::Point;
+use crate::actions::method::Methods;
+use crate::actions::{Action, Meets, Target};
+use crate::faults::layer::Point;
 
 /// When which action happens. See the [module](self) for the syntax.
 #[derive(Debug, Clone)]

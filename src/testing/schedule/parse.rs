@@ -3,12 +3,13 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use kvorum_server::config::{closest, parse_duration};
+
 use super::random::FAULTS;
 use super::{Actions, Awaiting, Choice, InvalidSchedule, Schedule, Step, Timed, aim};
-use crate::config::{closest, parse_duration};
-use crate::testing::actions::method::Methods;
-use crate::testing::actions::{Action, InvalidAction, Target, occasion};
-use crate::testing::faults::layer::Point;
+use crate::actions::method::Methods;
+use crate::actions::{Action, InvalidAction, Target, occasion};
+use crate::faults::layer::Point;
 
 /// The most actions of a schedule. It limits the memory of a run and the size of its report.
 const MAX_EVENTS: u128 = 10_000;

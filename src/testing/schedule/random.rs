@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::random::Rng;
-use crate::testing::actions::{Action, Target};
+use kvorum_member::random::Rng;
+
+use crate::actions::{Action, Target};
 
 /// Creates an action with random members.
 pub(super) type Fault = fn(&mut Random) -> Action;

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
-use crate::testing::actions::Action;
-use crate::testing::actions::Meets;
-use crate::testing::timeline::{ActionRecord, Timeline};
+use crate::actions::{Action, Meets};
+use crate::timeline::{ActionRecord, Timeline};
 
 /// A fault that the end of a run has cut off lasts so much longer when it is repeated.
 const LONGER: Duration = Duration::from_secs(1);

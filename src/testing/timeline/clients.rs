@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::findings::{Finding, Findings};
+use kvorum_member::invariant::Must as _;
 
+use super::findings::{Finding, Findings};
 use super::{MERGE_WITHIN, SLOW};
-use crate::invariant::Must as _;
-use crate::testing::model::{Change, Holding};
-use crate::testing::trace::seen::{Request, Seen, quoted};
-use crate::testing::trace::{Event, Reader};
+use crate::model::{Change, Holding};
+use crate::trace::seen::{Request, Seen, quoted};
+use crate::trace::{Event, Reader};
 
 /// The most entries in each list of a client. Later ones are only counted, or are left out.
 const ENTRIES_MAX: usize = 2000;

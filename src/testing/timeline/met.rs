@@ -3,10 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+
 use super::Timeline;
-use crate::error::Error;
-use crate::testing::actions::{Action, Meets};
-use crate::testing::trace::seen::{CallError, Interruption, Seen};
+use crate::actions::{Action, Meets};
+use crate::trace::seen::{CallError, Interruption, Seen};
 
 /// The most faults that meet the same request.
 const MEETING_MAX: usize = 16;

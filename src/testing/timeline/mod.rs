@@ -27,10 +27,10 @@ use self::clients::{Client, Clients};
 pub use self::findings::Finding;
 pub use self::met::Met;
 pub(crate) use self::series::Series;
-use crate::testing::actions::Action;
-use crate::testing::state::State;
-pub use crate::testing::trace::Lane;
-use crate::testing::trace::Situation;
+use crate::actions::Action;
+use crate::state::State;
+pub use crate::trace::Lane;
+use crate::trace::Situation;
 
 /// The kind of requests that write a key.
 pub const WRITES: &str = "writes";
@@ -285,7 +285,7 @@ impl Timeline {
         &self.faults
     }
 
-    /// The verdict at the top of the report. A [run](crate::testing::Cluster::run) has passed if no action of its
+    /// The verdict at the top of the report. A [run](crate::Cluster::run) has passed if no action of its
     /// schedule failed.
     pub fn verdict(&self) -> RunVerdict {
         let none = || RunVerdict { has_passed: true, reason: "nothing was checked".to_owned() };

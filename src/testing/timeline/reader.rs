@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{CheckRun, MAX_ENTRIES, MemberState, Timeline};
-use crate::testing::trace::journal::Recording;
-use crate::testing::trace::{CheckResult, Event, Member, Reader};
+use crate::trace::journal::Recording;
+use crate::trace::{CheckResult, Event, Member, Reader};
 
 impl Reader for Timeline {
     fn read(&mut self, now: Duration, event: &Event) {

@@ -9,9 +9,9 @@ use super::{
     ActionRecord, Fault, Leader, MAX_ENTRIES, MAX_REQUESTS, Member, MemberState, READS,
     RequestKind, Timeline, WRITES,
 };
-use crate::testing::actions::Action;
-use crate::testing::state::State;
-use crate::testing::trace::Lane;
+use crate::actions::Action;
+use crate::state::State;
+use crate::trace::Lane;
 
 impl Timeline {
     pub(crate) fn new(program: &str, schedule: String, seed: u64) -> Timeline {

@@ -6,13 +6,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use kvorum_member::os::atomic_file::PRIVATE;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::ser::Formatter;
 
 use super::{Event, Reader};
-use crate::os::atomic_file::PRIVATE;
-use crate::testing::actions::Action;
+use crate::actions::Action;
 
 /// A file gets no more events when it has this size.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -85,9 +85,8 @@ impl<'de> Deserialize<'de> for Action {
 
 /// An error of etcd as its text.
 pub(super) mod error_text {
+    use kvorum_member::error::Error;
     use serde::{Deserialize as _, Deserializer, Serializer};
-
-    use crate::error::Error;
 
     pub(crate) fn serialize<S: Serializer>(error: &Error, to: S) -> Result<S::Ok, S::Error> {
         to.collect_str(error)

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use kvorum_member::os::same_user::Refusal;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::download::DownloadEvent;
 use super::{Event, Exception, InstanceExit, Reader, Situation};
-use crate::os::same_user::Refusal;
 
 /// See the module documentation. Clones are the same.
 #[derive(Clone, Default)]

@@ -10,9 +10,9 @@
 //! A [`Reader`] has no clock and no other input, so a saved trace gives it the same result as the run. Readers keep
 //! only what they need, so a run can have any length. Texts in events are for reports; no reader decides by them.
 
-pub(crate) mod download;
+pub mod download;
 pub(super) mod file;
-pub(crate) mod journal;
+pub mod journal;
 pub(super) mod seen;
 
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 use self::download::DownloadEvent;
 use self::seen::{Library, Request, Seen, stem};
-use crate::testing::actions::Action;
-use crate::testing::state::State;
+use crate::actions::Action;
+use crate::state::State;
 
 /// What reports call all clients without a name.
 pub(crate) const UNNAMED: &str = "unnamed";

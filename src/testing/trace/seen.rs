@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
 use serde::{Deserialize, Serialize};
 
 use super::file::error_text;
-use crate::error::Error;
-use crate::testing::actions::method::Method;
+use crate::actions::method::Method;
 
 /// Longer keys are shortened in texts and in stems.
 const KEY_CHARS_MAX: usize = 80;

@@ -16,11 +16,14 @@ use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use serde_json::json;
+use test_common::cluster::Ask as _;
+use test_common::last_used;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 use tonic::Code;
 
 use crate::auth::rig::{Caller, delete, denied, put, range, refused, txn};
-use crate::common::server::{TestServer, kvorum};
-use crate::common::{http, last_used};
 
 /// A lease with the key `secret`.
 const LEASE: i64 = 7;

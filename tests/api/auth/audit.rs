@@ -6,11 +6,11 @@ use bytes::Bytes;
 use kvorum::pb::authpb::Permission;
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Error, Server};
+use test_support::log::TestLog;
+use test_support::wait::{soon, until};
 use tonic::transport::Endpoint;
 
 use crate::auth::rig::{Caller, denied, put};
-use crate::common::test_log::TestLog;
-use crate::common::wait::{soon, until};
 
 /// What is logged on the thread of the test, on which the server runs too.
 struct Log(TestLog);

@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 
 use kvorum::pb::etcdserverpb::RangeRequest;
+use test_common::cluster::{Ask as _, Cluster, get, put};
+use test_common::judge;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::wait::until;
 use tonic::{Code, Status};
 
 use crate::auth::users::{CHEAP, etcdctl, login, set_up, with};
-use crate::common::cluster::{Ask as _, Cluster, get, put};
-use crate::common::server::TestServer;
-use crate::common::wait::until;
-use crate::common::{http, judge};
 
 /// Tokens that are issued in turn by each member.
 const TOKENS: usize = 30;

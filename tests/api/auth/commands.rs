@@ -13,12 +13,13 @@ use aws_lc_rs::signature::{
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use test_common::ca::Ca;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::{http, server};
 
 use crate::auth::users::{CHEAP, etcdctl, set_up};
-use crate::common::ca::Ca;
-use crate::common::ports::free_port;
-use crate::common::server::{self, TestServer};
-use crate::common::{http, judge};
 
 /// Asks the gateway. Returns the status and the answer without its header.
 fn ask(server: &TestServer, path: &str, token: &str, body: &Value) -> (u16, Value) {

@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use kvorum::internal::kvorumpb::peer_client::PeerClient;
 use kvorum::pb::etcdserverpb::{AuthRoleAddRequest, HashKvRequest};
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use test_common::cluster::Ask as _;
+use test_common::cluster::Cluster;
+use test_support::wait::until;
 
 use crate::auth::rig::Caller;
 use crate::auth::stand_in::Voter;
-use crate::common::cluster::Cluster;
-use crate::common::wait::until;
 
 const ADVICE: &str = "stop all members, and update them together";
 

@@ -5,10 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::until_blocking;
+
 use crate::auth::users::{CHEAP, etcdctl, set_up};
-use crate::common::judge;
-use crate::common::server::{self, TestServer};
-use crate::common::wait::until_blocking;
 
 /// What shows users and roles, and what they may do.
 const SHOWN: &[&str] = &[

@@ -5,14 +5,20 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvorum::internal::kvorumpb::peer_client::PeerClient;
-use kvorum::internal::kvorumpb::{
+use kvorum::pb::etcdserverpb::*;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::{
     Command, Identity, Proposal, PullImageRequest, RaftMessages, ReverseBytes, command,
 };
-use kvorum::internal::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
-use kvorum::internal::peer_port::confirming_router;
-use kvorum::pb::etcdserverpb::*;
+use kvorum_member::peer::identity::{Caller as Metadata, Identity as Ids, Secret};
+use kvorum_server::server::peer_port::confirming_router;
 use prost::Message as _;
+use test_common::ca::Ca;
+use test_common::cluster::{Ask as _, Cluster};
+use test_common::grpc::RawCodec;
+use test_support::http;
+use test_support::process::messages;
+use test_support::wait::{soon, until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Interceptor as _;
@@ -22,12 +28,6 @@ use self::Who::*;
 use crate::auth::rig::{Caller, WIRE, put, range};
 use crate::auth::stand_in::{StandIn, Voter};
 use crate::auth::users::CHEAP;
-use crate::common::ca::Ca;
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::grpc::RawCodec;
-use crate::common::http;
-use crate::common::process::messages;
-use crate::common::wait::{soon, until};
 
 const LEASE: i64 = 1;
 const WARNING: &str = "peers are not verified";

@@ -5,12 +5,14 @@ use kvorum::pb::authpb::permission::Type;
 use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::*;
 use prost::Message as _;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until;
 use tonic::Code;
 
 use crate::auth::rig::{Call, Caller, put, refused};
 use crate::auth::users::CHEAP;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until;
 
 struct Rig {
     anyone: Caller,

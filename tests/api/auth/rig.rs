@@ -6,13 +6,12 @@ use bytes::Bytes;
 use kvorum::pb::authpb::{Permission, permission::Type};
 use kvorum::pb::etcdserverpb::*;
 use prost::Message;
+use test_common::grpc::{RawCodec, Wire};
+use test_support::wait::soon;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
-
-use crate::common::grpc::{RawCodec, Wire};
-use crate::common::wait::soon;
 
 pub(crate) static WIRE: LazyLock<Wire> = LazyLock::new(Wire::new);
 

@@ -2,12 +2,14 @@
 
 use kvorum::pb::authpb::UserAddOptions;
 use kvorum::pb::etcdserverpb::*;
+use test_common::cluster::Ask as _;
+use test_common::cluster::Cluster;
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::until;
 
 use crate::auth::rig::{Caller, put};
 use crate::auth::users::CHEAP;
-use crate::common::cluster::Cluster;
-use crate::common::server::{self, TestServer};
-use crate::common::wait::until;
 
 const PASSWORD: &str = "correct-horse";
 

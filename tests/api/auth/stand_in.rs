@@ -7,20 +7,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::Router;
 use axum::extract::Request as HttpRequest;
 use axum::routing::post;
-use kvorum::internal::kvorumpb::{MembersRequest, MembersResponse};
-use kvorum::internal::transport::listener::{self, Listener, ServeOptions, SocketOptions};
 use kvorum::pb::etcdserverpb::{MemberAddRequest, MemberAddResponse};
-use kvorum::version::ProtocolVersion;
+use kvorum_member::pb::kvorumpb::{MembersRequest, MembersResponse};
+use kvorum_member::version::ProtocolVersion;
+use kvorum_server::transport::listener::{self, Listener, ServeOptions, SocketOptions};
+use test_common::cluster::{Ask as _, Cluster};
+use test_support::ports::free_port;
+use test_support::server;
+use test_support::wait::until;
 use tokio::task::JoinHandle;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Response, Status};
 
 use crate::auth::rig::Caller;
 use crate::auth::users::CHEAP;
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::ports::free_port;
-use crate::common::server;
-use crate::common::wait::until;
 
 /// The only voter of a cluster.
 pub(crate) struct Voter {

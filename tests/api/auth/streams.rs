@@ -4,12 +4,13 @@ use std::path::Path;
 
 use kvorum::pb::etcdserverpb::request_op::Request as Operation;
 use kvorum::pb::etcdserverpb::*;
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
 use tonic::Code;
 
 use crate::auth::rig::{Caller, range, refused, txn};
 use crate::auth::users::CHEAP;
-use crate::common::judge;
-use crate::common::server::TestServer;
 
 /// More than servers and connections buffer for a client that does not read: 40 MiB.
 const TXNS: usize = 32;

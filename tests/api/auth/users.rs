@@ -5,9 +5,9 @@ use std::process::Command;
 
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
 use kvorum::pb::etcdserverpb::auth_client::AuthClient;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
 use tonic::{Request, Status};
-
-use crate::common::server::TestServer;
 
 /// Hashing passwords as usual would take most of the time.
 pub(crate) const CHEAP: &str = "--bcrypt-cost=4";

@@ -1,6 +1,6 @@
 //! Offers the same certificates to etcd and to kvorum, and compares which ones they accept.
 //!
-//! Needs openssl, curl and the judges (`common::judge`).
+//! Needs openssl, curl and the judges (`test_common::judge`).
 
 mod clients;
 mod peers;
@@ -10,11 +10,12 @@ mod revoked;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::{Process, strings};
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
+use test_common::judge;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
+
 use pki::{Content, PLAIN, Pki};
 
 /// Certificates that only one of the servers accepts, and why.

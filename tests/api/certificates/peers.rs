@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use test_common::judge;
+use test_support::ports::free_port;
+use test_support::process::{Process, messages, strings};
+use test_support::server::kvorum;
+
 use crate::certificates::Server;
 use crate::certificates::pki::{Content, PLAIN, Pki};
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::{Process, messages, strings};
-use crate::common::server::kvorum;
 
 const HOSTS: &str = "127.0.0.1 localhost\n127.0.0.7 n7.members.test\n";
 

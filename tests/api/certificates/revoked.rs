@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use test_common::judge;
+use test_support::ports::free_port;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
+
 use crate::certificates::pki::{Content, PLAIN, Pki};
 use crate::certificates::{Server, start_both};
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
 
 /// A list of version 2 that is valid now.
 const V2: &[&str] = &["-crlexts", "crl", "-crldays", "9999"];

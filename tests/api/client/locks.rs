@@ -2,11 +2,11 @@
 
 use kvorum::client::{Guard, KeyValue, Session};
 use kvorum::{Client, Error};
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::{soon, until};
 
 use super::proxy::{Call, RESET, TXN, WATCH};
 use super::rig::{Rig, TTL, TTL_SECS, deadline_exceeded, result};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::{soon, until};
 
 const NAME: &str = "job";
 

@@ -2,12 +2,12 @@
 
 use kvorum::pb::etcdserverpb::{AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
 use kvorum::{Client, Error};
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::soon;
 use tonic::{Code, Status};
 
 use super::proxy::{AUTHENTICATE, PUT, RESET};
 use super::rig::{Rig, TIMEOUT, result, status};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::soon;
 
 const ROOT: &str = "root";
 const PASSWORD: &str = "secret";

@@ -1,11 +1,11 @@
 //! A read is retried when its call breaks, and leaves an endpoint that is silent.
 
 use kvorum::Error;
+use test_common::frozen_clock::FrozenClock;
 use tonic::Code;
 
 use super::proxy::{BREAKS, Break, MEMBER_LIST, RANGE, RESET, SNAPSHOT, STATUS, TIME_TO_LIVE, TXN};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, result, status, without_response};
-use crate::common::frozen_clock::FrozenClock;
 
 #[tokio::test]
 async fn each_kind_of_read_is_retried_after_a_reset() {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use kvorum::client::Lease;
 use kvorum::{Client, Error};
+use test_common::frozen_clock::FrozenClock;
 use tokio::task::JoinHandle;
 
 use super::proxy::{BREAKS, Call, KEEP_ALIVE};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, result};
-use crate::common::frozen_clock::FrozenClock;
 
 /// If a renewal has no answer, the client opens another stream at the latest after this time, and again after each
 /// such time.

@@ -7,13 +7,13 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use kvorum::client::Connect;
 use kvorum::{Client, Config, Error, Server};
+use test_support::wait::soon;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::proxy::Proxy;
-use crate::common::wait::soon;
 
 /// The timeout of the client. Only a test that advances the clock reaches it.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3600);

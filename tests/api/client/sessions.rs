@@ -9,12 +9,12 @@ use kvorum::client::Session;
 use kvorum::pb::etcdserverpb::{LeaseGrantResponse, LeaseKeepAliveResponse};
 use kvorum::{Client, Config, Error};
 use prost::Message as _;
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::{soon, until};
 use tonic::Code;
 
 use super::proxy::{Call, GRANT, KEEP_ALIVE};
 use super::rig::{Rig, TTL, TTL_SECS, deadline_exceeded, result, status};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::{soon, until};
 
 /// Starts a session, and advances the clock to its first renewal. The server has not seen that renewal.
 async fn first_renewal(rig: &Rig, client: &Client, clock: &FrozenClock) -> (Call, Session) {

@@ -1,9 +1,10 @@
 //! A view continues after temporary errors of its watch and of its read.
 
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::soon;
+
 use super::proxy::{RANGE, RESET, WATCH};
 use super::rig::{Rig, TIMEOUT, deadline_exceeded};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::soon;
 
 #[tokio::test]
 async fn a_view_watches_again_after_its_watch_has_timed_out() {

@@ -6,11 +6,11 @@ use kvorum::client::Watcher;
 use kvorum::pb::etcdserverpb::WatchResponse;
 use kvorum::{Client, Error};
 use prost::Message as _;
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::soon;
 
 use super::proxy::{BREAKS, Call, RANGE, RESET, WATCH};
 use super::rig::{Rig, TIMEOUT, deadline_exceeded, result};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::soon;
 
 /// Starts the first watch of a client. Returns it with the stream, on which nothing moves after the confirmation.
 async fn watch(rig: &Rig, client: &Client, key: &'static str) -> (Call, Watcher) {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use h2::Reason;
 use kvorum::Error;
 use kvorum::client::{Compare, KeyValue};
+use test_common::frozen_clock::FrozenClock;
+use test_support::wait::soon;
 
 use super::proxy::{BREAKS, Break, COMPACT, DELETE, GRANT, PUT, RANGE, RESET, REVOKE, TXN};
 use super::rig::{Rig, TIMEOUT, TTL_SECS, deadline_exceeded, result, without_response};
-use crate::common::frozen_clock::FrozenClock;
-use crate::common::wait::soon;
 
 /// The client sends a write without a health check to an endpoint that has worked within this time.
 const TRUSTED_FOR: Duration = Duration::from_millis(100);

@@ -2,9 +2,9 @@
 
 use kvorum::Config;
 use serde_json::json;
+use test_common::json_call::JsonCall;
 
 use super::{done, lock, queue, unlock};
-use crate::common::json_call::JsonCall;
 use crate::rig::{soon, start, start_with, until};
 
 /// The member waits equally long for each half-closed client. So a client that has closed its connection later leaves

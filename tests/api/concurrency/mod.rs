@@ -12,11 +12,11 @@ use kvorum::pb::v3electionpb::{
 };
 use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use test_support::http;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use crate::common::http;
 use crate::rig::{Rig, keys, list_request, refused, soon, start, until};
 
 type Locking = JoinHandle<Result<LockResponse, Status>>;

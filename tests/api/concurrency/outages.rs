@@ -10,12 +10,13 @@ use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::pb::v3lockpb::{LockRequest, UnlockRequest};
 use kvorum::testing::Cluster;
 use serde_json::json;
+use test_common::cluster::{Ask as _, address};
+use test_common::json_call::JsonCall;
+use test_support::server::get_page;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
 use super::{Locking, done};
-use crate::common::cluster::{Ask as _, address, get_page};
-use crate::common::json_call::JsonCall;
 use crate::rig::{LONG_ELECTION_TIMEOUT_MS, soon, until};
 
 const NAME: &str = "jobs";

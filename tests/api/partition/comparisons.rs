@@ -3,9 +3,9 @@
 use kvorum::client::Compare as Condition;
 use kvorum::pb::etcdserverpb::{Compare, TxnRequest, TxnResponse};
 use kvorum::testing::{Builder, Cluster};
+use test_common::judge;
 
 use crate::auth::rig::Caller;
-use crate::common::judge;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_etcds_errors_only_the_library_compares_linearizably() {

@@ -8,6 +8,9 @@ use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{DeleteRangeRequest, WatchCreateRequest, WatchRequest};
 use kvorum::testing::Cluster;
 use prost::Message;
+use test_common::cluster::address;
+use test_support::server::get_page;
+use test_support::wait::{soon, until};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -15,8 +18,6 @@ use tonic::{Code, Status};
 use super::answer;
 use super::table::{LEASE, Outcome, campaign, cases};
 use crate::auth::rig::{Call, Caller, put, range};
-use crate::common::cluster::{address, get_page};
-use crate::common::wait::{soon, until};
 
 const WATCH: &str = "etcdserverpb.Watch/Watch";
 

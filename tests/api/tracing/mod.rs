@@ -24,18 +24,21 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::{Config, Server};
 use prost::Message;
+use test_common::cluster::Ask as _;
+use test_common::cluster::STEADY;
+use test_common::grpc::RawClient;
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::strings;
+use test_support::server::kvorum;
+use test_support::wait::{soon, until, until_blocking};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::common::cluster::STEADY;
-use crate::common::grpc::RawClient;
-use crate::common::ports::free_port;
-use crate::common::process::strings;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{soon, until, until_blocking};
-use crate::common::{http, judge};
 use crate::rig::pass;
 use collector::{Collector, Span, tree};
 

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use test_common::ca::Ca;
+use test_support::wait::until_blocking;
+
 use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, template_with};
-use crate::common::ca::Ca;
-use crate::common::wait::until_blocking;
 
 fn section(page: &str, title: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);

@@ -2,9 +2,10 @@
 
 use std::net::TcpListener;
 
+use test_support::ports::free_port;
+use test_support::wait::until_blocking;
+
 use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, template_with};
-use crate::common::ports::free_port;
-use crate::common::wait::until_blocking;
 
 const NOT_STORED: &str = "cannot store this member's new peer URLs yet";
 

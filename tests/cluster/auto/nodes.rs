@@ -7,13 +7,12 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::common::cluster::LONG_TIMEOUTS;
-use crate::common::http;
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
+use test_common::cluster::LONG_TIMEOUTS;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 /// The ports for clients, peers and metrics.
 const PORTS: [u16; 3] = [2379, 2380, 2381];

@@ -4,11 +4,13 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use test_common::again;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::server::get_page;
+use test_support::wait::{until, until_blocking};
+
 use super::nodes::{Node, assert_one_cluster, create, lists, nodes, template, template_with};
-use crate::common::cluster::get_page;
-use crate::common::ports::free_port;
-use crate::common::wait::{until, until_blocking};
-use crate::common::{again, http};
 
 /// The flags that force a member whose other flags have `auto`.
 const FORCE: [&str; 2] = ["--force-new-cluster", "--initial-cluster-state=existing"];
@@ -70,7 +72,7 @@ fn a_waiting_node_answers_livez_and_lets_other_clients_wait() {
     nodes[0].put();
     let [http1, http2] = waiting.each_mut().map(|stream| {
         let mut start = [0; 12];
-        stream.set_read_timeout(Some(crate::common::wait::WAIT_TIMEOUT)).unwrap();
+        stream.set_read_timeout(Some(test_support::wait::WAIT_TIMEOUT)).unwrap();
         stream.read_exact(&mut start).unwrap();
         start
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use crate::common::namespaces::{self, run};
+use test_common::namespaces::{self, run};
 
 /// Where a server listens that `/etc/resolv.conf` names.
 const NAMED: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);

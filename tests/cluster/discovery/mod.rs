@@ -9,9 +9,9 @@ use std::path::Path;
 
 use kvorum::pb::etcdserverpb::MemberListRequest;
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
-
-use crate::common::server::TestServer;
-use crate::common::wait::until;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::wait::until;
 
 /// The ID of a cluster, and the ID, name and peer URLs of each member.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,12 +6,14 @@ use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::auth_client::AuthClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use tempfile::TempDir;
+use test_common::ca::Ca;
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::strings;
+use test_support::server::kvorum;
 
-use crate::common::ca::Ca;
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::strings;
-use crate::common::server::{TestServer, kvorum};
 use crate::discovery::{identity, members, start};
 
 /// Writes the size of the cluster `token`.

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::common::ca::Ca;
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::strings;
-use crate::common::server::{TestServer, kvorum};
+use test_common::ca::Ca;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::strings;
+use test_support::server::kvorum;
+
 use crate::discovery::dns::{self, Dns};
 use crate::discovery::{Identity, identity, members, start};
 

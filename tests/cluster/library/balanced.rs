@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use kvorum::testing::Cluster;
 use kvorum::{Client, Config};
-
-use crate::common::balancer::Balancer;
-use crate::common::cluster::address;
-use crate::common::frozen_clock::with_frozen_clock;
-use crate::common::wait::{WAIT_TIMEOUT, soon, until};
+use test_common::balancer::Balancer;
+use test_common::cluster::address;
+use test_common::frozen_clock::with_frozen_clock;
+use test_support::wait::{WAIT_TIMEOUT, soon, until};
 
 /// A client whose first connections go to these members, and whose later ones go to the leader.
 async fn connect(cluster: &Cluster, first: &[usize], timeout: Duration) -> (Client, Balancer) {

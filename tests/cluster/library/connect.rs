@@ -7,10 +7,10 @@ use std::time::Duration;
 use kvorum::pb::etcdserverpb::MemberListRequest;
 use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
+use test_common::frozen_clock::with_frozen_clock;
+use test_support::wait::{soon, until};
 use tokio::time::advance;
 
-use crate::common::frozen_clock::with_frozen_clock;
-use crate::common::wait::{soon, until};
 use crate::testing::steady;
 
 /// The timeout of a client whose calls must time out. Those that must succeed have a frozen clock.
@@ -264,6 +264,6 @@ async fn each_request_names_the_host_and_port_of_its_endpoint() {
     }
 
     let (url, first) = recorder("127.0.0.1").await;
-    kvorum::internal::transport::connector::get(&url, None, "/version").await.unwrap();
+    kvorum_server::transport::connector::get(&url, None, "/version").await.unwrap();
     assert_eq!(format!("http://{}", first.get().unwrap()), url);
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Error, Server};
+use test_support::wait::{soon, until_blocking};
 use tokio::runtime::{Builder, Runtime};
 
 use super::join::node;
-use crate::common::wait::{soon, until_blocking};
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()

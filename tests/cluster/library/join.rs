@@ -7,9 +7,8 @@ use kvorum::pb::etcdserverpb::{
     MemberListRequest,
 };
 use kvorum::{Config, Error, Server};
-
-use crate::common::ports::free_port;
-use crate::common::wait::soon;
+use test_support::ports::free_port;
+use test_support::wait::soon;
 
 pub(super) fn node(directory: &Path, name: &str) -> Config {
     let own = format!("{name}=http://127.0.0.1:{}", free_port());

@@ -7,10 +7,10 @@ use futures_util::FutureExt as _;
 use kvorum::client::Guard;
 use kvorum::testing::Cluster;
 use kvorum::{Client, Error};
+use test_support::wait::{soon, until};
 use tokio::time::{sleep, timeout};
 
 use super::single;
-use crate::common::wait::{soon, until};
 
 /// The TTL of a session that must outlast a stall of a busy machine, and whose end a test waits for.
 const TTL: Duration = Duration::from_secs(8);

@@ -9,11 +9,10 @@ use kvorum::pb::etcdserverpb::{MemberListRequest, RangeRequest};
 use kvorum::server::{Status, StatusChanges};
 use kvorum::{Config, Server};
 use tempfile::TempDir;
+use test_common::frozen_clock::with_frozen_clock;
+use test_support::ports::free_port;
+use test_support::wait::soon;
 use tokio::time::timeout;
-
-use crate::common::frozen_clock::with_frozen_clock;
-use crate::common::ports::free_port;
-use crate::common::wait::soon;
 
 fn three(directory: &TempDir) -> [Config; 3] {
     let names = ["a", "b", "c"];

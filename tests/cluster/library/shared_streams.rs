@@ -9,12 +9,11 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::testing::{Cluster, Selector};
 use kvorum::{Client, Config, Error, Server};
-
-use crate::common::cluster::address;
-use crate::common::frozen_clock::with_frozen_clock;
-use crate::common::scrape::Scrape;
-use crate::common::slow_link::SlowLink;
-use crate::common::wait::{soon, until};
+use test_common::cluster::address;
+use test_common::frozen_clock::with_frozen_clock;
+use test_common::scrape::Scrape;
+use test_common::slow_link::SlowLink;
+use test_support::wait::{soon, until};
 
 async fn metric(server: &Server, name: &str) -> f64 {
     let metrics = server.client().metrics().unwrap();

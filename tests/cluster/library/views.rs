@@ -3,11 +3,11 @@
 use kvorum::Error;
 use kvorum::client::{Event, View};
 use kvorum::testing::{Builder, Cluster};
+use test_support::server::kvorum;
+use test_support::wait::{soon, until};
 use tokio_stream::StreamExt as _;
 
 use super::single;
-use crate::common::server::kvorum;
-use crate::common::wait::{soon, until};
 
 /// The next events as text: key, previous value and value.
 async fn next(view: &mut View) -> Vec<String> {

@@ -6,11 +6,10 @@ use kvorum::pb::v3electionpb::election_client::ElectionClient;
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::testing::Cluster;
+use test_common::cluster::address;
+use test_common::json_call::JsonCall;
 use tokio::task::JoinHandle;
 use tonic::transport::Endpoint;
-
-use crate::common::cluster::address;
-use crate::common::json_call::JsonCall;
 
 /// Locks and elections with one name share a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

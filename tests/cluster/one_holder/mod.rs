@@ -12,12 +12,12 @@ mod round;
 use std::ops::Range;
 
 use kvorum::testing::Cluster;
+use test_common::cluster::steady_three;
 
 use self::round::Round;
-use crate::common::cluster::steady_three;
 
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    crate::common::seed_range::from_env("KVORUM_HOLDER_SEEDS").unwrap_or(usual)
+    test_support::seeds::from_env("KVORUM_HOLDER_SEEDS").unwrap_or(usual)
 }
 
 async fn run(cluster: &Cluster, seeds: Range<u64>) {

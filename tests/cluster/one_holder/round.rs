@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use kvorum::Client;
 use kvorum::client::{Guard, Session, SortOrder, SortTarget};
-use kvorum::internal::random::Rng;
 use kvorum::testing::Cluster;
+use kvorum_member::random::Rng;
+use test_common::cluster::address;
+use test_common::json_call::JsonCall;
+use test_support::wait::{soon, until};
 use tokio::task::JoinHandle;
 
 use super::calls::{self, Method, Outcome, Protocol};
-use crate::common::cluster::address;
-use crate::common::json_call::JsonCall;
-use crate::common::wait::{soon, until};
 
 const MEMBERS: usize = 3;
 const CONTENDERS: usize = 5;

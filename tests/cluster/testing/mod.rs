@@ -16,13 +16,12 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::{PutRequest, RangeRequest};
 use kvorum::testing::{Action, Builder, Cluster, Error, State};
 use rustix::process::{Pid, Signal, kill_process_group};
+use test_common::again;
+use test_common::cluster::STEADY_ELECTION_MS;
+use test_support::wait;
+use test_support::wait::{soon, until, until_blocking};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
-
-use crate::common::again;
-use crate::common::cluster::STEADY_ELECTION_MS;
-use crate::common::wait;
-use crate::common::wait::{soon, until, until_blocking};
 
 /// Longer than an election takes, and shorter than a request waits for the cluster.
 const SILENCE: Duration = Duration::from_millis(600);

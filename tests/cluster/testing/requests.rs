@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
-use kvorum::internal::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -16,6 +15,11 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::testing::{Builder, Cluster, Error, Selector};
+use kvorum_server::client::remote::{Credentials, Remote};
+use test_common::cluster::address;
+use test_common::judge;
+use test_support::http;
+use test_support::wait::{soon, until};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,9 +27,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::steady;
-use crate::common::cluster::address;
-use crate::common::wait::{soon, until};
-use crate::common::{http, judge};
 
 const SILENCE: Duration = Duration::from_millis(200);
 

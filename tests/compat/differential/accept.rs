@@ -6,11 +6,11 @@ use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::{RangeRequest, TxnRequest};
 use prost::Message;
 use serde_json::Value;
-
-use crate::common::accepted::{
+use test_common::accepted::{
     DENIED_FIRST, HASH_KV_AFTER_COMPACTION_TO_0, KEYS_ONLY_LEASE, NEGATIVE_REVISION_IN_TXN,
     SORT_WITHOUT_ORDER,
 };
+
 use crate::differential::report::from_base64;
 
 /// What a client is told that may not make a request.

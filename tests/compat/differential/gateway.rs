@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use test_common::accepted::{self, Accepted};
+use test_common::grpc::Wire;
+use test_common::{judge, mask};
+use test_support::http::{self, Answer};
+use test_support::server;
 
-use crate::common::accepted::{self, Accepted};
-use crate::common::grpc::Wire;
-use crate::common::http::{self, Answer};
-use crate::common::{judge, mask, server};
 use crate::differential::lockstep::{Side, same};
 
 /// A request.

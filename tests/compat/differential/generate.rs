@@ -2,13 +2,13 @@
 //! each other. Some operations are invalid, in every way that a client can cause.
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, CompactionRequest, Compare, DeleteRangeRequest, HashKvRequest, HashRequest,
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
     MemberListRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
     WatchCreateRequest, compare::TargetUnion, request_op::Request,
 };
+use kvorum_member::random::Rng;
 use prost::Message as _;
 
 /// `--max-txn-ops` of both servers: small, to be exceeded often.

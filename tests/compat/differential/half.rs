@@ -12,8 +12,8 @@ use kvorum::pb::etcdserverpb::WatchResponse;
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::grpc::RawStream;
 
-use crate::common::grpc::RawStream;
 use crate::differential::lockstep::Side;
 
 /// The method of all watch streams.

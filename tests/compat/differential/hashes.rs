@@ -7,9 +7,10 @@ use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-
-use crate::common::server::TestServer;
-use crate::common::{judge, server};
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server;
 
 /// What is done to both, one after the other.
 #[derive(Debug, Clone, Copy)]

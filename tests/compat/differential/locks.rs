@@ -7,15 +7,15 @@ use kvorum::pb::v3electionpb::election_client::ElectionClient;
 use kvorum::pb::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey, ProclaimRequest};
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
-use tokio::task::JoinHandle;
-
-use crate::common::accepted::{
+use test_common::accepted::{
     Accepted, CAMPAIGN_HEADER, LOCK_WITH_SHARED_LEASE, LOCK_WITHOUT_KEY, PROCLAIM_WITHOUT_KEY,
 };
-use crate::common::cluster::Ask;
-use crate::common::judge;
-use crate::common::server::{self, TestServer};
-use crate::common::wait::{soon, until};
+use test_common::cluster::Ask;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server;
+use test_support::wait::{soon, until};
+use tokio::task::JoinHandle;
 
 const NAME: &str = "q";
 const LEASES: [i64; 3] = [1, 2, 3];

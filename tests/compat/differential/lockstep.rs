@@ -10,12 +10,13 @@ use kvorum::pb::etcdserverpb::{
 };
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::accepted::{DECODE_ERROR_TEXT, HASH_KV_AFTER_RESTART};
+use test_common::cluster::Ask as _;
+use test_common::grpc::{RawClient, RawStream, Wire};
+use test_common::mask::{self, Identity};
+use test_support::member::TestServer;
 use tonic::{Code, Status};
 
-use crate::common::accepted::{DECODE_ERROR_TEXT, HASH_KV_AFTER_RESTART};
-use crate::common::grpc::{RawClient, RawStream, Wire};
-use crate::common::mask::{self, Identity};
-use crate::common::server::TestServer;
 use crate::differential::accept::{
     accept_denied_first, accept_hash_of_revision_0, accept_keys_only, equivalent_for_etcd,
 };
@@ -32,7 +33,7 @@ pub(crate) fn arguments(program: &Path, more: &[&str]) -> Vec<String> {
     let max_txn_ops = format!("--max-txn-ops={MAX_TXN_OPS}");
     let mut arguments =
         vec!["--heartbeat-interval=10", "--election-timeout=100", max_txn_ops.as_str()];
-    if program != Path::new(crate::common::judge::OLD_ETCD) {
+    if program != Path::new(test_common::judge::OLD_ETCD) {
         arguments.push("--unsafe-no-fsync");
     }
     arguments.extend(more);

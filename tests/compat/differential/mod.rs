@@ -34,9 +34,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use kvorum::internal::random::Rng;
+use kvorum_member::random::Rng;
+use test_common::{accepted, judge};
+use test_support::server;
 
-use crate::common::{accepted, judge, server};
 use lockstep::Pair;
 use report::Report;
 
@@ -48,7 +49,7 @@ const MISMATCHES_SHOWN: usize = 10;
 
 /// `KVORUM_DIFF_SEEDS=start..end`, or `usual`.
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    crate::common::seed_range::from_env("KVORUM_DIFF_SEEDS").unwrap_or(usual)
+    test_support::seeds::from_env("KVORUM_DIFF_SEEDS").unwrap_or(usual)
 }
 
 /// `KVORUM_DIFF_OPS`.

@@ -14,8 +14,9 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::judge;
+use test_support::server;
 
-use crate::common::{judge, server};
 use crate::differential::lockstep::{Mismatch, Pair, Side, WAIT_TIMEOUT, same};
 
 const TXN: &str = "etcdserverpb.KV/Txn";

@@ -12,9 +12,11 @@ use kvorum::pb::etcdserverpb::{
 };
 use prost::Message as _;
 use serde_json::Value;
+use test_common::cluster::Ask as _;
+use test_common::grpc::Wire;
+use test_common::judge;
+use test_support::server;
 
-use crate::common::grpc::Wire;
-use crate::common::{judge, server};
 use crate::differential::lockstep::{Side, WAIT_TIMEOUT};
 use crate::differential::watches::shown_response;
 

@@ -10,8 +10,9 @@ use kvorum::pb::etcdserverpb::{
 };
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::judge;
+use test_support::server;
 
-use crate::common::{judge, server};
 use crate::differential::lockstep::{Mismatch, Pair, Side, same};
 
 /// `--max-request-bytes`: messages come close to this, so few large values are enough.

@@ -27,9 +27,9 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::mvccpb::Event;
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::grpc::Wire;
+use test_common::mask::Identity;
 
-use crate::common::grpc::Wire;
-use crate::common::mask::Identity;
 use crate::differential::generate::Known;
 use crate::differential::half::{Half, METHOD, revision_of};
 use crate::differential::lockstep::{Mismatch, Side, WAIT_TIMEOUT, same};

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 
-use crate::common::judge;
-use crate::common::server::{TestServer, kvorum};
 use crate::examples::printed;
 
 #[test]

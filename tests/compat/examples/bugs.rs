@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use super::{common, go, printed, python};
+use super::{go, printed, python};
 
 /// A program ends when its bug shows. On a slow machine, that can be in a later round of the mix.
 const BUG_SECONDS: &str = "150";
@@ -106,7 +106,7 @@ fn run(
     arguments: &[&str],
 ) -> (Option<i32>, String) {
     let mut command = Command::new("timeout");
-    command.args(["--kill-after=10s", "5m"]).arg(common::server::kvorum());
+    command.args(["--kill-after=10s", "5m"]).arg(test_support::server::kvorum());
     command.arg(word).args(flags).arg("--").args(program).args(arguments);
     let output = command.output().unwrap();
     let printed = [output.stdout, output.stderr].concat();

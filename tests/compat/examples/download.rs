@@ -1,22 +1,21 @@
 //! `kvorum kubernetes --kubernetes-version`, against a mirror on 127.0.0.1.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use sha2::{Digest as _, Sha256};
+use test_support::ports::free_port;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 use super::envtest::assets;
-use crate::common::ports::free_port;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
 
 /// The mirror calls the installed programs so, whatever their version is.
 const RELEASE: &str = "v1.34.3";

@@ -1,12 +1,11 @@
 //! The examples that start a kube-apiserver on kvorum: with the envtest of controller-runtime, and with a
 //! script.
 
-use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
-use super::{common, run};
+use super::run;
 
 /// Where envtest finds the kube-apiserver.
 const KUBE_APISERVER: &str = "TEST_ASSET_KUBE_APISERVER";
@@ -45,7 +44,7 @@ fn go_test(example: &str, flags: &[&str]) -> (bool, String) {
         let mut command =
             Command::new(format!("{}/target/envtest/{name}.test", env!("CARGO_MANIFEST_DIR")));
         command.args(["-test.v", "-test.timeout=20m"]).args(flags);
-        command.env("TEST_ASSET_ETCD", common::server::kvorum());
+        command.env("TEST_ASSET_ETCD", test_support::server::kvorum());
         command
     })
 }
@@ -94,7 +93,7 @@ fn the_script_starts_a_control_plane_that_can_be_reset() {
 #[test]
 #[ignore = "needs curl, openssl, Python and a kube-apiserver: just test-envtest"]
 fn a_control_plane_runs_workloads_and_webhooks_and_loses_its_leader() {
-    let (assets, port) = (assets(), common::ports::free_port().to_string());
+    let (assets, port) = (assets(), test_support::ports::free_port().to_string());
     let script = r#"timeout 10m "$KVORUM" kubernetes --nodes=2 --members=3 --tls --apply=manifests,/dev/stdin \
         --webhook="shop/hooks=$0" --service-account=shop/operator --log-dir="$LOGS" \
         --api-server-flags="--v=2 --feature-gates=ContextualLogging=false" \
@@ -139,7 +138,7 @@ fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not(
     fs::write(directory.path().join("a, \"b\".yaml"), map("large", &large)).unwrap();
     fs::write(directory.path().join("more/wrong.yaml"), map("wrong", "daat: {}")).unwrap();
     let (passed, output) = run(directory.path(), |_| {
-        let mut command = Command::new(common::server::kvorum());
+        let mut command = Command::new(test_support::server::kvorum());
         command.args(["kubernetes", "--apply=.", "--", "true"]).env("KUBEBUILDER_ASSETS", assets());
         command
     });
@@ -171,7 +170,7 @@ fn the_api_server_takes_the_address_certificate_and_tokens_of_the_user_and_lists
                 curl -sSf --noproxy "*" --cacert own.crt -H "Authorization: Bearer secret" "https://127.0.0.2:$PORT/apis/shop.example/v1/$kind"
             done
             kubectl auth whoami'"#;
-    let port = common::ports::free_port().to_string();
+    let port = test_support::ports::free_port().to_string();
     let (passed, output) = run(directory.path(), |_| {
         let mut command = Command::new("sh");
         command.args(["-c", script]).env("KUBEBUILDER_ASSETS", assets()).env("PORT", &port);

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::thread;
 
-use super::{common, node, python};
+use super::{node, python};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples");
 
@@ -28,10 +28,14 @@ fn the_node_service_needs_its_settings() {
 /// `fix` is a part of the advice for this language.
 fn check(service: &[&str], fix: &str) {
     let failover = |flags: &[&str], arguments: &[&str]| {
-        let mut command = Command::new(common::server::kvorum());
+        let mut command = Command::new(test_support::server::kvorum());
         command.args(["failover", "--probe=./probe.sh", "--parallel=3"]).args(flags);
         command.arg("--").args(service).args(arguments);
-        command.env("KVORUM", common::server::kvorum()).current_dir(EXAMPLES).output().unwrap()
+        command
+            .env("KVORUM", test_support::server::kvorum())
+            .current_dir(EXAMPLES)
+            .output()
+            .unwrap()
     };
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -22,8 +22,6 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::common;
-
 /// The comment at the end of a line that reacts to the loss of the lock, in every language.
 const REACTION: &str = "stop when the lock is lost";
 
@@ -76,7 +74,7 @@ fn copy(name: &str) -> TempDir {
 /// Runs the test in `directory`. Returns whether it passed, and what it printed.
 fn run(directory: &Path, test: impl Fn(&Path) -> Command) -> (bool, String) {
     let mut command = test(directory);
-    let command = command.current_dir(directory).env("KVORUM", common::server::kvorum());
+    let command = command.current_dir(directory).env("KVORUM", test_support::server::kvorum());
     let output =
         command.output().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
     let printed = [output.stdout, output.stderr].concat();

@@ -5,12 +5,11 @@ use std::path::Path;
 use std::process::Command;
 
 use rustix::process::Signal;
-
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::process::Process;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
+use test_common::judge;
+use test_support::ports::free_port;
+use test_support::process::Process;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 /// `just build-third-party` builds it.
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/debug/examples/replicated");

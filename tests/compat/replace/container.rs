@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::common::namespaces::{self, run};
-use crate::common::process::{Process, strings};
+use test_common::namespaces::{self, run};
+use test_support::process::{Process, strings};
 
 /// The address of the node.
 const ADDRESS: &str = "10.0.0.1/24";

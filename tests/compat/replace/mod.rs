@@ -18,11 +18,12 @@ mod container;
 use std::path::Path;
 
 use serde_json::Value;
+use test_common::ca::Ca;
+use test_common::judge;
+use test_support::http;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use crate::common::ca::Ca;
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
-use crate::common::{http, judge};
 use container::Container;
 
 /// The addresses and names for which products issue certificates.

@@ -12,18 +12,18 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kvorum::Client;
-use kvorum::internal::remote::{Credentials, Remote};
 use kvorum::pb::etcdserverpb as pb;
+use kvorum_server::client::remote::{Credentials, Remote};
+use test_common::balancer::Balancer;
+use test_common::cluster::{Ask as _, Cluster};
+use test_common::disk::{Disk, Frozen};
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_common::slow_link::SlowLink;
+use test_support::process::Process;
+use test_support::server;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
-
-use crate::common::balancer::Balancer;
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::disk::{Disk, Frozen};
-use crate::common::process::Process;
-use crate::common::scrape::Scrape;
-use crate::common::slow_link::SlowLink;
-use crate::common::{judge, server};
 
 const USER: &str = "app";
 const PASSWORD: &str = "secret";

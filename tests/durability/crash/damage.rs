@@ -8,18 +8,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Buf as _;
-use kvorum::internal::log::{Identity, Log, LogError, Options, Recovered};
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use kvorum_member::log::{Identity, Log, LogError, Options, Recovered};
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Layout;
 use rustix::process::Signal;
 use tempfile::TempDir;
+use test_common::cluster::Ask as _;
+use test_common::last_used;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until;
 
-use crate::common::last_used;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::load::{Load, Mix};
@@ -186,7 +188,7 @@ fn last_segment(wal: &Path) -> PathBuf {
 }
 
 /// The offset up to which later records of a segment prove that it was synced, and the end of its last
-/// record with data. (The format is in `src/log/mod.rs`.)
+/// record with data. (The format is in `src/member/log/mod.rs`.)
 fn proved_and_written(segment: &Path) -> (u64, u64) {
     let bytes = fs::read(segment).unwrap();
     let (mut proved, mut written) = (SEGMENT_HEADER_BYTES, SEGMENT_HEADER_BYTES);

@@ -9,18 +9,20 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt as _, stream};
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::{Layout, SledStorage};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest};
 use kvorum::{Config, Server};
+use kvorum_member::random::Rng;
+use kvorum_member::storage::{Layout, SledStorage};
 use tempfile::TempDir;
+use test_common::cluster::Ask as _;
+use test_common::last_used;
+use test_support::member::TestServer;
+use test_support::scratch::scratch;
+use test_support::server::kvorum;
+use test_support::wait::{soon, until_blocking};
 
-use crate::common::last_used;
-use crate::common::scratch::scratch;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{soon, until_blocking};
 use crate::crash::layouts::{cache_bytes, cache_flag, in_each_layout, is_in};
 
 /// The seeds of an ordinary run, for each layout.
@@ -33,7 +35,7 @@ const SNAPSHOT_COUNT: u64 = 10;
 const COMPACTED: &[u8] = b"a compacted value";
 
 fn seeds() -> Range<u64> {
-    crate::common::seed_range::from_env("KVORUM_CRASH_DAMAGE_SEEDS").unwrap_or(SEEDS)
+    test_support::seeds::from_env("KVORUM_CRASH_DAMAGE_SEEDS").unwrap_or(SEEDS)
 }
 
 /// How the member that wrote a directory has ended.

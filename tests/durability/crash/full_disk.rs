@@ -11,24 +11,25 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::{Batch, Layout, SledStorage, Storage as _, StorageError, Table};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
     StatusRequest,
 };
+use kvorum_member::random::Rng;
+use kvorum_member::storage::{Batch, Layout, SledStorage, Storage as _, StorageError, Table};
+use test_common::cluster::{Ask as _, Cluster};
+use test_common::disk::Disk;
+use test_common::scrape::Scrape;
+use test_support::http;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::server::kvorum;
+use test_support::wait::{POLL, WAIT_TIMEOUT, until_blocking};
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::common::cluster::{Ask as _, Cluster};
-use crate::common::disk::Disk;
-use crate::common::http;
-use crate::common::ports::free_port;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{POLL, WAIT_TIMEOUT, until_blocking};
 use crate::crash::history::{Changes, History, PREFIX};
 use crate::crash::layouts::{cache_flag, in_each_layout};
 use crate::crash::load::{Load, Mix};

@@ -15,7 +15,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -23,6 +22,7 @@ use kvorum::pb::etcdserverpb::{
     HashKvRequest, HashKvResponse, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use kvorum::pb::mvccpb::{Event, KeyValue, event::EventType};
+use kvorum_member::random::Rng;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
@@ -140,7 +140,7 @@ impl History {
     pub(crate) async fn wait_until_seen(&self, revision: i64) {
         let mut seen = self.seen.subscribe();
         let reached = seen.wait_for(|seen| *seen >= revision);
-        let waited = tokio::time::timeout(crate::common::wait::WAIT_TIMEOUT, reached).await;
+        let waited = tokio::time::timeout(test_support::wait::WAIT_TIMEOUT, reached).await;
         assert!(waited.is_ok(), "the watcher is at {}, not at {revision}", self.seen());
     }
 

@@ -8,11 +8,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Layout;
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until;
 
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::layouts::{Plan, in_each_layout};
 use crate::crash::load::{Load, Mix};

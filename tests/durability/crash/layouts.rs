@@ -4,9 +4,8 @@
 use std::fs;
 use std::path::Path;
 
-use kvorum::internal::storage::Layout;
-
-use crate::common::wait::until;
+use kvorum_member::storage::Layout;
+use test_support::wait::until;
 
 /// Declares two tests that call an async function with a layout. An ordinary run takes only the default one.
 macro_rules! in_each_layout {
@@ -14,13 +13,13 @@ macro_rules! in_each_layout {
         mod $check {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn in_sled() {
-                super::$check(kvorum::internal::storage::Layout::Sled).await;
+                super::$check(kvorum_member::storage::Layout::Sled).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "takes long: just test-long"]
             async fn in_the_version_file() {
-                super::$check(kvorum::internal::storage::Layout::File).await;
+                super::$check(kvorum_member::storage::Layout::File).await;
             }
         }
     };
@@ -29,13 +28,13 @@ macro_rules! in_each_layout {
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs root: just test-root"]
             async fn in_sled() {
-                super::$check(kvorum::internal::storage::Layout::Sled).await;
+                super::$check(kvorum_member::storage::Layout::Sled).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             #[ignore = "needs root: just test-root"]
             async fn in_the_version_file() {
-                super::$check(kvorum::internal::storage::Layout::File).await;
+                super::$check(kvorum_member::storage::Layout::File).await;
             }
         }
     };

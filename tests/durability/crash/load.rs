@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -17,12 +16,13 @@ use kvorum::pb::etcdserverpb::{
     TxnRequest, response_op::Response,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::random::Rng;
 use prost::Message as _;
+use test_support::wait::WAIT_TIMEOUT;
 use tokio::task::{JoinError, JoinSet};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::common::wait::WAIT_TIMEOUT;
 use crate::crash::history::{Changes, History, PREFIX};
 
 /// Clients that run at once.

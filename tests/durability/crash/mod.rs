@@ -48,7 +48,7 @@ mod watcher;
 
 use std::str::FromStr;
 
-use kvorum::internal::random::Rng;
+use kvorum_member::random::Rng;
 
 /// A number from the environment, or the default.
 fn setting<T: FromStr>(name: &str, default: T) -> T {

@@ -1,22 +1,21 @@
 //! Several servers in one process, of which some have a disk that hangs or is full. They all share sled's lock and
 //! its threads.
 
-use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use bytes::Bytes;
-use kvorum::internal::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
 use kvorum::{Config, Server};
+use kvorum_member::storage::{Batch, Layout, SledStorage, Storage, StorageError, Table};
+use test_common::disk::{Disk, Frozen};
+use test_support::scratch::scratch;
+use test_support::wait::{WAIT_TIMEOUT, soon, until};
 use tokio::time::timeout;
 
-use crate::common::disk::{Disk, Frozen};
-use crate::common::scratch::scratch;
-use crate::common::wait::{WAIT_TIMEOUT, soon, until};
 use crate::crash::layouts::{cache_bytes, in_each_layout};
 
 /// More than sled has threads.

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::PutRequest;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_support::log::SHUTDOWN_TIMED_OUT;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
+use test_support::wait::until;
 
-use crate::common::server::{TestServer, kvorum};
-use crate::common::test_log::SHUTDOWN_TIMED_OUT;
-use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::load::{Load, Mix};

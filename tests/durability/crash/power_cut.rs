@@ -8,14 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Layout;
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Layout;
 use rustix::process::Signal;
+use test_common::cluster::Ask as _;
+use test_common::disk::Disk;
+use test_support::member::{TestServer, initial_cluster};
+use test_support::server::kvorum;
+use test_support::wait::until;
 
-use crate::common::disk::Disk;
-use crate::common::member::initial_cluster;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until;
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
 use crate::crash::layouts::{Plan, in_each_layout};

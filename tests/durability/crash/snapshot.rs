@@ -21,10 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use kvorum::internal::etcd_files::file::SnapshotFile;
-use kvorum::internal::etcd_files::marker::is_marker;
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -32,13 +28,19 @@ use kvorum::pb::etcdserverpb::{
     CompactionRequest, HashKvRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op::Request,
 };
+use kvorum_member::etcd_files::file::SnapshotFile;
+use kvorum_member::etcd_files::marker::is_marker;
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_common::cluster::LONG_TIMEOUTS;
+use test_common::judge::{self, Judges};
+use test_support::member::TestServer;
+use test_support::process::Process;
+use test_support::server::kvorum;
+use test_support::wait::POLL;
 use tonic::transport::Channel;
 
-use crate::common::cluster::LONG_TIMEOUTS;
-use crate::common::judge::{self, Judges};
-use crate::common::process::Process;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::POLL;
 use crate::crash::layouts::{cache_flag, in_each_layout, is_in};
 use crate::crash::{seeded, setting};
 

@@ -8,13 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use kvorum::pb::etcdserverpb::{CompactionRequest, DefragmentRequest};
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 use tokio::task::JoinSet;
 
-use crate::common::server::{TestServer, kvorum};
 use crate::crash::history::History;
 use crate::crash::killed::arguments;
 use crate::crash::layouts::{Plan, in_each_layout};

@@ -5,14 +5,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::internal::log::{Identity, Log, Options, Recovered};
-use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
-use kvorum::internal::storage::{Batch, DiskGenerations, Generations as _, Table};
 use kvorum::{Config, Server};
+use kvorum_member::log::{Identity, Log, Options, Recovered};
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation};
+use kvorum_member::storage::{Batch, DiskGenerations, Generations as _, Table};
 use tempfile::TempDir;
+use test_common::last_used;
+use test_support::log::TestLog;
 
-use crate::common::last_used;
-use crate::common::test_log::TestLog;
 use crate::data_dir::rig::{
     checkpoint, config, copy_dir, everything, files_below, hash, named, put, soon,
 };
@@ -141,7 +141,7 @@ async fn the_only_checkpoint_is_named_again() {
             if let Some(records) = records {
                 let (mut generations, _) =
                     DiskGenerations::open(&member.data_dir().join("member")).unwrap();
-                let mut next = generations.begin(kvorum::internal::storage::Layout::Sled).unwrap();
+                let mut next = generations.begin(kvorum_member::storage::Layout::Sled).unwrap();
                 let mut batch = Batch::new();
                 for number in 0..records {
                     batch.put(Table::Lease, vec![number; 16], vec![0; 100]);

@@ -9,14 +9,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::internal::etcd_files::marker::is_marker;
 use kvorum::{Config, Server, StartError};
+use kvorum_member::etcd_files::marker::is_marker;
+use test_common::judge::{self, Judges};
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::wait::until_blocking;
 
-use crate::common::http;
-use crate::common::judge::{self, Judges};
-use crate::common::ports::free_port;
-use crate::common::process::{Process, strings};
-use crate::common::wait::until_blocking;
 use crate::data_dir::rig::{config, everything, files_below, put, soon};
 
 const GUARD: &str = "kvorum.wal";

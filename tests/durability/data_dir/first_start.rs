@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use kvorum::config::Url;
 use kvorum::pb::etcdserverpb::MemberAddRequest;
 use kvorum::{Config, Server};
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::{TestServer, initial_cluster};
+use test_support::ports::free_port;
+use test_support::process::{Process, messages, strings};
+use test_support::server;
 
-use crate::common::cluster::Ask as _;
-use crate::common::judge;
-use crate::common::member::initial_cluster;
-use crate::common::ports::free_port;
-use crate::common::process::{Process, messages, strings};
-use crate::common::server::{self, TestServer};
 use crate::data_dir::rig::{config, everything, files_below, put, soon};
 
 fn url(text: &str) -> Url {

@@ -24,9 +24,9 @@ use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::{Config, Server, StartError};
 use prost::Message as _;
+use test_common::last_used;
+use test_support::wait::until;
 
-use crate::common::last_used;
-use crate::common::wait::until;
 use crate::data_dir::rig::{checkpoint, config, everything, files_below, put, soon};
 
 const MANIFEST: &str = "MANIFEST";

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use kvorum::internal::random::Rng;
-use kvorum::internal::startup::rescue::{Missing, rescue};
-use kvorum::internal::startup::restore::{Restore, restore};
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Error, Server};
+use kvorum_member::random::Rng;
+use kvorum_member::startup::rescue::{Missing, rescue};
+use kvorum_member::startup::restore::{Restore, restore};
+use test_support::wait::until;
 
-use crate::common::wait::until;
 use crate::data_dir::rig::{
     checkpoint, config, configs, copy_dir, everything, hash, named, put, put_until_truncated, soon,
     start,

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Server};
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 
-use crate::common::server::{TestServer, kvorum};
 use crate::data_dir::rig::{checkpoint, config, copy_dir, hash, put, soon};
 
 const VALUE_BYTES: usize = 1 << 20;
@@ -71,7 +72,7 @@ async fn changes_of_the_members_in_a_long_log_take_effect() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(&dir.path().join("data"));
     let before = only_in_the_log(&config, async |server| {
-        let peer_ur_ls = vec![format!("http://127.0.0.1:{}", crate::common::ports::free_port())];
+        let peer_ur_ls = vec![format!("http://127.0.0.1:{}", test_support::ports::free_port())];
         server
             .engine()
             .member_add(pb::MemberAddRequest { peer_ur_ls, is_learner: true })

@@ -5,12 +5,12 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum::internal::startup::restore::{Restore, restore};
 use kvorum::{Config, Server};
+use kvorum_member::startup::restore::{Restore, restore};
 use tempfile::TempDir;
+use test_support::wait::until;
 use tokio::task::JoinSet;
 
-use crate::common::wait::until;
 use crate::data_dir::rig::{
     checkpoint, config, config_with_file, copy_dir, files_below, put, soon,
 };

@@ -22,15 +22,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use futures_util::{StreamExt as _, stream};
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Server};
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Layout;
 use tempfile::TempDir;
+use test_common::last_used;
+use test_support::scratch::scratch;
+use test_support::server;
 
-use crate::common::last_used;
-use crate::common::scratch::scratch;
-use crate::common::server;
 use crate::crash::layouts::{cache_bytes, is_in};
 use crate::data_dir::rig::{checkpoint, config, copy_dir, everything, hash, named, put, soon};
 
@@ -44,7 +44,7 @@ const WITH_BINARY: u64 = 50;
 
 /// `KVORUM_MUTATION_SEEDS=start..end`.
 fn seeds(default: Range<u64>) -> Range<u64> {
-    crate::common::seed_range::from_env("KVORUM_MUTATION_SEEDS").unwrap_or(default)
+    test_support::seeds::from_env("KVORUM_MUTATION_SEEDS").unwrap_or(default)
 }
 
 /// What a server left behind, and what was in it.

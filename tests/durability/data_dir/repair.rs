@@ -7,13 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum::config::ClusterState;
-use kvorum::internal::log::{HardState, Log, Options, Recovered};
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Server};
+use kvorum_member::log::{HardState, Log, Options, Recovered};
 use tempfile::TempDir;
+use test_common::last_used;
+use test_support::ports::free_port;
 
-use crate::common::last_used;
-use crate::common::ports::free_port;
 use crate::data_dir::rig::{
     checkpoint, configs, everything, hash, named, put, put_until_truncated, soon, start,
 };
@@ -46,7 +46,7 @@ fn log_of(data_dir: &Path) -> Recovered {
         dir: data_dir.join("member/wal"),
         segment_bytes: 64 << 20,
         fsync: false,
-        identity: kvorum::internal::log::Identity::default(),
+        identity: kvorum_member::log::Identity::default(),
         reaches: 0,
     };
     Log::open(options).unwrap().1
@@ -183,7 +183,7 @@ async fn a_damaged_checkpoint_is_fetched_from_a_peer() {
 async fn damage_to_a_value_that_nobody_reads_is_found_and_repaired() {
     let mut cluster = Cluster::start().await;
     // More than a start checks, also after compression.
-    let noise = kvorum::internal::random::Rng::new(0).noise(1 << 20);
+    let noise = kvorum_member::random::Rng::new(0).noise(1 << 20);
     let value: String = noise.into_iter().map(|byte| char::from(byte >> 1)).collect();
     for number in 0..65 {
         put(cluster.server(0), &format!("large {number}"), &value).await;

@@ -6,11 +6,10 @@ use std::path::{Path, PathBuf};
 use kvorum::config::Url;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::{Config, Server};
-
-use crate::common::last_used;
-use crate::common::ports::free_port;
-pub(crate) use crate::common::wait::soon;
-use crate::common::wait::until;
+use test_common::last_used;
+use test_support::ports::free_port;
+pub(crate) use test_support::wait::soon;
+use test_support::wait::until;
 
 /// A server without sockets for clients, in a directory.
 pub(crate) fn config(data_dir: &Path) -> Config {

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use kvorum::Server;
-use kvorum::internal::startup::rescue::{Missing, rescue};
 use kvorum::pb::etcdserverpb as pb;
+use kvorum_member::startup::rescue::{Missing, rescue};
+use test_support::wait::until;
 
-use crate::common::wait::until;
 use crate::data_dir::rig::{checkpoint, config_with_file, everything, hash, put};
 
 /// With values of 32 KiB, these fill three runs.
@@ -53,7 +53,7 @@ async fn a_rewrite_sorts_old_versions_and_changes_no_result() {
         server.shutdown().await.unwrap();
         if !is_running {
             assert_eq!(changes_of_namespace(dir.path()), KEYS - 1);
-            kvorum::internal::startup::defragment::defragment(dir.path()).unwrap();
+            kvorum_member::startup::defragment::defragment(dir.path()).unwrap();
         }
         assert_eq!(changes_of_namespace(dir.path()), 5, "two namespaces in each of three runs");
         let server = Server::start(config_with_file(dir.path())).await.unwrap();

@@ -3,9 +3,9 @@
 use kvorum::client::Compare;
 use kvorum::pb::etcdserverpb::DefragmentRequest;
 use kvorum::{Config, Error, Server};
+use test_support::wait::WAIT_TIMEOUT;
 
 use super::*;
-use crate::common::wait::WAIT_TIMEOUT;
 
 /// Servers of kvorum in a directory of their own.
 struct Site(tempfile::TempDir);

@@ -23,14 +23,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use kvorum::internal::etcd_files::bolt::format::fnv1a;
-use kvorum::internal::log::LogId;
-use kvorum::internal::random::Rng;
-use kvorum::internal::startup::claim::Claim;
-use kvorum::internal::startup::error::OpenError;
-use kvorum::internal::startup::recover::{self, Bootstrap, DataLocation};
-use kvorum::internal::startup::restore::{Restore, RestoreError, restore};
-use kvorum::internal::startup::stage::StageError;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
@@ -41,15 +33,23 @@ use kvorum::pb::etcdserverpb::{
     RangeRequest, RequestOp, TxnRequest, request_op,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::etcd_files::bolt::format::fnv1a;
+use kvorum_member::log::LogId;
+use kvorum_member::random::Rng;
+use kvorum_member::startup::claim::Claim;
+use kvorum_member::startup::error::OpenError;
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation};
+use kvorum_member::startup::restore::{Restore, RestoreError, restore};
+use kvorum_member::startup::stage::StageError;
 use prost::Message as _;
 use prost::bytes::Bytes;
+use test_common::judge::{self, Judges};
+use test_common::last_used;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::wait::until_blocking;
+use test_support::{http, server};
 use tonic::transport::Channel;
-
-use crate::common::judge::{self, Judges};
-use crate::common::ports::free_port;
-use crate::common::process::{Process, strings};
-use crate::common::wait::until_blocking;
-use crate::common::{http, last_used, server};
 
 /// Changes made before a snapshot is saved.
 const CHANGES: usize = 300;

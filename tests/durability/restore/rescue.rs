@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
 
-use kvorum::internal::etcd_files::decode::{self, DecodeError};
-use kvorum::internal::etcd_files::file::SnapshotFile;
-use kvorum::internal::mvcc::Revision;
-use kvorum::internal::startup::rescue::{Missing, Rescued, rescue};
-use kvorum::internal::storage::Table;
+use kvorum_member::etcd_files::decode::{self, DecodeError};
+use kvorum_member::etcd_files::file::SnapshotFile;
+use kvorum_member::mvcc::Revision;
+use kvorum_member::startup::rescue::{Missing, Rescued, rescue};
+use kvorum_member::storage::Table;
 
 use super::*;
 
@@ -212,7 +212,7 @@ fn assert_reports_nothing_left(rescued: &Rescued, what: &str) {
 }
 
 /// The length that sled's file needs to show its first version. The pieces of large values can come before that.
-/// `src/storage/sled_storage/envelope.rs` has the format.
+/// `src/member/storage/sled_storage/envelope.rs` has the format.
 fn first_version_end(file: &[u8]) -> usize {
     const FIXED_BYTES: usize = 32;
     const CHECKSUM_BYTES: usize = 4;
@@ -255,7 +255,7 @@ async fn damage_each_file(cache: &str, values: &str) {
     let mut incomplete = 0;
     for path in files(&data) {
         let intact = fs::read(&path).unwrap();
-        let Some(last) = crate::common::last_used(&intact) else { continue };
+        let Some(last) = test_common::last_used(&intact) else { continue };
         let used = intact.len().min((last + 1).next_multiple_of(4096));
         let file = fs::File::options().write(true).open(&path).unwrap();
         // `snap/db` is only a marker.
@@ -348,8 +348,12 @@ fn a_rescue_that_has_lost_the_users_leaves_authentication_on_until_the_operator_
     assert!(!restored_auth("part", "new", true).unwrap());
 
     let flags = ["--initial-snapshot=part"];
-    let mut started =
-        server::TestServer::new(&server::kvorum(), directory.path(), "initial", &flags);
+    let mut started = test_support::member::TestServer::new(
+        &server::kvorum(),
+        directory.path(),
+        "initial",
+        &flags,
+    );
     started.spawn();
     assert!(started.healthy_or_ended().is_err());
     assert!(started.log().contains("--disable-auth"), "{}", started.log());

@@ -8,11 +8,13 @@ use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use kvorum::pb::mvccpb::{Event, KeyValue};
 use prost::Message as _;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::server::kvorum;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 use super::*;
-use crate::common::server::{TestServer, kvorum};
 
 const VALUE_BYTES: usize = 1 << 20;
 /// All values together do not fit into the limit. Those below `FITTING` fit once, and not twice.
@@ -137,7 +139,7 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
     let json = |limit: usize| {
         let body = format!(r#"{{"key":"AA==","range_end":"AA==","limit":{limit}}}"#);
         let address = server.client_address();
-        common::http::request(&address, "POST", "/v3/kv/range", &[], body.as_bytes()).unwrap()
+        test_support::http::request(&address, "POST", "/v3/kv/range", &[], body.as_bytes()).unwrap()
     };
     assert_eq!(json(VALUES).status, 429);
     let answer: serde_json::Value = serde_json::from_slice(&json(FITTING).body).unwrap();
@@ -175,7 +177,8 @@ async fn a_response_needs_its_size_and_is_refused_if_that_is_not_free() {
         "key": "AA==", "range_end": "AA==", "start_revision": revision, "prev_kv": true,
     }});
     let (address, body) = (server.client_address(), create.to_string());
-    let lines = common::http::request(&address, "POST", "/v3/watch", &[], body.as_bytes()).unwrap();
+    let lines =
+        test_support::http::request(&address, "POST", "/v3/watch", &[], body.as_bytes()).unwrap();
     let end: serde_json::Value =
         serde_json::from_str(lines.text().lines().nth(1).unwrap()).unwrap();
     assert_eq!(end["error"]["code"], Code::ResourceExhausted as i32, "{end}");

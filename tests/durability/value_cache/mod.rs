@@ -16,12 +16,10 @@ use kvorum::pb::etcdserverpb::{
     RangeRequest, RequestOp, TxnRequest,
 };
 use kvorum::{Config, Server};
+use test_common::namespaces;
+use test_common::scrape::Scrape;
+use test_support::wait::{soon, until_blocking};
 use tokio_stream::StreamExt as _;
-
-use crate::common;
-use crate::common::namespaces;
-use crate::common::scrape::Scrape;
-use crate::common::wait::{soon, until_blocking};
 
 const KEYS: usize = 40;
 

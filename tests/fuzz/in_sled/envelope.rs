@@ -1,14 +1,13 @@
 //! Damages the envelope of a record, and corrects its checksums. (The formats are in
-//! `src/storage/sled_storage/envelope.rs` and `src/storage/record.rs`.)
+//! `src/member/storage/sled_storage/envelope.rs` and `src/member/storage/record.rs`.)
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _};
-use kvorum::internal::random::Rng;
-use kvorum::internal::storage::Table;
+use kvorum_member::random::Rng;
+use kvorum_member::storage::Table;
 use prost::Message;
-
-use crate::damage;
+use test_support::damage;
 
 pub(super) const MAGIC: [u8; 4] = [0xd7, b'k', b'v', 5];
 /// The size of the parts before the key.
@@ -120,10 +119,10 @@ impl Envelope {
         match harm {
             Harm::Removed => return Vec::new(),
             Harm::Repeated => return self.encode().repeat(2),
-            Harm::Id => changed.id = damage::number(self.id, rng),
-            Harm::Write => changed.write = damage::number(self.write, rng),
+            Harm::Id => changed.id = damage::number(self.id, rng.next()),
+            Harm::Write => changed.write = damage::number(self.write, rng.next()),
             Harm::Key => changed.damage_key(rng),
-            Harm::Summary => damage::bytes(&mut changed.summary, rng),
+            Harm::Summary => damage::bytes(&mut changed.summary, rng.next()),
             Harm::Content => changed.damage_content(rng),
             Harm::Deleted => changed.content = None,
             Harm::Length | Harm::Bytes => {}
@@ -132,12 +131,12 @@ impl Envelope {
         match harm {
             Harm::Length => {
                 let (at, size) = rng.pick(&LENGTHS);
-                let new = damage::number((&bytes[at..]).get_uint_le(size), rng);
+                let new = damage::number((&bytes[at..]).get_uint_le(size), rng.next());
                 bytes[at..at + size].copy_from_slice(&new.to_le_bytes()[..size]);
                 correct(&mut bytes);
             }
             Harm::Bytes => {
-                damage::bytes(&mut bytes, rng);
+                damage::bytes(&mut bytes, rng.next());
                 correct(&mut bytes);
             }
             // Only a rescue of a damaged body reads the whole summary.
@@ -149,11 +148,11 @@ impl Envelope {
 
     fn damage_key(&mut self, rng: &mut Rng) {
         if !self.is_in(Table::Mvcc) || rng.chance(30) {
-            return damage::bytes(&mut self.key, rng);
+            return damage::bytes(&mut self.key, rng.next());
         }
         // The key of a version is its table, and the two numbers of its revision.
         let at = rng.pick(&[1, 9]);
-        let new = damage::number((&self.key[at..]).get_u64(), rng);
+        let new = damage::number((&self.key[at..]).get_u64(), rng.next());
         self.key[at..at + 8].copy_from_slice(&new.to_be_bytes());
     }
 
@@ -162,10 +161,10 @@ impl Envelope {
         let message_at = if self.is_in(Table::Mvcc) { 2 } else { 1 };
         let content = self.content.get_or_insert_default();
         if content.first() != Some(&WHOLE) || rng.chance(15) {
-            return damage::bytes(content, rng);
+            return damage::bytes(content, rng.next());
         }
         let mut message = content.split_off(message_at);
-        damage::message(&mut message, rng);
+        damage::message(&mut message, rng.next());
         content.append(&mut message);
     }
 

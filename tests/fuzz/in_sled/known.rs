@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use kvorum::internal::kvorumpb::{CheckpointHead, MemberRecord};
-use kvorum::internal::leasepb::Lease;
-use kvorum::internal::snapshot::records;
-use kvorum::internal::startup::rescue::Missing;
-use kvorum::internal::storage::{Batch, SledStorage, Storage as _, Table};
 use kvorum::pb::authpb::User;
+use kvorum_member::pb::kvorumpb::{CheckpointHead, MemberRecord};
+use kvorum_member::pb::leasepb::Lease;
+use kvorum_member::snapshot::records;
+use kvorum_member::startup::rescue::Missing;
+use kvorum_member::storage::{Batch, SledStorage, Storage as _, Table};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::envelope::{MAGIC, Progress};

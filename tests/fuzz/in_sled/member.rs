@@ -4,19 +4,19 @@
 use std::fs;
 use std::path::PathBuf;
 
-use kvorum::internal::etcd_files::decode::{self, DecodeError};
-use kvorum::internal::etcd_files::file::SnapshotFile;
-use kvorum::internal::kvorumpb::command::Request;
-use kvorum::internal::kvorumpb::{CheckpointHead, Command};
-use kvorum::internal::log::LogId;
-use kvorum::internal::snapshot::records::{self, RecoverError};
-use kvorum::internal::startup::defragment::defragment;
-use kvorum::internal::startup::rescue::{Missing, rescue};
-use kvorum::internal::state::{Effects, StateMachine};
-use kvorum::internal::storage::{
+use kvorum::pb::etcdserverpb::PutRequest;
+use kvorum_member::etcd_files::decode::{self, DecodeError};
+use kvorum_member::etcd_files::file::SnapshotFile;
+use kvorum_member::log::LogId;
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::kvorumpb::{CheckpointHead, Command};
+use kvorum_member::snapshot::records::{self, RecoverError};
+use kvorum_member::startup::defragment::defragment;
+use kvorum_member::startup::rescue::{Missing, rescue};
+use kvorum_member::state::{Effects, StateMachine};
+use kvorum_member::storage::{
     DiskGenerations, Generations as _, Layout, SledStorage, Storage as _,
 };
-use kvorum::pb::etcdserverpb::PutRequest;
 use tempfile::TempDir;
 
 use crate::{sample, scratch};

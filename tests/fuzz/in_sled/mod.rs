@@ -21,9 +21,9 @@ mod segment;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use kvorum::internal::random::Rng;
-use kvorum::internal::snapshot::records;
-use kvorum::internal::storage::{SledStorage, Table};
+use kvorum_member::random::Rng;
+use kvorum_member::snapshot::records;
+use kvorum_member::storage::{SledStorage, Table};
 
 use self::envelope::{Envelope, Harm};
 use self::sample::{Replacement, Sample};

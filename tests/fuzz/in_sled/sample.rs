@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use kvorum::internal::storage::Table;
+use kvorum_member::storage::Table;
 
 use super::envelope::{self, Envelope};
 use super::member::{Fingerprint, Member};

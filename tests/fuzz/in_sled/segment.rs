@@ -1,11 +1,10 @@
 //! Damages a segment of sled's file, and corrects sled's checksums. (The format is in
-//! `src/storage/sled_storage/segments.rs`.)
+//! `src/member/storage/sled_storage/segments.rs`.)
 
 use bytes::{Buf as _, BufMut as _};
 use flate2::Crc;
-use kvorum::internal::random::Rng;
-
-use crate::damage;
+use kvorum_member::random::Rng;
+use test_support::damage;
 
 pub(super) const SEGMENT_BYTES: usize = 4 << 20;
 /// Positions are stored XOR this number.
@@ -91,21 +90,21 @@ impl Segment {
         match rng.weighted(&[4, 2, 2, 2, 1, 2, 1, 1, 1]) {
             0 => {
                 let stored = &mut self.positions[rng.below(2)];
-                *stored = damage::number(*stored ^ POSITION_MASK, rng) ^ POSITION_MASK;
+                *stored = damage::number(*stored ^ POSITION_MASK, rng.next()) ^ POSITION_MASK;
                 return Expected::Either;
             }
             1 => {
-                message.len = damage::number(message.len, rng);
+                message.len = damage::number(message.len, rng.next());
                 return Expected::Either;
             }
             2 => {
-                message.segment = damage::number(message.segment, rng).max(1);
+                message.segment = damage::number(message.segment, rng.next()).max(1);
                 return Expected::Fails;
             }
             3 => message.kind = rng.below(KINDS + 1) as u8,
-            4 => message.page = damage::number(message.page, rng),
+            4 => message.page = damage::number(message.page, rng.next()),
             5 => {
-                damage::bytes(&mut message.content, rng);
+                damage::bytes(&mut message.content, rng.next());
                 message.len = message.content.len() as u64;
             }
             6 => drop(self.messages.remove(at)),

@@ -19,13 +19,12 @@ use std::time::Instant;
 
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::common;
-use crate::common::mask::Identity;
-use crate::common::process::Process;
-use crate::common::server::{self, TestServer};
-use crate::common::wait::WAIT_TIMEOUT;
-use crate::common::{http, judge};
+use test_common::judge;
+use test_common::mask::Identity;
+use test_support::member::TestServer;
+use test_support::process::Process;
+use test_support::wait::WAIT_TIMEOUT;
+use test_support::{http, server};
 
 /// A command line and what is to be seen of it.
 #[derive(Clone, Copy)]

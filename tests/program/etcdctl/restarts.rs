@@ -4,12 +4,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use super::common::cluster::LONG_TIMEOUTS;
-use super::common::judge;
-use super::common::ports::free_port;
-use super::common::process::{Process, strings};
-use super::common::server::{TestServer, kvorum};
-use super::common::wait::until_blocking;
+use test_common::cluster::LONG_TIMEOUTS;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 fn start(etcdctl: &Path, server: &TestServer, line: &str) -> Process {
     let line = format!("--endpoints={} {} {line}", server.client_url(), LONG_TIMEOUTS.join(" "));

@@ -4,14 +4,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use test_common::ca::Ca;
+use test_common::cluster::Cluster;
+use test_common::judge;
+use test_common::scrape::Scrape;
+use test_support::member::TestServer;
+use test_support::ports::free_port;
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use crate::common::ca::Ca;
-use crate::common::cluster::Cluster;
-use crate::common::judge;
-use crate::common::ports::free_port;
-use crate::common::scrape::Scrape;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::until_blocking;
 use crate::shell::{Shell, expect_end};
 
 /// A `--command-timeout` that a test must outlast, and within which a busy machine still answers.

@@ -5,12 +5,12 @@ use std::process::{Command, Output};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
+use test_common::judge;
+use test_support::http;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use super::common::http;
-use super::common::judge;
-use super::common::process::{Process, strings};
-use super::common::server::kvorum;
-use super::common::wait::until_blocking;
 use super::{has_ended, json_file, soon_gone, start_below_shell};
 
 /// A cluster that this process has started. Dropping it kills it.

@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use super::common::judge;
-use super::common::server::kvorum;
+use test_common::judge;
+use test_support::server::kvorum;
+
 use super::run::{text, with_script};
 use super::{json_file, side_by_side};
 use crate::shell::LONG_TIMEOUT;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use test_support::http;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
 
-use super::common::http;
-use super::common::process::{Process, strings};
-use super::common::server::kvorum;
 use super::{has_ended, json_file, soon_gone, start_below_shell};
 
 /// A server in memory on free ports.

@@ -4,7 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use super::common::server::kvorum;
+use test_support::server::kvorum;
+
 use super::run::text;
 use crate::shell::LONG_TIMEOUT;
 

@@ -14,11 +14,9 @@ mod schedules;
 use std::path::Path;
 
 use serde_json::Value;
-
-use crate::common;
-use crate::common::process::{Process, strings};
-use crate::common::server::kvorum;
-use crate::common::wait::until_blocking;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
 /// A shell in `directory` that starts kvorum in the background and then does `then`, and the process ID
 /// of kvorum.

@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use super::common::http;
-use super::common::ports::free_port;
-use super::common::process::{Process, strings};
-use super::common::server::kvorum;
-use super::common::wait::until_blocking;
 use super::json_file;
 
 const NOBODY: u32 = 65534;

@@ -8,12 +8,12 @@ use kvorum::pb::etcdserverpb::RangeRequest;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::testing::{Cluster, Error, State};
 use serde_json::Value;
+use test_common::judge;
+use test_support::server::kvorum;
+use test_support::wait::{soon, until};
 use tokio::time::timeout;
 
 use super::command::processes_with;
-use super::common::judge;
-use super::common::server::kvorum;
-use super::common::wait::{soon, until};
 use super::soon_gone;
 
 /// Longer than an election takes.

@@ -5,12 +5,13 @@ use std::process::{Command, Output};
 
 use rustix::process::Signal;
 use serde_json::Value;
+use test_common::judge;
+use test_support::http;
+use test_support::ports::free_port;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
 
-use super::common::ports::free_port;
-use super::common::process::{Process, strings};
-use super::common::server::kvorum;
-use super::common::wait::until_blocking;
-use super::common::{http, judge};
 use super::{has_ended, json_file, side_by_side, soon_gone};
 use crate::shell::LONG_TIMEOUT;
 

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use super::common::process::{Process, strings};
-use super::common::server::kvorum;
-use super::common::wait::until_blocking;
+use test_support::process::{Process, strings};
+use test_support::server::kvorum;
+use test_support::wait::until_blocking;
+
 use super::json_file;
 
 /// Runs the command to its end.

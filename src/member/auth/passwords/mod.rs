@@ -37,7 +37,7 @@ const MAX_COST: u64 = 31;
 const DEFAULT_COST: u32 = 10;
 
 /// Hashes and checks passwords.
-pub(crate) struct Passwords {
+pub struct Passwords {
     cost: u32,
     pool: Pool,
     remembered: Arc<Remembered>,
@@ -45,7 +45,7 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     /// Creates no thread yet. `cost` is `--bcrypt-cost`; like etcd, an invalid one is replaced.
-    pub(crate) fn new(cost: u64) -> Passwords {
+    pub fn new(cost: u64) -> Passwords {
         let valid = u32::try_from(cost).ok().filter(|_| (MIN_COST..=MAX_COST).contains(&cost));
         if valid.is_none() {
             tracing::warn!(

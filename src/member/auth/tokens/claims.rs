@@ -9,22 +9,22 @@ use crate::auth::sha256::sha256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims {
     /// The name of the user.
-    pub user: String,
+    pub(crate) user: String,
     /// The revision of users and roles at the login.
-    pub revision: u64,
+    pub(crate) revision: u64,
     /// Identifies the password of the login. Tokens of other issuers, such as etcd, lack it.
-    pub password_id: Option<String>,
+    pub(crate) password_id: Option<String>,
 }
 
 impl Claims {
     /// The claims for a login with the password that has this bcrypt hash.
-    pub fn new(user: &str, revision: u64, password_hash: &[u8]) -> Claims {
+    pub(crate) fn new(user: &str, revision: u64, password_hash: &[u8]) -> Claims {
         Claims { user: user.to_owned(), revision, password_id: Some(password_id(password_hash)) }
     }
 
     /// Whether the user may have got another password since the login. `revision` is that of the store, and
     /// `password_hash` is `None` if the user no longer exists.
-    pub fn is_outdated(&self, revision: u64, password_hash: Option<&[u8]>) -> bool {
+    pub(crate) fn is_outdated(&self, revision: u64, password_hash: Option<&[u8]>) -> bool {
         if self.revision >= revision {
             return false;
         }

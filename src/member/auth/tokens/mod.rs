@@ -17,10 +17,10 @@ use base64::engine::general_purpose::{GeneralPurpose, URL_SAFE_NO_PAD};
 
 use crate::auth::sha256::sha256;
 use crate::error::Error;
-pub use claims::Claims;
-pub use jwt::JwtTokens;
+pub(crate) use claims::Claims;
+pub(crate) use jwt::JwtTokens;
 use options::Options;
-pub use simple::SimpleTokens;
+pub(crate) use simple::SimpleTokens;
 
 /// A longer token is neither issued nor read.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -103,7 +103,7 @@ impl Tokens {
 }
 
 /// Identifies a token in logs without revealing it, as in etcd.
-pub fn fingerprint(token: &str) -> String {
+pub(crate) fn fingerprint(token: &str) -> String {
     sha256(token.as_bytes()).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
 }
 

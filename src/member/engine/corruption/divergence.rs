@@ -147,7 +147,8 @@ struct Rounds {
 
 impl Engine {
     /// Compares this member with the others until the future is dropped or the member has to stop.
-    pub(crate) async fn compare_states(self) {
+    #[doc(hidden)]
+    pub async fn compare_states(self) {
         let mut rounds = Rounds::default();
         // While a CORRUPT alarm names this member, it compares all its data periodically. `next_verification` is the
         // time of the next comparison. It is `None` without an alarm, so that a new alarm is verified at once. An
@@ -169,7 +170,8 @@ impl Engine {
     }
 
     /// The rolling hash of all entries up to an index, if it is still stored.
-    pub(crate) fn rolling_hash(&self, index: u64) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn rolling_hash(&self, index: u64) -> Option<u64> {
         self.parts.shared.rolling_hashes.get(index)
     }
 
@@ -180,7 +182,8 @@ impl Engine {
 
     /// Checks a CORRUPT alarm that names this member before the member serves clients. Stops the
     /// member if a majority has different data. Gives up if too few others answer.
-    pub(crate) async fn verify_alarm_at_start(&self) {
+    #[doc(hidden)]
+    pub async fn verify_alarm_at_start(&self) {
         if !self.is_named_corrupt() {
             return;
         }

@@ -72,7 +72,8 @@ impl Engine {
     ///
     /// # Errors
     /// [`Inconsistent`].
-    pub(crate) async fn check_initially(&self) -> Result<usize, Inconsistent> {
+    #[doc(hidden)]
+    pub async fn check_initially(&self) -> Result<usize, Inconsistent> {
         let this = self.member_id();
         let member = format!("{this:x}");
         tracing::info!(member, timeout = ?self.request_timeout(), "starting initial corruption check");
@@ -138,7 +139,8 @@ impl Engine {
 
     /// Compares all data at the interval `every` while this member is the leader. Runs until the
     /// future is dropped.
-    pub(crate) async fn check_periodically(self, every: Duration) {
+    #[doc(hidden)]
+    pub async fn check_periodically(self, every: Duration) {
         tracing::info!(interval = ?every, "enabled corruption checking");
         loop {
             sleep(every).await;
@@ -153,7 +155,8 @@ impl Engine {
 
     /// Compares compaction hashes at the interval `every` while this member is the leader. Runs
     /// until the future is dropped.
-    pub(crate) async fn check_compactions(self, every: Duration) {
+    #[doc(hidden)]
+    pub async fn check_compactions(self, every: Duration) {
         let mut checked = 0;
         loop {
             sleep(every).await;

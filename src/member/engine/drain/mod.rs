@@ -13,7 +13,7 @@
 //! This rule runs once for each [`Need`], because a member with a full disk can still serve most calls. [`self_test`]
 //! finds out what this member lacks. Only then does it ask the others ([`survey`]).
 //!
-//! `src/runtime/drain.rs` decides which calls a member that drains may refuse.
+//! `src/member/runtime/drain.rs` decides which calls a member that drains may refuse.
 
 mod self_test;
 mod survey;
@@ -51,7 +51,8 @@ struct Drain {
 
 impl Engine {
     /// Sets `signals` by the rule of this module, with the flag's time `after`. Returns when the member stops.
-    pub(crate) async fn drain_while_unable(self, after: Duration, signals: DrainSignals) {
+    #[doc(hidden)]
+    pub async fn drain_while_unable(self, after: Duration, signals: DrainSignals) {
         let mut stopped = self.shared().published.stopped.subscribe();
         let drain = Drain { engine: self, after, signals };
         let decide = async {

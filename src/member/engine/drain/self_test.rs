@@ -26,7 +26,8 @@ enum LargePackets {
 impl Engine {
     /// The answer to a member that is unable. The read has much less time than that member's own, so that two slow
     /// members do not send their clients to each other.
-    pub(crate) async fn can_serve(&self) -> CanServeResponse {
+    #[doc(hidden)]
+    pub async fn can_serve(&self) -> CanServeResponse {
         let limit = self.limits().election_timeout / 2;
         let read = self.parts.proposer.read_barrier();
         CanServeResponse {

@@ -19,37 +19,37 @@
 use bytes::{Buf as _, BufMut};
 
 /// The page size of written files, in bytes. Files with other page sizes can be read.
-pub const PAGE_BYTES: usize = 4096;
+pub(crate) const PAGE_BYTES: usize = 4096;
 /// The length of a page header, in bytes.
-pub const PAGE_HEADER_BYTES: usize = 16;
+pub(crate) const PAGE_HEADER_BYTES: usize = 16;
 /// The length of a leaf element without key and value, in bytes.
-pub const LEAF_ELEMENT_BYTES: usize = 16;
+pub(crate) const LEAF_ELEMENT_BYTES: usize = 16;
 /// The length of a branch element without key, in bytes.
-pub const BRANCH_ELEMENT_BYTES: usize = 16;
+pub(crate) const BRANCH_ELEMENT_BYTES: usize = 16;
 /// The length of a meta, in bytes.
-pub const META_BYTES: usize = 64;
+pub(crate) const META_BYTES: usize = 64;
 /// The length of a bucket header, in bytes.
-pub const BUCKET_HEADER_BYTES: usize = 16;
+pub(crate) const BUCKET_HEADER_BYTES: usize = 16;
 
 /// The first number of a meta.
-pub const MAGIC: u32 = 0xED0C_DAED;
+pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 /// The only version of the format.
-pub const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 2;
 /// The freelist's page number if the file has no freelist. A writer has to compute it.
-pub const NO_FREELIST: u64 = u64::MAX;
+pub(crate) const NO_FREELIST: u64 = u64::MAX;
 /// A freelist with this count or more has the real count in the first eight bytes.
-pub const FREELIST_COUNT_AHEAD: u16 = u16::MAX;
+pub(crate) const FREELIST_COUNT_AHEAD: u16 = u16::MAX;
 
 /// Flag of a page of branch elements.
-pub const BRANCH_PAGE: u16 = 0x01;
+pub(crate) const BRANCH_PAGE: u16 = 0x01;
 /// Flag of a page of leaf elements.
-pub const LEAF_PAGE: u16 = 0x02;
+pub(crate) const LEAF_PAGE: u16 = 0x02;
 /// Flag of a page that holds a meta.
-pub const META_PAGE: u16 = 0x04;
+pub(crate) const META_PAGE: u16 = 0x04;
 /// Flag of a page that lists free pages.
-pub const FREELIST_PAGE: u16 = 0x10;
+pub(crate) const FREELIST_PAGE: u16 = 0x10;
 /// Flag of a leaf element whose value is a bucket.
-pub const BUCKET_ELEMENT: u32 = 0x01;
+pub(crate) const BUCKET_ELEMENT: u32 = 0x01;
 
 /// FNV-1a, 64 bits.
 pub fn fnv1a(bytes: &[u8]) -> u64 {
@@ -60,20 +60,20 @@ pub fn fnv1a(bytes: &[u8]) -> u64 {
 
 /// The header of every page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PageHeader {
+pub(crate) struct PageHeader {
     /// The page number.
-    pub id: u64,
+    pub(crate) id: u64,
     /// The type: [`BRANCH_PAGE`], [`LEAF_PAGE`], [`META_PAGE`] or [`FREELIST_PAGE`].
-    pub flags: u16,
+    pub(crate) flags: u16,
     /// Number of elements.
-    pub count: u16,
+    pub(crate) count: u16,
     /// Number of overflow pages that follow.
-    pub overflow: u32,
+    pub(crate) overflow: u32,
 }
 
 impl PageHeader {
     /// Encodes the header in [`PAGE_HEADER_BYTES`] bytes.
-    pub fn encode(&self, to: &mut impl BufMut) {
+    pub(crate) fn encode(&self, to: &mut impl BufMut) {
         to.put_u64_le(self.id);
         to.put_u16_le(self.flags);
         to.put_u16_le(self.count);
@@ -81,7 +81,7 @@ impl PageHeader {
     }
 
     /// Decodes the header at the start of a page.
-    pub fn decode(mut page: &[u8]) -> Option<PageHeader> {
+    pub(crate) fn decode(mut page: &[u8]) -> Option<PageHeader> {
         Some(PageHeader {
             id: page.try_get_u64_le().ok()?,
             flags: page.try_get_u16_le().ok()?,
@@ -93,27 +93,27 @@ impl PageHeader {
 
 /// A leaf element. It describes a key and a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeafElement {
+pub(crate) struct LeafElement {
     /// 0, or [`BUCKET_ELEMENT`].
-    pub flags: u32,
+    pub(crate) flags: u32,
     /// The offset of the key from the start of the element. The value follows the key.
-    pub pos: u32,
+    pub(crate) pos: u32,
     /// The key's length, in bytes.
-    pub key_len: u32,
+    pub(crate) key_len: u32,
     /// The value's length, in bytes.
-    pub value_len: u32,
+    pub(crate) value_len: u32,
 }
 
 impl LeafElement {
     /// Encodes the element in [`LEAF_ELEMENT_BYTES`] bytes.
-    pub fn encode(&self, to: &mut impl BufMut) {
+    pub(crate) fn encode(&self, to: &mut impl BufMut) {
         for field in [self.flags, self.pos, self.key_len, self.value_len] {
             to.put_u32_le(field);
         }
     }
 
     /// Decodes the element at the start of `bytes`.
-    pub fn decode(mut bytes: &[u8]) -> Option<LeafElement> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<LeafElement> {
         Some(LeafElement {
             flags: bytes.try_get_u32_le().ok()?,
             pos: bytes.try_get_u32_le().ok()?,
@@ -125,25 +125,25 @@ impl LeafElement {
 
 /// A branch element. It describes a child and its first key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BranchElement {
+pub(crate) struct BranchElement {
     /// The offset of the key from the start of the element.
-    pub pos: u32,
+    pub(crate) pos: u32,
     /// The key's length, in bytes.
-    pub key_len: u32,
+    pub(crate) key_len: u32,
     /// The page number of the child.
-    pub page: u64,
+    pub(crate) page: u64,
 }
 
 impl BranchElement {
     /// Encodes the element in [`BRANCH_ELEMENT_BYTES`] bytes.
-    pub fn encode(&self, to: &mut impl BufMut) {
+    pub(crate) fn encode(&self, to: &mut impl BufMut) {
         to.put_u32_le(self.pos);
         to.put_u32_le(self.key_len);
         to.put_u64_le(self.page);
     }
 
     /// Decodes the element at the start of `bytes`.
-    pub fn decode(mut bytes: &[u8]) -> Option<BranchElement> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<BranchElement> {
         Some(BranchElement {
             pos: bytes.try_get_u32_le().ok()?,
             key_len: bytes.try_get_u32_le().ok()?,
@@ -154,22 +154,22 @@ impl BranchElement {
 
 /// The start of a bucket's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BucketHeader {
+pub(crate) struct BucketHeader {
     /// The root page of its tree. 0 if the bucket is inline: then its page follows the header.
-    pub root: u64,
+    pub(crate) root: u64,
     /// A counter for applications. etcd does not use it.
-    pub sequence: u64,
+    pub(crate) sequence: u64,
 }
 
 impl BucketHeader {
     /// Encodes the header in [`BUCKET_HEADER_BYTES`] bytes.
-    pub fn encode(&self, to: &mut impl BufMut) {
+    pub(crate) fn encode(&self, to: &mut impl BufMut) {
         to.put_u64_le(self.root);
         to.put_u64_le(self.sequence);
     }
 
     /// Decodes the header at the start of a bucket's value.
-    pub fn decode(mut bytes: &[u8]) -> Option<BucketHeader> {
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<BucketHeader> {
         let root = bytes.try_get_u64_le().ok()?;
         Some(BucketHeader { root, sequence: bytes.try_get_u64_le().ok()? })
     }
@@ -177,17 +177,17 @@ impl BucketHeader {
 
 /// The entry point of a file. A file has two metas. The valid one with the higher `txid` counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Meta {
+pub(crate) struct Meta {
     /// The size of all pages of the file, in bytes.
-    pub page_size: u32,
+    pub(crate) page_size: u32,
     /// The root of the tree that holds the buckets.
-    pub root: BucketHeader,
+    pub(crate) root: BucketHeader,
     /// The page number of the freelist, or [`NO_FREELIST`].
-    pub freelist: u64,
+    pub(crate) freelist: u64,
     /// The number of pages: all page numbers are below it.
-    pub high_water: u64,
+    pub(crate) high_water: u64,
     /// The transaction ID.
-    pub txid: u64,
+    pub(crate) txid: u64,
 }
 
 /// Why a meta is invalid.
@@ -209,7 +209,7 @@ pub enum MetaError {
 
 impl Meta {
     /// Encodes the meta with its checksum in [`META_BYTES`] bytes.
-    pub fn encode(&self, to: &mut impl BufMut) {
+    pub(crate) fn encode(&self, to: &mut impl BufMut) {
         let mut summed = Vec::with_capacity(META_BYTES);
         for field in [MAGIC, VERSION, self.page_size, 0] {
             summed.put_u32_le(field);
@@ -226,7 +226,7 @@ impl Meta {
     ///
     /// # Errors
     /// [`MetaError`]. Page size and page numbers are not checked.
-    pub fn decode(bytes: &[u8]) -> Result<Meta, MetaError> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Meta, MetaError> {
         let meta = bytes.first_chunk::<META_BYTES>().ok_or(MetaError::CutOff)?;
         let (mut fields, checksum) = meta.split_at(META_BYTES - size_of::<u64>());
         let is_intact = checksum == fnv1a(fields).to_le_bytes();

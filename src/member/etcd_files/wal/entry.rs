@@ -31,7 +31,7 @@ const AUTH_FIELDS: [u32; 11] = [1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 
 
 /// The change that an entry makes.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Change {
+pub(crate) enum Change {
     /// Keys, leases, alarms, users or roles.
     Command(Box<Command>),
     /// The cluster's membership.

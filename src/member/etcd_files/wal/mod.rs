@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 
 use prost::Message as _;
 
-pub use self::entry::Change;
+pub(crate) use self::entry::Change;
 use self::entry::{RaftEntry, change, founder};
 use crate::pb::kvorumpb::MemberRecord;
 
@@ -50,16 +50,16 @@ const SNAPSHOT: i64 = 5;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Wal {
     /// The ID of the member.
-    pub member_id: u64,
+    pub(crate) member_id: u64,
     /// The ID of its cluster.
-    pub cluster_id: u64,
+    pub(crate) cluster_id: u64,
     /// The highest term of the member.
-    pub term: u64,
+    pub(crate) term: u64,
     /// The index of the last entry or snapshot.
-    pub last_index: u64,
+    pub(crate) last_index: u64,
     /// The index of the newest valid snapshot. A database with a lower applied index is older than
     /// the log, which may lack the entries in between.
-    pub snapshot_index: u64,
+    pub(crate) snapshot_index: u64,
     /// The entries that change data and are missing in the database, in order. Entries that add the
     /// founders are left out.
     pub unapplied: Vec<Unapplied>,
@@ -68,18 +68,18 @@ pub struct Wal {
     pub founders: Vec<MemberRecord>,
     /// The log holds no other entries. So no client has written, and the logs of the other members
     /// are the same.
-    pub has_only_founders: bool,
+    pub(crate) has_only_founders: bool,
 }
 
 /// An entry that changes data.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Unapplied {
     /// Its index.
-    pub index: u64,
+    pub(crate) index: u64,
     /// Its term.
-    pub term: u64,
+    pub(crate) term: u64,
     /// The change.
-    pub change: Change,
+    pub(crate) change: Change,
 }
 
 /// Why a log cannot be read.
@@ -162,7 +162,7 @@ struct RaftSnapshot {
 ///
 /// # Errors
 /// [`WalError::Io`].
-pub fn files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
+pub(crate) fn files(dir: &Path) -> Result<Vec<(u64, PathBuf)>, WalError> {
     let failed = |error| WalError::Io { path: dir.to_owned(), error };
     let mut found = Vec::new();
     for path in crate::os::files::entries(dir).map_err(failed)? {

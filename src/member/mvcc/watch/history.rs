@@ -14,14 +14,14 @@ pub(super) const EXAMINED_MAX: usize = 16_384;
 pub(super) const FROM_TREE_MAX: usize = 2048;
 
 /// The keys that some watchers need.
-pub(crate) struct Watched<'a> {
+pub struct Watched<'a> {
     pub ranges: &'a [KeyRange],
     /// Whether one of the ranges contains a key.
     pub has: &'a dyn Fn(&[u8]) -> bool,
 }
 
 /// The changes of the store since its last compaction.
-pub(crate) trait History {
+pub trait History {
     /// The latest revision.
     fn revision(&self) -> i64;
 
@@ -104,7 +104,7 @@ impl History for Store {
 
 /// A part of the history, starting at the requested revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Page {
+pub struct Page {
     /// The changes, in revision order.
     pub changes: Vec<Change>,
     /// `changes` contains every wanted change up to this revision.
@@ -158,7 +158,7 @@ pub(crate) fn change_bytes(change: &Change) -> usize {
 
 /// The requested history starts before the compact revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Compacted {
+pub struct Compacted {
     /// The compact revision: earlier history is gone.
     pub compact_revision: i64,
 }

@@ -54,7 +54,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::fan_out::{Batch, Receivers};
-pub(crate) use self::history::{Compacted, History, Page, Watched, change_bytes};
+pub(crate) use self::history::change_bytes;
+pub use self::history::{Compacted, History, Page, Watched};
 use self::index::{Index, Slot};
 use self::slab::Slab;
 use super::{Change, KeyRange};

@@ -15,13 +15,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 #[cfg(any(feature = "discovery", feature = "tls"))]
-pub(crate) use resolver::Resolver;
+pub use resolver::Resolver;
 
 /// The addresses of a host name or an IP address.
 ///
 /// # Errors
 /// The host has no address, or the name servers do not answer.
-pub(crate) async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }

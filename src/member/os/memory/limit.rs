@@ -7,7 +7,7 @@ use rustix::process::{Resource, getrlimit};
 
 /// The lowest of the machine's memory, the limits of the process's cgroup and its parents, `ulimit -v` and `ulimit -d`,
 /// in bytes. `None` if the operating system does not tell.
-pub(crate) fn limit_bytes() -> Option<u64> {
+pub fn limit_bytes() -> Option<u64> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let group = group_bytes(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
     let machine = machine_bytes(&read("/proc/meminfo"));

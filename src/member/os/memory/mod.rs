@@ -3,13 +3,14 @@
 mod limit;
 mod reservation;
 
-pub(crate) use self::limit::limit_bytes;
-pub(crate) use self::reservation::{Free, LARGE_BYTES, Reservation, TooLarge};
+pub use self::limit::limit_bytes;
+pub(crate) use self::reservation::{Free, TooLarge};
+pub use self::reservation::{LARGE_BYTES, Reservation};
 
 /// Makes glibc reuse the buffers of lists. Otherwise it returns each one to the system at once, and the next
 /// list pays for a page fault every 4 KiB. glibc keeps twice as much as the largest block that was freed, so a
 /// server that sends no lists does not call this.
-pub(crate) fn keep_buffers() {
+pub fn keep_buffers() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| drop(std::hint::black_box(Vec::<u8>::with_capacity(4 * LARGE_BYTES))));
 }

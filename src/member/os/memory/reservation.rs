@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::limit::{Usage, limit_bytes};
 
 /// Responses of this size or more need a reservation, in bytes.
-pub(crate) const LARGE_BYTES: usize = 1 << 20;
+pub const LARGE_BYTES: usize = 1 << 20;
 /// A response needs this fraction of its size (a tenth) in addition, for its framing and for the
 /// buffers of its connection.
 const OVERHEAD_PART: u64 = 10;
@@ -104,13 +104,13 @@ pub struct TooLarge {
 
 /// A part of the budget. Dropping it returns that part.
 #[derive(Debug, Default)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     bytes: u64,
 }
 
 impl Reservation {
     /// Reserves memory for a response of this size.
-    pub(crate) fn new(bytes: usize) -> Result<Reservation, TooLarge> {
+    pub fn new(bytes: usize) -> Result<Reservation, TooLarge> {
         if bytes > 0 {
             let usage = Usage::read().unwrap_or_default();
             let mut budget = BUDGET.lock();
@@ -136,8 +136,7 @@ impl Reservation {
     }
 
     /// Keeps this reservation until the last slice of `bytes` is dropped.
-    #[cfg(feature = "gateway")]
-    pub(crate) fn hold(self, bytes: Vec<u8>) -> Bytes {
+    pub fn hold(self, bytes: Vec<u8>) -> Bytes {
         Buffer { bytes, _reservation: self }.freeze()
     }
 

@@ -10,7 +10,7 @@ const SNAPSHOT_KEY: u64 = 0;
 
 /// The IDs that one member knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct DirectoryIds {
+pub struct DirectoryIds {
     /// For each member ID, the ID of that member's data directory.
     members: BTreeMap<u64, u64>,
     /// Identifies the restored data with which the cluster began, if that is known.
@@ -19,7 +19,7 @@ pub(crate) struct DirectoryIds {
 
 impl DirectoryIds {
     /// Parses `member=directory,member=directory,` with hexadecimal IDs; `None` if any pair is invalid.
-    pub(crate) fn parse(text: &str) -> Option<DirectoryIds> {
+    pub fn parse(text: &str) -> Option<DirectoryIds> {
         let number = |digits| u64::from_str_radix(digits, 16).ok();
         let pairs = text.split_terminator(',').map(|pair| {
             let (member, directory) = pair.split_once('=')?;
@@ -60,7 +60,7 @@ impl DirectoryIds {
     }
 
     /// The directory of a member.
-    pub(crate) fn get(&self, member: u64) -> Option<u64> {
+    pub fn get(&self, member: u64) -> Option<u64> {
         self.members.get(&member).copied()
     }
 

@@ -21,7 +21,7 @@ pub(super) const IDS_MAX: usize = 128;
 
 /// How far a member has used its data directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Usage {
+pub enum Usage {
     /// No other member relies on the directory, so an empty one can replace it.
     Unused,
     /// The member has created an empty cluster of one, and has not connected to another member since.
@@ -35,7 +35,7 @@ impl Usage {
     /// The initial usage of a new directory. `may_be_mistake` is true if the directory may have been created only
     /// because an earlier one was lost, which is not the case after a restore. A cluster of one then starts as `Alone`,
     /// so that a member of the original cluster can still stop it (see `is_second_cluster`).
-    pub(crate) fn first(members: &[MemberRecord], may_be_mistake: bool) -> Usage {
+    pub fn first(members: &[MemberRecord], may_be_mistake: bool) -> Usage {
         if members.len() == 1 && may_be_mistake { Usage::Alone } else { Usage::Unused }
     }
 }
@@ -58,7 +58,7 @@ impl Stored {
 
 /// Why two members cannot exchange data.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub enum Refused {
     /// The two members know different directories for these members.
     #[error(
         "kvorum: data directory mismatch: the two members know different data directories for these members: \
@@ -94,7 +94,7 @@ pub(crate) enum Refused {
 /// One member's view of the data directories. A method that returns [`Stored`] only computes the new state. The caller
 /// first writes that state to disk, and then calls [`KnownDirectories::set_stored`].
 #[derive(Debug, Default)]
-pub(crate) struct KnownDirectories {
+pub struct KnownDirectories {
     /// The ID of this member.
     own: u64,
     /// The ID that this member gives to its directory if nobody knows one, or if it is forced.
@@ -126,7 +126,7 @@ impl KnownDirectories {
     }
 
     /// The IDs that this member sends to its peers. The ID of its own directory is withheld while that is unused.
-    pub(crate) fn advertised_ids(&self) -> DirectoryIds {
+    pub fn advertised_ids(&self) -> DirectoryIds {
         let ids = self.stored.ids.clone();
         if self.is_unused() { ids.without(self.own) } else { ids }
     }
@@ -158,7 +158,7 @@ impl KnownDirectories {
 
     /// Whether this member has created an empty cluster in place of the one in which `caller` has data. That is the
     /// case if this member has been alone since it created its cluster, and the caller knows another directory for it.
-    pub(crate) fn is_second_cluster(&self, caller: u64, theirs: &DirectoryIds) -> bool {
+    pub fn is_second_cluster(&self, caller: u64, theirs: &DirectoryIds) -> bool {
         self.stored.usage == Usage::Alone
             && caller != self.own
             // A caller reveals the ID of its own directory only after it has used that directory.
@@ -190,7 +190,7 @@ impl KnownDirectories {
     /// Whether this member and `caller` come from one cluster, in which a member other than `caller` was forced. An
     /// overlap shows the common origin, and a conflict shows which member was forced. If the result is true and
     /// `caller` is not in the member list, `--force-new-cluster` has removed it.
-    pub(crate) fn is_split_by_force(&self, caller: u64, theirs: &DirectoryIds) -> bool {
+    pub fn is_split_by_force(&self, caller: u64, theirs: &DirectoryIds) -> bool {
         let conflicts = self.stored.ids.conflicts(theirs);
         !conflicts.is_empty() && !conflicts.contains(&caller) && self.stored.ids.overlaps(theirs)
     }

@@ -36,8 +36,9 @@ use tonic::metadata::MetadataMap;
 
 pub(crate) use self::file::FILE_NAME;
 use self::file::IdFile;
-pub(crate) use self::ids::DirectoryIds;
-pub(crate) use self::known::{KnownDirectories, Refused, Stored, Usage};
+pub use self::ids::DirectoryIds;
+pub(crate) use self::known::{KnownDirectories, Stored};
+pub use self::known::{Refused, Usage};
 use crate::os::task;
 use crate::pb::kvorumpb::MemberRecord;
 
@@ -46,7 +47,7 @@ const KEY: &str = "kvorum-directories";
 
 /// The condition in which a starting member finds its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Age {
+pub enum Age {
     /// This start has created the directory.
     New(Usage),
     /// A restore or an earlier start has created the directory. Its log has no entry and no vote.
@@ -79,12 +80,12 @@ impl From<Refused> for Status {
 
 impl DirectoryIds {
     /// The IDs in the metadata of a call or a response.
-    pub(crate) fn read(metadata: &MetadataMap) -> Option<DirectoryIds> {
+    pub fn read(metadata: &MetadataMap) -> Option<DirectoryIds> {
         DirectoryIds::parse(metadata.get(KEY)?.to_str().ok()?)
     }
 
     /// Adds the IDs to the metadata of a call or a response.
-    pub(crate) fn write(&self, metadata: &mut MetadataMap) {
+    pub fn write(&self, metadata: &mut MetadataMap) {
         // The text has only digits and punctuation, so it is a valid value.
         if let Ok(ids) = self.to_string().parse() {
             metadata.insert(KEY, ids);
@@ -95,7 +96,7 @@ impl DirectoryIds {
 impl Directories {
     /// Reads the IDs of a member that starts, or gives an ID to its new directory. Blocks on the disk.
     /// `random` becomes the directory's ID if it needs a new one. `member_dir` is `None` for a member in memory.
-    pub(crate) fn open(
+    pub fn open(
         member_dir: Option<&Path>,
         fsync: bool,
         member_id: u64,
@@ -115,7 +116,7 @@ impl Directories {
 
     /// Returns the directory IDs that [`Directories::open`] would start with, without storing a new ID. A member uses
     /// them while it decides how to start. Blocks on the disk.
-    pub(crate) fn peek(
+    pub fn peek(
         member_dir: Option<&Path>,
         member_id: u64,
         age: Age,
@@ -128,7 +129,7 @@ impl Directories {
     }
 
     /// Locks and returns this member's current view.
-    pub(crate) fn known(&self) -> MutexGuard<'_, KnownDirectories> {
+    pub fn known(&self) -> MutexGuard<'_, KnownDirectories> {
         self.0.known.lock()
     }
 
@@ -138,7 +139,7 @@ impl Directories {
     }
 
     /// Adds the IDs to the metadata of a call or a response.
-    pub(crate) fn add_to_metadata(&self, metadata: &mut MetadataMap) {
+    pub fn add_to_metadata(&self, metadata: &mut MetadataMap) {
         let advertised_ids = self.known().advertised_ids();
         advertised_ids.write(metadata);
     }
@@ -147,22 +148,22 @@ impl Directories {
     ///
     /// # Errors
     /// [`Refused::Mismatch`], [`Refused::OtherSnapshot`].
-    pub(crate) fn check(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
+    pub fn check(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
         self.known().receive(theirs).map(drop)
     }
 
     /// Stores the ID of the restored data that this member has.
-    pub(crate) async fn set_snapshot(&self, id: u64) -> Result<(), Refused> {
+    pub async fn set_snapshot(&self, id: u64) -> Result<(), Refused> {
         self.update(&|known| Ok(known.restored_from(id))).await
     }
 
     /// Stores the new ID that this directory gets at a start with `--force-new-cluster`.
-    pub(crate) async fn force(&self) -> Result<(), Refused> {
+    pub async fn force(&self) -> Result<(), Refused> {
         self.update(&|known| Ok(known.forced())).await
     }
 
     /// Merges a caller's IDs with the known ones, and stores the result. Fails if they conflict.
-    pub(crate) async fn receive(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
+    pub async fn receive(&self, theirs: &DirectoryIds) -> Result<(), Refused> {
         self.update(&|known| known.receive(theirs)).await
     }
 

@@ -29,7 +29,7 @@ use crate::storage::snapshot_stream::SnapshotError;
 
 /// How long the receiver keeps the data of an interrupted transfer. Longer than the sender keeps
 /// its side.
-pub const INTERRUPTED_SNAPSHOT_KEPT_MAX: Duration = Duration::from_secs(90);
+pub(crate) const INTERRUPTED_SNAPSHOT_KEPT_MAX: Duration = Duration::from_secs(90);
 /// Interval of keep-alive messages from the receiver while the sender waits for the result.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of responses that wait for the transport.
@@ -41,7 +41,7 @@ pub struct Arrived {
     /// The data of the snapshot.
     pub received_snapshot: ReceivedSnapshot,
     /// The snapshot's ID, the index and term of its last entry, and the raft message that belongs to it.
-    pub begin: SnapshotBegin,
+    pub(crate) begin: SnapshotBegin,
     /// Send a value once the snapshot is installed, or ignored because this member's state is
     /// newer. If this is dropped, the snapshot was not installed, and the sender is told to try
     /// again.
@@ -49,10 +49,10 @@ pub struct Arrived {
 }
 
 /// Handles a received snapshot. Must not block.
-pub type Deliver = Arc<dyn Fn(Arrived) + Send + Sync>;
+pub(crate) type Deliver = Arc<dyn Fn(Arrived) + Send + Sync>;
 
 /// Whether the disk has this space. Called before a transfer and for every chunk, on a thread that may block.
-pub type HasRoom = Arc<dyn Fn(SpaceNeeded) -> bool + Send + Sync>;
+pub(crate) type HasRoom = Arc<dyn Fn(SpaceNeeded) -> bool + Send + Sync>;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 

@@ -13,7 +13,7 @@
 //! reads them from the state, `storage::received_snapshot` stores them, and `runtime` installs the snapshot.
 //!
 //! * **Interrupted transfers**: the receiver keeps partial data for
-//!   [`INTERRUPTED_SNAPSHOT_KEPT_MAX`], and the next attempt with the same id resumes there. Both
+//!   `INTERRUPTED_SNAPSHOT_KEPT_MAX`, and the next attempt with the same id resumes there. Both
 //!   sides detect an interruption within [`STALL_TIMEOUT`]. If the receiver no longer has any data of a
 //!   partly sent snapshot, that snapshot is not sent again: after a newer one, the receiver has
 //!   less to catch up with ([`SendError::Forgotten`]).
@@ -40,15 +40,16 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-pub use self::incoming::{Arrived, Deliver, HasRoom, INTERRUPTED_SNAPSHOT_KEPT_MAX, Incoming};
+pub(crate) use self::incoming::HasRoom;
+pub use self::incoming::{Arrived, Incoming};
 pub use self::sender::{SendError, send};
 use crate::pb::kvorumpb::SnapshotBegin;
 use crate::values::ReadError;
 
 /// Maximum number of chunks, of up to 320 KiB each, that wait to be sent.
-pub const CHUNKS_IN_FLIGHT: usize = 8;
+pub(crate) const CHUNKS_IN_FLIGHT: usize = 8;
 /// A transfer fails if the other side sends nothing for this time.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum delay that a throttle makes up for after it was late or had nothing to send.
 const THROTTLE_CATCH_UP_MAX: Duration = Duration::from_millis(100);
 

@@ -42,12 +42,12 @@ pub enum SendError {
 impl SendError {
     /// Whether the receiver has no room for the snapshot: it lacks disk space, or receives too many snapshots already.
     /// The receiver then has no partial data of it.
-    pub fn is_lack_of_room(&self) -> bool {
+    pub(crate) fn is_lack_of_room(&self) -> bool {
         matches!(self, SendError::Refused(status) if status.code() == Code::ResourceExhausted)
     }
 
     /// Whether another attempt with the same snapshot may succeed.
-    pub fn may_be_resumed(&self) -> bool {
+    pub(crate) fn may_be_resumed(&self) -> bool {
         match self {
             // `DataLoss` means that the snapshot failed the receiver's verification. After that, as after a lack of
             // room, the receiver has discarded the data.

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::codegen::Service;
 use tonic::{Code, Status};
 
+use super::incoming::INTERRUPTED_SNAPSHOT_KEPT_MAX;
 use super::*;
 use crate::os::task;
 use crate::pb::kvorumpb::peer_client::PeerClient;

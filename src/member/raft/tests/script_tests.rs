@@ -39,7 +39,7 @@ use super::*;
 type Fallible<T = ()> = Result<T, Box<dyn Error>>;
 
 fn directory() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/src/raft/tests/scripts"))
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/scripts"))
 }
 
 macro_rules! scripts {

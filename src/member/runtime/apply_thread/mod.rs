@@ -67,7 +67,7 @@ const PAUSE_PER_KEY_MAX: Duration = Duration::from_micros(4);
 
 /// Limits of physical compaction: `--compaction-batch-limit`, `--compaction-sleep-interval`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CompactionPace {
+pub struct CompactionPace {
     /// Maximum keys examined per step.
     pub keys_per_step: usize,
     /// The total of the pauses for each step.
@@ -94,7 +94,7 @@ impl CompactionPace {
 }
 
 /// Everything the apply thread works with.
-pub(crate) struct ApplyThread {
+pub struct ApplyThread {
     /// The member's shared data. Only this thread writes to the state.
     pub shared: MemberHandles,
     /// The thread's mailbox.
@@ -240,7 +240,7 @@ impl Worker<ApplyTask> for Running {
 
 impl ApplyThread {
     /// Runs until told to stop, or until an entry cannot be applied. Then all waiting callers get an error.
-    pub(crate) fn run(self) {
+    pub fn run(self) {
         let waiters = Arc::clone(&self.shared.waiters);
         // `mailbox::run` drops the inbox at its end. The raft thread then sees that this thread has ended, and
         // responds to later proposals itself.

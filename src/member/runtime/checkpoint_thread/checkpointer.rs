@@ -51,7 +51,7 @@ pub(crate) fn large_log_id(
 }
 
 /// Decides when a delta is due, and sends it to the checkpoint thread.
-pub(crate) struct Checkpointer {
+pub struct Checkpointer {
     tasks: Sender<CheckpointTask>,
     busy: Arc<AtomicBool>,
     snapshot_count: u64,

@@ -69,7 +69,7 @@ use crate::storage::{Generations, SledLimit, StorageError};
 use crate::values::KvFile;
 
 /// Backoff before a write to a full disk is retried.
-pub(crate) const FULL_RETRY: Duration = Duration::from_secs(1);
+pub const FULL_RETRY: Duration = Duration::from_secs(1);
 /// While versions may be read from the files of earlier checkpoints, the thread checks this often
 /// whether their space can be freed.
 const RETIRED_POLL: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(25);
 const DAMAGE_POLL: Duration = Duration::from_secs(1);
 
 /// Everything the checkpoint thread works with.
-pub(crate) struct CheckpointThread {
+pub struct CheckpointThread {
     /// The current checkpoint.
     pub store: Store,
     /// Creates, switches and deletes checkpoints.
@@ -121,7 +121,7 @@ pub(crate) struct CheckpointThread {
 
 /// Describes the checkpoint and the log on disk. The installation of a snapshot replaces both.
 #[derive(Default)]
-pub(crate) struct Persisted {
+pub struct Persisted {
     /// The applied index of the checkpoint.
     pub index: u64,
     /// The revision of the checkpoint.
@@ -139,7 +139,7 @@ pub(crate) struct Persisted {
 
 impl CheckpointThread {
     /// Runs until told to stop or the store fails.
-    pub(crate) fn run(mut self) {
+    pub fn run(mut self) {
         if let Err(error) = self.run_until_stopped() {
             self.shared.fatal.raise("checkpoint", error);
         }

@@ -48,7 +48,7 @@ pub(super) enum RewriteStep {
 }
 
 /// A rewrite in progress.
-pub(crate) struct Rewrite {
+pub struct Rewrite {
     /// The new checkpoint.
     next: Box<dyn Storage>,
     /// The versions that remain to be copied.

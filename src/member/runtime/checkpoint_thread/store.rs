@@ -15,7 +15,7 @@ use crate::storage::{Generations, Storage};
 use crate::values::KvFile;
 
 /// The current checkpoint.
-pub(crate) enum Store {
+pub enum Store {
     Open(Box<dyn Storage>),
     /// All earlier deltas are durable in it, so it is reopened when there is space.
     ClosedWhileFull {

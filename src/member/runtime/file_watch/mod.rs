@@ -39,7 +39,7 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
 const CONFIRMATIONS_MAX: usize = 10;
 
 /// The thread that checks a member's files.
-pub(crate) struct FileWatch {
+pub struct FileWatch {
     files: Files,
     shared: MemberHandles,
     raft: Mailbox<RaftInput>,
@@ -48,7 +48,7 @@ pub(crate) struct FileWatch {
 
 impl FileWatch {
     /// Records the current state of the files as the baseline. The member's threads must not run yet. Blocks.
-    pub(crate) fn new(
+    pub fn new(
         member_dir: &Path,
         segments: OpenSegments,
         shared: MemberHandles,
@@ -64,7 +64,7 @@ impl FileWatch {
     /// Runs until a file is lost or `running` is disconnected, which means that the raft, log and apply threads
     /// have ended. If `is_dropped` is set, losses are ignored: the owner does not wait for the member to stop, and
     /// may be removing the files.
-    pub(crate) fn run(mut self, running: &Receiver<()>, is_dropped: &AtomicBool) {
+    pub fn run(mut self, running: &Receiver<()>, is_dropped: &AtomicBool) {
         loop {
             let has_ended = running.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout);
             if has_ended && self.is_disposable {

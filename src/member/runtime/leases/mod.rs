@@ -79,7 +79,7 @@ thread_local! {
 
 /// The lease deadlines. Keepalives, the apply thread (for granted and revoked leases) and the
 /// [leader's lease task](super::lease_duty) share one lock and hold it briefly.
-pub(crate) struct LeaseClock {
+pub struct LeaseClock {
     began: Instant,
     /// The runtime whose clock is used on all threads. If a test has paused that clock, threads outside the runtime
     /// would otherwise read a different time.
@@ -134,7 +134,7 @@ impl LeaseClock {
     }
 
     /// Advances the clock, so that tests need not wait for leases to expire.
-    pub(crate) fn advance(&self, by: Duration) {
+    pub fn advance(&self, by: Duration) {
         let micros = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
         let add = |advanced: u64| Some(advanced.saturating_add(micros));
         // `fetch_update` cannot fail, because `add` always returns `Some`.
@@ -144,7 +144,7 @@ impl LeaseClock {
     }
 
     /// Whether there are leases that have expired and are not revoked yet.
-    pub(crate) fn has_expired(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         self.deadlines.current().is_some_and(|(_, deadlines)| deadlines.expiry.has_due(self.now()))
     }
 

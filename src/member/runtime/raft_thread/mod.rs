@@ -76,7 +76,7 @@ const CATCH_UP_TICKS_MAX: u32 = 2;
 const BUSY_FOR: Duration = Duration::from_millis(20);
 
 /// How the raft thread reaches other members. No method blocks.
-pub(crate) trait Outbox: Send {
+pub trait Outbox: Send {
     /// Sends a message; returns `false` when it is dropped.
     fn send(&mut self, message: Outgoing) -> bool;
 
@@ -86,7 +86,7 @@ pub(crate) trait Outbox: Send {
 }
 
 /// Everything the raft thread works with.
-pub(crate) struct RaftParts {
+pub struct RaftParts {
     /// The new node.
     pub node: Node,
     /// The entries to apply before the node runs.
@@ -133,7 +133,7 @@ impl Drop for StopGuard {
 }
 
 /// The raft thread. The simulator runs it turn by turn instead.
-pub(crate) struct RaftThread {
+pub struct RaftThread {
     parts: RaftParts,
     reads: Reads,
     next_tick: Instant,
@@ -165,7 +165,7 @@ pub(crate) enum RaftFailure {
 
 impl RaftThread {
     /// A thread that has not run yet; its clock starts at `now`.
-    pub(crate) fn new(parts: RaftParts, now: Instant) -> RaftThread {
+    pub fn new(parts: RaftParts, now: Instant) -> RaftThread {
         parts.shared.published.set_last_removed(parts.node.last_removed());
         let next_tick = now + parts.tick;
         let reads = Reads::new(
@@ -190,7 +190,7 @@ impl RaftThread {
 
     /// Applies a large backlog of committed entries (the *replay*), and then takes turns until told to stop. If this
     /// member is the only voter, it campaigns at once.
-    pub(crate) fn run(self) {
+    pub fn run(self) {
         // Variables are dropped in reverse order: first the thread with its mailbox, then `_stop_guard`, which
         // notifies the other threads once no new requests can arrive.
         let _stop_guard = StopGuard {

@@ -31,7 +31,7 @@ const CHECKPOINT_POLL: Duration = Duration::from_millis(2);
 
 /// The committed entries that are yet to be applied.
 #[derive(Debug, Default)]
-pub(crate) struct Replay {
+pub struct Replay {
     /// The index of the last entry that was applied before the replay, or added to a batch.
     after: u64,
     /// The entries of the span that was read last.

@@ -26,7 +26,7 @@ const LARGE_KEYS_BYTES: usize = 4096;
      member more memory",
     free.bytes >> 20, free.limit_bytes >> 20
 )]
-pub(crate) struct NoMemory {
+pub struct NoMemory {
     free: Free,
     watches: usize,
     streams: usize,

@@ -18,7 +18,7 @@ pub(super) struct FeedMessage {
 
 /// The apply thread's handle to the hub. Dropping it closes the hub.
 #[derive(Debug)]
-pub(crate) struct Feed {
+pub struct Feed {
     pub(super) queue: mpsc::Sender<FeedMessage>,
     pub(super) shared: Arc<HubState>,
 }

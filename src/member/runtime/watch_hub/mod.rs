@@ -65,14 +65,14 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use self::admission::NoMemory;
 use self::early_progress::EarlyProgress;
-pub(crate) use self::feed::Feed;
+pub use self::feed::Feed;
 use self::feed::FeedMessage;
 pub(crate) use self::permissions::Check;
 use self::permissions::Permissions;
 use self::state::{HubState, Limits};
+pub(crate) use self::stream::HeaderSource;
 use self::stream::{Control, HubEnd, StreamOutbox};
-pub(crate) use self::stream::{HeaderSource, HubHandle};
-pub use self::stream::{Requests, Responses, StreamEnded, WatchStream};
+pub use self::stream::{HubHandle, Requests, Responses, StreamEnded, WatchStream};
 use crate::mvcc::Change;
 use crate::mvcc::watch::{
     Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,
@@ -111,7 +111,7 @@ pub(crate) const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Settings of the hub.
 #[derive(Debug, Clone)]
-pub(crate) struct WatchConfig {
+pub struct WatchConfig {
     /// Interval of progress notifications for idle watchers with `progress_notify`. It varies by
     /// 10% in both directions, so that streams opened together do not stay in step. At least
     /// [`MIN_PROGRESS_INTERVAL`].
@@ -132,7 +132,7 @@ struct HubStream {
 }
 
 /// The hub. [`WatchHub::run`] is its task.
-pub(crate) struct WatchHub<H> {
+pub struct WatchHub<H> {
     history: H,
     header: HeaderSource,
     config: WatchConfig,
@@ -191,11 +191,7 @@ impl<H: History> History for PageCacheOnly<'_, H> {
 
 impl<H: History + Send + 'static> WatchHub<H> {
     /// Creates a hub that starts at the latest revision of `history`, with its handle and feed.
-    pub(crate) fn new(
-        history: H,
-        header: HeaderSource,
-        config: WatchConfig,
-    ) -> (Self, HubHandle, Feed) {
+    pub fn new(history: H, header: HeaderSource, config: WatchConfig) -> (Self, HubHandle, Feed) {
         Self::with_limits(history, header, config, Limits::default())
     }
 
@@ -230,7 +226,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
     }
 
     /// Runs until the hub is closed or the [`Feed`] is dropped, then ends all streams.
-    pub(crate) async fn run(self) {
+    pub async fn run(self) {
         self.run_with(|hub| async {
             // A violated invariant must not call the panic hook, with which an embedding program may exit. So the
             // blocking thread uses `without_hook`, and its panic is resumed below, in this task.

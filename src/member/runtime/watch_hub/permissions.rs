@@ -19,7 +19,7 @@ use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use crate::pb::mvccpb::Event;
 
 /// Decides which keys the client of a stream may watch.
-pub(crate) trait Check: Send {
+pub trait Check: Send {
     /// For a new watch. The error is the `cancel_reason`.
     fn may_create(&mut self, key: &[u8], range_end: &[u8]) -> Result<(), String>;
 
@@ -78,7 +78,8 @@ impl Feed {
 
 impl Responses {
     /// Why the client may not read the next event, if the stream has ended for that reason.
-    pub(crate) fn denial(&self) -> Option<Error> {
+    #[doc(hidden)]
+    pub fn denial(&self) -> Option<Error> {
         self.gate.denial.get().cloned()
     }
 }

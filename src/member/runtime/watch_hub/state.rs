@@ -17,7 +17,7 @@ pub(crate) const STREAM_BYTES: usize = 2 << 20;
 
 /// Counts for metrics. The gauges are updated after every turn of the hub.
 #[derive(Debug, Default)]
-pub(crate) struct WatchStats {
+pub struct WatchStats {
     /// Current number of watchers.
     pub watchers: AtomicUsize,
     /// Current number of open streams.

@@ -31,7 +31,7 @@ pub(crate) type HeaderSource = Arc<dyn Fn(i64) -> ResponseHeader + Send + Sync>;
 
 /// Opens streams on the hub, and closes it. Clones refer to the same hub.
 #[derive(Debug, Clone)]
-pub(crate) struct HubHandle {
+pub struct HubHandle {
     pub(super) control: mpsc::UnboundedSender<Control>,
     pub(super) shared: Arc<HubState>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct HubHandle {
 impl HubHandle {
     /// Opens a stream without watchers. On a closed hub, the stream has already ended. Without a
     /// `check`, every watch is allowed.
-    pub(crate) fn open_stream(&self, check: Option<Box<dyn Check>>) -> WatchStream {
+    pub fn open_stream(&self, check: Option<Box<dyn Check>>) -> WatchStream {
         let (stream, hub_end) = self.new_stream(check);
         // Fails when the hub has ended. Then the stream finds its channels closed.
         let _ = self.control.send(Control::Open(hub_end));
@@ -78,12 +78,12 @@ impl HubHandle {
     }
 
     /// Stops the hub and ends all streams. Queued responses can still be read.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.shared.close();
     }
 
     /// The hub's counts.
-    pub(crate) fn stats(&self) -> &WatchStats {
+    pub fn stats(&self) -> &WatchStats {
         &self.shared.stats
     }
 }
@@ -130,7 +130,8 @@ pub struct Responses {
 
 impl Responses {
     /// Enables the limit [`UNREAD_BATCHES`], for a remote client, whose connection has buffers of its own.
-    pub(crate) fn set_remote(&self) {
+    #[doc(hidden)]
+    pub fn set_remote(&self) {
         self.gate.unread_max.store(UNREAD_BATCHES, Ordering::SeqCst);
     }
 

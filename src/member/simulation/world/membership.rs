@@ -292,7 +292,7 @@ impl World {
     }
 
     /// Whether the last of two voters has missed that the other one has committed its own removal. As in etcd, it
-    /// then needs `--force-new-cluster`. `src/raft/README.md` describes this limit.
+    /// then needs `--force-new-cluster`. `src/member/raft/README.md` describes this limit.
     pub(super) fn is_last_voter_stranded(&self) -> bool {
         let Some(last) = self.judge.roll.voter_left_by_its_leader() else { return false };
         let life = self.member_of(last).and_then(|member| self.machines[member].life.as_ref());

@@ -51,15 +51,15 @@ const STEP_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Written {
     /// The revision of the version.
-    pub revision: Revision,
+    pub(crate) revision: Revision,
     /// The encoded version.
-    pub kv: Bytes,
+    pub(crate) kv: Bytes,
     /// Where it is on disk.
-    pub place: Place,
+    pub(crate) place: Place,
 }
 
 /// The key of the one record in the table Head.
-pub const HEAD: &[u8] = b"head";
+pub(crate) const HEAD: &[u8] = b"head";
 
 /// Why a checkpoint could not be read back.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ pub enum RecoverError {
 }
 
 /// The key of an MVCC record.
-pub fn key(revision: Revision) -> Bytes {
+pub(crate) fn key(revision: Revision) -> Bytes {
     let mut key = Vec::with_capacity(16);
     key.extend_from_slice(&revision.main.to_be_bytes());
     key.extend_from_slice(&revision.sub.to_be_bytes());
@@ -94,7 +94,7 @@ pub(crate) fn revision(key: &[u8]) -> Option<Revision> {
 }
 
 /// The value of an MVCC record.
-pub fn value(tombstone: bool, kv: &[u8]) -> Vec<u8> {
+pub(crate) fn value(tombstone: bool, kv: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(1 + kv.len());
     value.push(u8::from(tombstone));
     value.extend_from_slice(kv);
@@ -102,7 +102,7 @@ pub fn value(tombstone: bool, kv: &[u8]) -> Vec<u8> {
 }
 
 /// The checkpoint table for this kind of auth row.
-pub fn auth_table(of: AuthTable) -> Table {
+pub(crate) fn auth_table(of: AuthTable) -> Table {
     match of {
         AuthTable::Auth => Table::Auth,
         AuthTable::User => Table::User,
@@ -156,12 +156,12 @@ fn new_records(delta: &Delta, held: i64) -> impl Iterator<Item = &Record> {
 }
 
 /// Size of the records that [`write()`] adds to a checkpoint with revision `held`.
-pub fn new_bytes(delta: &Delta, held: i64) -> u64 {
+pub(crate) fn new_bytes(delta: &Delta, held: i64) -> u64 {
     new_records(delta, held).map(|(.., kv)| record_bytes(kv.len())).sum()
 }
 
 /// Like [`new_bytes`], but compressed as in the version file. Takes as long as writing them.
-pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
+pub(crate) fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
     let records = new_records(delta, held);
     block::stored_bytes(
         records.map(|(revision, tombstone, kv)| (revision.record_key(*tombstone), &kv[..])),
@@ -169,7 +169,7 @@ pub fn new_stored_bytes(delta: &Delta, held: i64) -> u64 {
 }
 
 /// Like [`new_bytes`], but as a `SledLimit` counts them.
-pub fn new_counted_bytes(delta: &Delta, held: i64) -> u64 {
+pub(crate) fn new_counted_bytes(delta: &Delta, held: i64) -> u64 {
     counted_bytes(new_records(delta, held).count() as u64, new_bytes(delta, held))
 }
 
@@ -177,7 +177,7 @@ pub fn new_counted_bytes(delta: &Delta, held: i64) -> u64 {
 /// to remove. The result is not exact: the state changes during the count, and tombstones due for
 /// removal count as kept. So does everything not examined within `steps_max` steps of
 /// `RECORDS_PER_STEP` changes each.
-pub fn kept_bytes(state: &StateLock, steps_max: usize) -> u64 {
+pub(crate) fn kept_bytes(state: &StateLock, steps_max: usize) -> u64 {
     let (mut kept_bytes, mut next) =
         (state.blocking_read().store().size_bytes(), Revision::default());
     let mut slice = TimeSlice::begin();
@@ -205,7 +205,7 @@ pub fn fill(storage: &mut dyn Storage, delta: &Delta) -> Result<(), StorageError
 ///
 /// # Errors
 /// The store fails.
-pub fn fill_with(
+pub(crate) fn fill_with(
     storage: &mut dyn Storage,
     delta: &Delta,
     records: &mut dyn Iterator<Item = Record>,
@@ -218,7 +218,7 @@ pub fn fill_with(
 ///
 /// # Errors
 /// The store fails.
-pub fn append(
+pub(crate) fn append(
     storage: &mut dyn Storage,
     records: &mut dyn Iterator<Item = Record>,
 ) -> Result<(), StorageError> {
@@ -274,7 +274,7 @@ fn write_rest(storage: &mut dyn Storage, delta: &Delta, is_new: bool) -> Result<
 ///
 /// Changes since the last delta are included here and in the next delta again; [`write()`] skips
 /// them then.
-pub fn snapshot(state: &Arc<StateLock>, pins: &Arc<Pins>) -> (Delta, Records) {
+pub(crate) fn snapshot(state: &Arc<StateLock>, pins: &Arc<Pins>) -> (Delta, Records) {
     let held = state.blocking_read();
     let walk = held.store().walk();
     let pin = pins.pin(walk.floor());
@@ -312,7 +312,7 @@ pub(crate) fn fill_sorted(
 
 /// The records of a state as of one revision, in revision order. They are read in steps. The state
 /// may change between steps, but it must not be replaced. Check `error` at the end.
-pub struct Records {
+pub(crate) struct Records {
     state: Arc<StateLock>,
     walk: RevisionWalk,
     pin: Pin,
@@ -322,12 +322,12 @@ pub struct Records {
     /// Whether the reader lets other threads run: see [`TimeSlice`].
     pub(crate) yields: bool,
     /// A record could not be read, so the records are not complete.
-    pub error: Option<ReadError>,
+    pub(crate) error: Option<ReadError>,
 }
 
 impl Records {
     /// The records that a compaction to this revision removes are left out.
-    pub fn compact_revision(&self) -> i64 {
+    pub(crate) fn compact_revision(&self) -> i64 {
         self.walk.floor()
     }
 
@@ -343,7 +343,7 @@ impl Records {
     ///
     /// # Errors
     /// The store fails.
-    pub fn append_run(
+    pub(crate) fn append_run(
         &mut self,
         storage: &mut dyn Storage,
         bytes_max: usize,
@@ -378,7 +378,7 @@ impl Records {
     }
 
     /// Continues with the records up to the current state, and returns the rest of that state.
-    pub fn catch_up(&mut self) -> Delta {
+    pub(crate) fn catch_up(&mut self) -> Delta {
         let state = self.state.blocking_read();
         self.walk.extend(state.store());
         state.delta_without_key_versions()
@@ -419,7 +419,7 @@ impl Iterator for Records {
 ///
 /// # Errors
 /// The store fails, or its head was lost.
-pub fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
+pub(crate) fn has_head(storage: &dyn Storage) -> Result<bool, StorageError> {
     let mut is_there = false;
     storage.scan(Table::Head, b"", b"", &mut |key, _| {
         is_there |= key == HEAD;
@@ -496,14 +496,17 @@ pub(crate) fn version(key: &[u8], mut value: Bytes) -> Result<Record, &'static s
 }
 
 /// Receives the key and revision of a version, and its place or its bytes. `Break` ends the scan.
-pub type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Kv) -> ControlFlow<()> + 'a;
+pub(crate) type VisitPlace<'a> = dyn FnMut(&[u8], Revision, Kv) -> ControlFlow<()> + 'a;
 
 /// Passes each version that is no tombstone to `visit`: with its place if it is in the version file, and else with its
 /// bytes.
 ///
 /// # Errors
 /// The store fails, or has an invalid record.
-pub fn places(storage: &dyn Storage, visit: &mut VisitPlace<'_>) -> Result<(), RecoverError> {
+pub(crate) fn places(
+    storage: &dyn Storage,
+    visit: &mut VisitPlace<'_>,
+) -> Result<(), RecoverError> {
     let mut found = Ok(());
     storage.scan_versions(&mut |key, value, place| match version(key, value)
         .map(|record| (record, place))
@@ -524,13 +527,13 @@ pub fn places(storage: &dyn Storage, visit: &mut VisitPlace<'_>) -> Result<(), R
 #[derive(Debug, Default)]
 pub struct Legible {
     /// The head, with the checkpoint's index and revision.
-    pub head: Option<CheckpointHead>,
+    pub(crate) head: Option<CheckpointHead>,
     /// All members; empty if one of the records is unreadable.
-    pub members: Vec<MemberRecord>,
+    pub(crate) members: Vec<MemberRecord>,
 }
 
 /// The cluster and member that the checkpoint belongs to.
-pub fn identity(head: &CheckpointHead) -> Identity {
+pub(crate) fn identity(head: &CheckpointHead) -> Identity {
     Identity { cluster_id: head.cluster_id, member_id: head.member_id }
 }
 

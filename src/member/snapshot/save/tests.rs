@@ -192,7 +192,7 @@ async fn a_save_that_keeps_too_much_or_whose_state_is_replaced_is_given_up() {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_file_is_written_in_a_directory_that_may_not_be_listed() {
-    atomic_file::tests::in_unlistable_directory(|directory| {
+    test_support::scratch::in_unlistable_directory(|directory| {
         let path = directory.join("db");
         Save::new(&new_state(), &Arc::default()).write_file(&path, |record| record).unwrap();
         assert!(path.is_file());

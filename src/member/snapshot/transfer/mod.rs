@@ -129,7 +129,7 @@ impl Source {
     }
 
     /// The cluster's members as of the snapshot, for raft's snapshot metadata.
-    pub fn configuration(&self) -> Configuration {
+    pub(crate) fn configuration(&self) -> Configuration {
         let (learners, voters): (Vec<_>, Vec<_>) =
             self.members.iter().partition(|member| member.is_learner);
         let ids = |members: Vec<&MemberRecord>| members.iter().map(|member| member.id).collect();
@@ -276,7 +276,7 @@ impl Kept {
 
 impl OutgoingSnapshots {
     /// Creates sources from this state. `stored_bytes` returns [`SnapshotSource::stored_bytes`] for it.
-    pub fn new(
+    pub(crate) fn new(
         state: Arc<StateLock>,
         pins: Arc<Pins>,
         stored_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
@@ -305,7 +305,12 @@ impl OutgoingSnapshots {
 
     /// Called when a transfer to a member has ended. If it can be resumed, its source is kept for
     /// [`RESUME_MAX`] and then removed automatically. Must be called within the async runtime.
-    pub fn ended(self: &Arc<Self>, member: u64, source: Source, sent: &Result<(), SendError>) {
+    pub(crate) fn ended(
+        self: &Arc<Self>,
+        member: u64,
+        source: Source,
+        sent: &Result<(), SendError>,
+    ) {
         if sent.as_ref().err().is_none_or(|error| !error.may_be_resumed()) {
             return;
         }
@@ -367,7 +372,7 @@ pub enum FillError {
 
 impl FillError {
     /// Whether the disk is full, so that the same operation may succeed when there is space.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         match self {
             FillError::Storage(error) | FillError::Records(RecoverError::Storage(error)) => {
                 error.is_full()

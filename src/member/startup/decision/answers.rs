@@ -11,21 +11,21 @@ use crate::state::reconfig::quorum;
 
 /// A response to the `Members` RPC.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Answer {
+pub struct Answer {
     /// The URL that was called.
-    pub(crate) url: String,
-    pub(crate) cluster: MembersResponse,
-    pub(crate) directories: DirectoryIds,
+    pub url: String,
+    pub cluster: MembersResponse,
+    pub directories: DirectoryIds,
 }
 
 /// The results of one round of calls.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Answers {
-    pub(crate) received: Vec<Answer>,
+pub struct Answers {
+    pub received: Vec<Answer>,
     /// For `existing`: the ID that the received member list has for this node. Finding it can need DNS.
-    pub(crate) added_id: Option<u64>,
+    pub added_id: Option<u64>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
-    pub(crate) was_removed: bool,
+    pub was_removed: bool,
 }
 
 impl Answers {
@@ -59,7 +59,7 @@ impl Answer {
     }
 
     /// Whether the node has no data.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.cluster.members.is_empty()
     }
 

@@ -10,7 +10,7 @@ use crate::state::reconfig::join::is_joining;
 
 /// How a node without data gets into its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     /// `--initial-cluster-state=new`, and `auto` without other nodes.
     New,
     /// `--initial-cluster-state=existing`.
@@ -23,40 +23,40 @@ pub(crate) enum Mode {
 
 /// A node that the flags name.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
+pub struct Node {
     /// Empty for a URL of `--join`, which may lead to any member.
-    pub(crate) name: String,
-    pub(crate) urls: Vec<String>,
+    pub name: String,
+    pub urls: Vec<String>,
 }
 
 /// This node as an initial member of the cluster that its flags would create.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Founder {
-    pub(crate) identity: Identity,
+pub struct Founder {
+    pub identity: Identity,
     /// The applied index of its first state, which is higher with `--initial-snapshot`.
     pub(crate) first_index: u64,
     /// See [`Bootstrap::initial_snapshot_id`]. The caller sets it, because it reads the file.
-    pub(crate) snapshot_id: Option<u64>,
+    pub snapshot_id: Option<u64>,
 }
 
 /// The flags that a decision depends on.
 #[derive(Debug, Clone)]
-pub(crate) struct Flags {
-    pub(crate) mode: Mode,
+pub struct Flags {
+    pub mode: Mode,
     /// `--force-new-cluster`.
-    pub(crate) is_forced: bool,
-    pub(crate) has_wal_dir: bool,
+    pub is_forced: bool,
+    pub has_wal_dir: bool,
     /// With discovery: the default peer URLs, if the node advertises others. A member with them predates these flags.
-    pub(crate) urls_before_discovery: Option<Vec<String>>,
-    pub(crate) own: Node,
-    pub(crate) others: Vec<Node>,
+    pub urls_before_discovery: Option<Vec<String>>,
+    pub own: Node,
+    pub others: Vec<Node>,
     /// `None` if `--initial-cluster` lacks `--name`.
-    pub(crate) founder: Option<Founder>,
+    pub founder: Option<Founder>,
 }
 
 impl Flags {
     /// The flags of a node that has the others in `--initial-cluster`, and its log in `--data-dir`.
-    pub(crate) fn new(mode: Mode, bootstrap: &Bootstrap) -> Flags {
+    pub fn new(mode: Mode, bootstrap: &Bootstrap) -> Flags {
         let mut own = Node { name: bootstrap.name.clone(), urls: Vec::new() };
         let mut others = Vec::new();
         let mut founder = None;
@@ -81,7 +81,7 @@ impl Flags {
     }
 
     /// The flags of a node that has these URLs in `--join`. All nodes can have the same list, with their own URLs in it.
-    pub(crate) fn joining(bootstrap: &Bootstrap, own_urls: Vec<String>, join: &[String]) -> Flags {
+    pub fn joining(bootstrap: &Bootstrap, own_urls: Vec<String>, join: &[String]) -> Flags {
         let mut flags = Flags::new(Mode::Join, bootstrap);
         let urls = join.iter().filter(|url| !own_urls.contains(url));
         flags.others =
@@ -97,7 +97,7 @@ impl Flags {
 
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
     /// reports the ID of the cluster that it would create, or 0 if it only joins.
-    pub(crate) fn answer(&self, directory: &Directory) -> MembersResponse {
+    pub fn answer(&self, directory: &Directory) -> MembersResponse {
         let mut responder = Responder {
             name: self.own.name.clone(),
             peer_urls: self.own.urls.clone(),
@@ -137,7 +137,7 @@ impl Founder {
 
 /// The content of the data directory.
 #[derive(Debug)]
-pub(crate) enum Directory {
+pub enum Directory {
     /// No data, or only the first files of an interrupted start.
     Empty,
     Member(OwnMember),
@@ -145,18 +145,18 @@ pub(crate) enum Directory {
 
 /// The member in the data directory, as of its checkpoint.
 #[derive(Debug)]
-pub(crate) struct OwnMember {
-    pub(crate) identity: Identity,
-    pub(crate) members: Vec<MemberRecord>,
-    pub(crate) applied_index: u64,
+pub struct OwnMember {
+    pub identity: Identity,
+    pub members: Vec<MemberRecord>,
+    pub applied_index: u64,
     /// The IDs of the members' data directories.
-    pub(crate) directories: KnownDirectories,
+    pub directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
-    pub(crate) begins_with_restore: bool,
+    pub begins_with_restore: bool,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
-    pub(crate) last_removed: Option<u64>,
+    pub last_removed: Option<u64>,
     /// Whether the checkpoint has a removed member, or the log adds or removes one.
-    pub(crate) has_changed_members: bool,
+    pub has_changed_members: bool,
 }
 
 impl OwnMember {

@@ -49,12 +49,12 @@ mod outcome;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::answers::{Answer, Answers};
-pub(crate) use self::inputs::{Directory, Flags, Mode, Node, OwnMember};
-pub(crate) use self::outcome::{Decision, Objection, Refusal};
+pub use self::answers::{Answer, Answers};
+pub use self::inputs::{Directory, Flags, Mode, Node, OwnMember};
+pub use self::outcome::{Decision, Objection, Refusal};
 
 /// The nodes whose answers [`decide`] needs.
-pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&'a Node> {
+pub fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&'a Node> {
     let all = flags.others.iter();
     match (flags.mode, directory) {
         (Mode::New | Mode::Existing | Mode::Auto, Directory::Empty) => all.collect(),
@@ -73,7 +73,7 @@ pub(crate) fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&
 
 /// The ID of the member in the directory, if [`decide`] needs to know whether it was removed.
 /// That is the case for the learner of an unfinished join: if it was removed, the node discards it and joins again.
-pub(crate) fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u64> {
+pub fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u64> {
     let Directory::Member(own) = directory else { return None };
     // A separate log cannot be moved aside in the same step as the other files.
     let may_discard = matches!(flags.mode, Mode::Join | Mode::Auto) && !flags.has_wal_dir;
@@ -81,7 +81,7 @@ pub(crate) fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u
 }
 
 /// Decides what this start does, by the tables in the module documentation.
-pub(crate) fn decide(flags: &Flags, directory: &Directory, answers: &Answers) -> Decision {
+pub fn decide(flags: &Flags, directory: &Directory, answers: &Answers) -> Decision {
     match directory {
         Directory::Empty => empty::decide(flags, answers),
         Directory::Member(own) => member::decide(flags, own, answers),

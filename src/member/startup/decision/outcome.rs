@@ -5,7 +5,7 @@ use crate::pb::kvorumpb::MembersResponse;
 
 /// The result of [`decide`](super::decide).
 #[derive(Debug, PartialEq)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// Create this member of a new cluster.
     Create,
     /// Create the member with this ID, which `member add` has put into this cluster.
@@ -28,7 +28,7 @@ pub(crate) enum Decision {
 
 /// Why a start must wait for a node. The text follows the name of that node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Objection {
+pub enum Objection {
     #[error("does not answer, and may have the data; start it, or see its log")]
     Silent,
     #[error(
@@ -63,7 +63,7 @@ pub(crate) enum Objection {
 
 /// Why a start fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub enum Refusal {
     /// `--initial-cluster` lacks `--name`.
     NotListed,
     /// The member with this ID has run before, and its directory is empty.

@@ -125,13 +125,13 @@ impl Bootstrap {
     ///
     /// # Errors
     /// Those of [`join::find`].
-    pub(crate) fn added_id(&self, cluster: &MembersResponse) -> Result<u64, OpenError> {
+    pub fn added_id(&self, cluster: &MembersResponse) -> Result<u64, OpenError> {
         let Bootstrap { initial_cluster, name, max_learners, .. } = self;
         Ok(join::find(cluster, initial_cluster, name, *max_learners, &join::resolve)?.id)
     }
 
     /// The settings for starting as the member `id`, which `cluster` has added.
-    pub(crate) fn as_added(&self, id: u64, cluster: MembersResponse) -> Bootstrap {
+    pub fn as_added(&self, id: u64, cluster: MembersResponse) -> Bootstrap {
         // IDs serve as names, because member names need not be unique.
         let members =
             cluster.members.iter().map(|member| (member.id.to_string(), member.peer_urls.clone()));
@@ -148,13 +148,13 @@ impl Bootstrap {
 
     /// Identifies the data that `--initial-snapshot` and its bump of the revision give a new member. `None` without
     /// that flag, or if the file cannot be used, which the creation of the member reports. Blocks briefly.
-    pub(crate) fn initial_snapshot_id(&self) -> Option<u64> {
+    pub fn initial_snapshot_id(&self) -> Option<u64> {
         let hash = SnapshotFile::open(self.initial_snapshot.as_ref()?).ok()?.stored_hash().ok()?;
         Some(u64::from_be_bytes(*hash.first_chunk()?).wrapping_add(self.bump_revision.unwrap_or(0)))
     }
 
     /// The peer URLs of all other members, in etcd's order.
-    pub fn other_peer_urls(&self) -> Vec<String> {
+    pub(crate) fn other_peer_urls(&self) -> Vec<String> {
         let others = self.initial_cluster.iter().filter(|(name, _)| *name != self.name);
         let mut urls: Vec<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
         urls.sort_unstable();
@@ -188,7 +188,7 @@ impl DataLocation {
     }
 
     /// The directories that the member writes to, and whose free space matters.
-    pub(crate) fn directories(&self) -> Vec<PathBuf> {
+    pub fn directories(&self) -> Vec<PathBuf> {
         match self {
             DataLocation::Memory => Vec::new(),
             DataLocation::Disk { data_dir, wal_dir, .. } => {
@@ -257,7 +257,7 @@ pub fn is_first_start(location: &DataLocation) -> Result<bool, OpenError> {
 ///
 /// # Errors
 /// [`OpenError::Incomplete`], [`OpenError::Misplaced`], or an I/O error.
-pub(crate) fn refuse_signs_of_data(location: &DataLocation) -> Result<(), OpenError> {
+pub fn refuse_signs_of_data(location: &DataLocation) -> Result<(), OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
     MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync).refuse_signs_of_data()
 }
@@ -266,7 +266,7 @@ pub(crate) fn refuse_signs_of_data(location: &DataLocation) -> Result<(), OpenEr
 ///
 /// # Errors
 /// [`OpenError::Directory`].
-pub(crate) fn check_writable(location: &DataLocation) -> Result<(), OpenError> {
+pub fn check_writable(location: &DataLocation) -> Result<(), OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, .. } = location else { return Ok(()) };
     let member_dir = data_dir.join("member");
     for (dir, flag) in [(Some(&member_dir), "data-dir"), (wal_dir.as_ref(), "wal-dir")] {
@@ -351,7 +351,7 @@ pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, 
 ///
 /// # Errors
 /// [`OpenError`].
-pub(crate) fn open_existing(
+pub fn open_existing(
     location: &DataLocation,
     bootstrap: &Bootstrap,
 ) -> Result<Option<Recovery>, OpenError> {
@@ -445,7 +445,7 @@ fn open_on_disk(
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.
-pub(crate) fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, OpenError> {
+pub fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
     let Recovery { state, mut log, identity, .. } = recovery;

@@ -86,7 +86,7 @@ use crate::storage::{DiskGenerations, SledLimit, SledStorage, StorageError};
 
 /// A member with a damaged checkpoint and an intact log. Holds the lock on the member directory.
 #[derive(Debug)]
-pub(crate) struct Damage {
+pub struct Damage {
     /// A description of the damage.
     what: String,
     data_dir: PathBuf,
@@ -102,7 +102,7 @@ pub(crate) struct Damage {
 
 /// Why a peer's snapshot could not replace the damaged checkpoint.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReplaceError {
+pub enum ReplaceError {
     /// The snapshot cannot be used. One from another peer may work.
     #[error(transparent)]
     Fill(#[from] FillError),
@@ -147,7 +147,7 @@ impl Damage {
     ///
     /// # Errors
     /// `error` itself if the checkpoint is not damaged; another error if the log cannot be used.
-    pub(crate) fn examine(
+    pub fn examine(
         location: &DataLocation,
         bootstrap: &Bootstrap,
         error: OpenError,
@@ -239,22 +239,22 @@ impl Damage {
     }
 
     /// Describes the damage.
-    pub(crate) fn what(&self) -> &str {
+    pub fn what(&self) -> &str {
         &self.what
     }
 
     /// The IDs of this member and its cluster.
-    pub(crate) fn identity(&self) -> Identity {
+    pub fn identity(&self) -> Identity {
         self.log.identity
     }
 
     /// The lowest index at which a peer's snapshot may end.
-    pub(crate) fn at_least(&self) -> u64 {
+    pub fn at_least(&self) -> u64 {
         self.log.start.index
     }
 
     /// The last known peer URLs of the other members; empty for a single member.
-    pub(crate) fn peer_urls(&self) -> &[String] {
+    pub fn peer_urls(&self) -> &[String] {
         &self.peer_urls
     }
 
@@ -262,19 +262,19 @@ impl Damage {
     ///
     /// # Errors
     /// An I/O error.
-    pub(crate) fn received_snapshots(&self) -> io::Result<ReceivedSnapshots> {
+    pub fn received_snapshots(&self) -> io::Result<ReceivedSnapshots> {
         ReceivedSnapshots::open(Some(&self.member_dir.join("snap")))
     }
 
     /// Returns a check of whether the disk has room for a received snapshot and for the checkpoint made from it.
-    pub(crate) fn has_room(&self) -> HasRoom {
+    pub fn has_room(&self) -> HasRoom {
         let member_dir = self.member_dir.clone();
         Arc::new(move |bytes| space::has_room_for_snapshot(&member_dir, bytes))
     }
 
     /// Returns a blocking job that records this member's removal on disk, so that the member cannot continue with
     /// `--force-new-cluster`.
-    pub(crate) fn note_removal(&self) -> impl FnOnce() + use<> {
+    pub fn note_removal(&self) -> impl FnOnce() + use<> {
         let member_dir = self.member_dir.clone();
         move || StopFile::Removed.write(Some(&member_dir))
     }
@@ -284,7 +284,7 @@ impl Damage {
     ///
     /// # Errors
     /// [`ReplaceError`]. The checkpoint and the log are unchanged, unless it is [`ReplaceError::Open`].
-    pub(crate) fn replace(&mut self, pulled: Pulled) -> Result<(), ReplaceError> {
+    pub fn replace(&mut self, pulled: Pulled) -> Result<(), ReplaceError> {
         let Pulled { mut received_snapshot, index, term } = pulled;
         let announced = LogId { index, term };
         let Identity { cluster_id, member_id } = self.log.identity;
@@ -317,7 +317,7 @@ impl Damage {
     /// # Errors
     /// [`OpenError::Restore`] if the log does not have all entries since the cluster was
     /// created; an I/O error.
-    pub(crate) fn rebuild(&mut self, bootstrap: &Bootstrap) -> Result<(), OpenError> {
+    pub fn rebuild(&mut self, bootstrap: &Bootstrap) -> Result<(), OpenError> {
         // The flags give the state before the first entry. That state is usable only if the log was never truncated,
         // and the flags still describe the same member and cluster.
         let first = first_state(bootstrap);

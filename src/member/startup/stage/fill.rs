@@ -44,26 +44,26 @@ pub enum Revisions {
 }
 
 /// The properties of a new member that the database does not have, or that differ from it.
-pub struct NewMember {
+pub(crate) struct NewMember {
     /// The ids of the cluster and the member.
-    pub identity: Identity,
+    pub(crate) identity: Identity,
     /// The cluster's members.
-    pub members: Vec<MemberRecord>,
+    pub(crate) members: Vec<MemberRecord>,
     /// The ids of removed members.
-    pub removed_members: Vec<u64>,
+    pub(crate) removed_members: Vec<u64>,
     /// The index and term at which the member's log begins.
-    pub log_start: LogId,
+    pub(crate) log_start: LogId,
     /// Raft's initial hard state.
-    pub hard_state: HardState,
+    pub(crate) hard_state: HardState,
     /// What becomes of the revision.
-    pub revisions: Revisions,
+    pub(crate) revisions: Revisions,
     /// The log entries after `log_start`. They are committed, and the first start applies them.
-    pub entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
 }
 
 impl NewMember {
     /// A member of a new cluster, whose log has no entries.
-    pub fn restored(identity: Identity, members: Vec<MemberRecord>) -> NewMember {
+    pub(crate) fn restored(identity: Identity, members: Vec<MemberRecord>) -> NewMember {
         NewMember {
             identity,
             members,
@@ -180,7 +180,7 @@ impl StagingDirectory {
     ///
     /// # Errors
     /// [`StageError`].
-    pub fn fill(
+    pub(crate) fn fill(
         &mut self,
         source: &Source,
         member: &NewMember,

@@ -35,7 +35,8 @@ use crate::os::files;
 use crate::storage::{DiskGenerations, StorageError};
 use crate::version::ETCD_STORAGE_VERSION;
 
-pub use self::fill::{NewMember, RESTORED, Revisions};
+pub(crate) use self::fill::NewMember;
+pub use self::fill::{RESTORED, Revisions};
 pub use self::source::Source;
 
 /// The staging directory, within the data directory.
@@ -136,7 +137,7 @@ impl From<LogError> for StageError {
 }
 
 /// The staging directory in a data directory.
-pub fn directory(data_dir: &Path) -> PathBuf {
+pub(crate) fn directory(data_dir: &Path) -> PathBuf {
     data_dir.join(STAGING)
 }
 
@@ -168,7 +169,7 @@ pub fn is_complete(data_dir: &Path) -> io::Result<bool> {
 
 /// Whether a staging directory exists after [`complete`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Staging {
+pub(crate) enum Staging {
     /// There was none, or it has become `member`.
     Gone,
     /// It is incomplete, or `member` exists.
@@ -179,7 +180,7 @@ pub enum Staging {
 ///
 /// # Errors
 /// The error of the operating system.
-pub fn complete(data_dir: &Path) -> io::Result<Staging> {
+pub(crate) fn complete(data_dir: &Path) -> io::Result<Staging> {
     if !data_dir.join(STAGING).try_exists()? {
         return Ok(Staging::Gone);
     }
@@ -200,7 +201,7 @@ fn rename_to_member(data_dir: &Path) -> io::Result<()> {
 }
 
 /// A staging directory. Dropping it removes it and everything else that was created for it.
-pub struct StagingDirectory {
+pub(crate) struct StagingDirectory {
     data_dir: PathBuf,
     dir: PathBuf,
     /// Directories to remove, last first, unless the member is completed.
@@ -216,7 +217,7 @@ impl StagingDirectory {
     ///
     /// # Errors
     /// [`StageError::Directory`].
-    pub fn begin(claim: &Claim) -> Result<StagingDirectory, StageError> {
+    pub(crate) fn begin(claim: &Claim) -> Result<StagingDirectory, StageError> {
         let data_dir = claim.data_dir();
         let dir = data_dir.join(STAGING);
         let failed = |action| {
@@ -249,7 +250,7 @@ impl StagingDirectory {
     }
 
     /// Keeps the staging directory even if a later step fails. The next start then renames it.
-    pub fn keep(&mut self) {
+    pub(crate) fn keep(&mut self) {
         self.created_dirs.clear();
         self.existing_log_dir = None;
     }
@@ -258,7 +259,7 @@ impl StagingDirectory {
     ///
     /// # Errors
     /// [`StageError::Directory`]. The next start completes the rename if necessary.
-    pub fn finish(mut self) -> Result<(), StageError> {
+    pub(crate) fn finish(mut self) -> Result<(), StageError> {
         self.keep();
         rename_to_member(&self.data_dir).map_err(|error| StageError::Directory {
             action: "rename",

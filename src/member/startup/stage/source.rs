@@ -23,7 +23,7 @@ pub struct Source {
     pub(super) file: SnapshotFile,
     pub(super) database: Database,
     /// The content of the database, without the keys.
-    pub contents: Contents,
+    pub(crate) contents: Contents,
     /// The total size of the key versions.
     versions_bytes: u64,
 }
@@ -90,7 +90,7 @@ impl Source {
     }
 
     /// Disables authentication. Users and roles remain.
-    pub fn disable_auth(&mut self) {
+    pub(crate) fn disable_auth(&mut self) {
         for row in &mut self.contents.auth {
             if row.table == AuthTable::Auth && row.key == rows::ENABLED {
                 row.value = vec![0].into();

@@ -12,6 +12,6 @@ pub(crate) mod permissions;
 pub(crate) mod rows;
 pub(crate) mod store;
 
-pub(crate) use access::Access;
+pub use access::Access;
 pub(crate) use rows::{AuthRow, AuthTable};
 pub(crate) use store::AuthStore;

@@ -13,7 +13,7 @@ pub(crate) const REVISION: &str = "authRevision";
 
 /// The kind of an authentication row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum AuthTable {
+pub(crate) enum AuthTable {
     /// Whether authentication is enabled, and its revision.
     Auth,
     /// Users by name.
@@ -26,11 +26,11 @@ pub enum AuthTable {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AuthRow {
     /// The kind of row.
-    pub table: AuthTable,
+    pub(crate) table: AuthTable,
     /// The row's key.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The row's value.
-    pub value: Bytes,
+    pub(crate) value: Bytes,
 }
 
 /// The row of a user.

@@ -111,7 +111,7 @@ pub(crate) fn is_txn_read_only(request: &TxnRequest) -> bool {
 }
 
 /// Whether a transaction has comparisons, and no operation in either branch.
-pub(crate) fn txn_only_compares(request: &TxnRequest) -> bool {
+pub fn txn_only_compares(request: &TxnRequest) -> bool {
     !request.compare.is_empty() && both_branches(request).next().is_none()
 }
 

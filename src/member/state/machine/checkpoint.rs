@@ -29,20 +29,20 @@ pub struct Dirty {
     /// New records: revision, tombstone flag, and the stored bytes.
     pub records: Vec<(Revision, bool, Bytes)>,
     /// Total size of `records` in bytes.
-    pub records_bytes: usize,
+    pub(crate) records_bytes: usize,
     /// The number of records that compaction removed.
-    pub removed: usize,
+    pub(crate) removed: usize,
     /// Changed leases: the new content, or `None` if revoked.
-    pub leases: BTreeMap<i64, Option<leasepb::Lease>>,
+    pub(crate) leases: BTreeMap<i64, Option<leasepb::Lease>>,
     /// Changed authentication rows: the new content, or `None` if removed.
-    pub auth: BTreeMap<(AuthTable, Bytes), Option<Bytes>>,
+    pub(crate) auth: BTreeMap<(AuthTable, Bytes), Option<Bytes>>,
     /// Whether the checkpoint head, the members or `auth` changed, or a lease was granted or revoked.
-    pub rest: bool,
+    pub(crate) rest: bool,
 }
 
 impl Dirty {
     /// Whether nothing changed.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.has_at_most_remaining_ttls() && self.leases.is_empty()
     }
 
@@ -57,9 +57,9 @@ impl Dirty {
 #[derive(Debug)]
 pub struct Delta {
     /// The applied index and the small parts of the state.
-    pub head: CheckpointHead,
+    pub(crate) head: CheckpointHead,
     /// All members.
-    pub members: Vec<MemberRecord>,
+    pub(crate) members: Vec<MemberRecord>,
     /// The changes since the previous delta.
     pub dirty: Dirty,
 }
@@ -67,15 +67,15 @@ pub struct Delta {
 /// The contents of a checkpoint, as read from disk.
 pub struct Restored {
     /// The checkpoint head.
-    pub head: CheckpointHead,
+    pub(crate) head: CheckpointHead,
     /// All members.
-    pub members: Vec<MemberRecord>,
+    pub(crate) members: Vec<MemberRecord>,
     /// All leases.
-    pub leases: Vec<leasepb::Lease>,
+    pub(crate) leases: Vec<leasepb::Lease>,
     /// Users, roles and permissions.
-    pub auth: AuthStore,
+    pub(crate) auth: AuthStore,
     /// The keys and their history.
-    pub store: Store,
+    pub(crate) store: Store,
 }
 
 impl StateMachine {
@@ -113,7 +113,7 @@ impl StateMachine {
     }
 
     /// The changes since the last delta.
-    pub fn dirty(&self) -> &Dirty {
+    pub(crate) fn dirty(&self) -> &Dirty {
         &self.dirty
     }
 

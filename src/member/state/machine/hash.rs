@@ -9,14 +9,14 @@ use crate::values::ReadError;
 /// The checksum of everything except the keys: leases, members, alarms, authentication rows, the
 /// cluster version and the downgrade.
 #[derive(Debug)]
-pub struct RestHash {
+pub(crate) struct RestHash {
     crc: u32,
     bytes: usize,
 }
 
 impl RestHash {
     /// The checksum of the whole state, given the checksum of the keys.
-    pub fn after(&self, keys: u32) -> u32 {
+    pub(crate) fn after(&self, keys: u32) -> u32 {
         crc32c::crc32c_combine(keys, self.crc, self.bytes)
     }
 
@@ -38,7 +38,7 @@ impl StateMachine {
 
     /// The part of [`StateMachine::hash`] without the keys. The hash of the keys can be computed in
     /// steps ([`crate::mvcc::Store::hash_kv_begin`]).
-    pub fn hash_of_rest(&self) -> RestHash {
+    pub(crate) fn hash_of_rest(&self) -> RestHash {
         let mut rest = RestHash { crc: 0, bytes: 0 };
         rest.add(self.versions.cluster.as_bytes());
         rest.add(self.versions.downgrade_target.as_bytes());

@@ -15,7 +15,7 @@ pub(crate) const JUMP_REVISION_MAX: i64 = i64::MAX / 4;
 impl StateMachine {
     /// The revision of the snapshot from which the member was restored, until the jump that is to follow it. Members
     /// can differ in this, so it affects only what they propose.
-    pub fn pending_jump(&self) -> Option<i64> {
+    pub(crate) fn pending_jump(&self) -> Option<i64> {
         if self.has_jumped_since(self.restored_revision) {
             None
         } else {

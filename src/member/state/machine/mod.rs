@@ -106,7 +106,7 @@ impl StateMachine {
     /// snapshot from the leader will replace it. The member needs the member list to reach the
     /// others and to know the cluster id, but no member counts as voter or learner yet
     /// ([`StateMachine::configuration_members`]).
-    pub fn joining(
+    pub(crate) fn joining(
         member_id: u64,
         cluster_id: u64,
         members: Vec<MemberRecord>,
@@ -145,8 +145,7 @@ impl StateMachine {
     }
 
     /// The keys, for tests that modify them directly.
-    #[cfg(test)]
-    pub(crate) fn store_mut(&mut self) -> &mut Store {
+    pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
 
@@ -157,7 +156,7 @@ impl StateMachine {
     }
 
     /// The size of the keys and leases, which the quota limits, in bytes.
-    pub fn size_in_use_bytes(&self) -> u64 {
+    pub(crate) fn size_in_use_bytes(&self) -> u64 {
         self.store().size_in_use_bytes() + self.lessor.iter().len() as u64 * LEASE_COST_BYTES
     }
 
@@ -169,7 +168,7 @@ impl StateMachine {
     /// The voters and learners at the applied index: raft's configuration. Empty until an entry or
     /// snapshot has been applied, because the membership may have changed since the joining member
     /// got its member list.
-    pub fn configuration_members(&self) -> (Vec<u64>, Vec<u64>) {
+    pub(crate) fn configuration_members(&self) -> (Vec<u64>, Vec<u64>) {
         if self.applied.index == 0 {
             return (Vec::new(), Vec::new());
         }
@@ -182,7 +181,7 @@ impl StateMachine {
     }
 
     /// Whether this member is a learner.
-    pub fn is_learner(&self) -> bool {
+    pub(crate) fn is_learner(&self) -> bool {
         self.members.get(self.member_id).is_some_and(|member| member.is_learner)
     }
 
@@ -206,7 +205,11 @@ impl StateMachine {
     ///
     /// # Errors
     /// The errors of [`access::authorize`].
-    pub fn authorize(&self, identity: Option<&Identity>, access: Access<'_>) -> Result<(), Error> {
+    pub(crate) fn authorize(
+        &self,
+        identity: Option<&Identity>,
+        access: Access<'_>,
+    ) -> Result<(), Error> {
         access::authorize(&self.auth, &self.lessor, identity, access)
     }
 
@@ -214,7 +217,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// The errors of [`access::authorize`].
-    pub fn authorize_command(
+    pub(crate) fn authorize_command(
         &self,
         identity: Option<&Identity>,
         request: &Request,
@@ -241,7 +244,7 @@ impl StateMachine {
     }
 
     /// Active alarms of the given type, or all alarms for `NONE`, by member.
-    pub fn alarms(&self, of: AlarmType) -> Vec<AlarmMember> {
+    pub(crate) fn alarms(&self, of: AlarmType) -> Vec<AlarmMember> {
         self.alarms
             .iter()
             .filter(|(_, alarm)| of == AlarmType::None || *alarm == of as i32)
@@ -250,12 +253,12 @@ impl StateMachine {
     }
 
     /// Whether an alarm of this type is active on any member.
-    pub fn has_alarm(&self, of: AlarmType) -> bool {
+    pub(crate) fn has_alarm(&self, of: AlarmType) -> bool {
         self.alarms.iter().any(|(_, alarm)| *alarm == of as i32)
     }
 
     /// Applies an entry without a command: the first entry of a leader's term.
-    pub fn apply_empty(&mut self, entry: LogId) {
+    pub(crate) fn apply_empty(&mut self, entry: LogId) {
         self.applied = entry;
         self.rolling.entry(entry);
     }
@@ -398,7 +401,10 @@ impl StateMachine {
 
     /// Evicts versions from memory: replaces their bytes with their locations in the version file. Clients cannot
     /// see when this happens.
-    pub fn move_to<'a>(&mut self, versions: impl Iterator<Item = (&'a [u8], Revision, Place)>) {
+    pub(crate) fn move_to<'a>(
+        &mut self,
+        versions: impl Iterator<Item = (&'a [u8], Revision, Place)>,
+    ) {
         self.change(|state| {
             versions.for_each(|(key, revision, place)| state.store.move_to(key, revision, place));
         });
@@ -406,7 +412,7 @@ impl StateMachine {
 
     /// Replaces the location of an on-disk version with `to` after a rewrite of the checkpoint: a new location, or
     /// the bytes themselves. A version in memory stays unchanged, and its bytes are returned.
-    pub fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
+    pub(crate) fn relocate(&mut self, key: &[u8], revision: Revision, to: &Kv) -> Option<Bytes> {
         self.change(|state| state.store.relocate(key, revision, to))
     }
 

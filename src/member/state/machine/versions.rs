@@ -30,12 +30,12 @@ impl StateMachine {
     }
 
     /// The index of the entry that set the cluster version and the downgrade; 0 if none did.
-    pub fn versions_set_at(&self) -> u64 {
+    pub(crate) fn versions_set_at(&self) -> u64 {
         self.versions.set_at
     }
 
     /// The protocol version in use, which a member must support to apply the log.
-    pub fn protocol(&self) -> ProtocolVersion {
+    pub(crate) fn protocol(&self) -> ProtocolVersion {
         if self.store.last_jump().is_compacted {
             ProtocolVersion::JUMPS
         } else {
@@ -46,7 +46,7 @@ impl StateMachine {
     /// Sets the cluster version and the downgrade target, unless an entry after `request.decided_at` has set them. This
     /// is a compare-and-swap: `decided_at` is the applied index at which the proposer read them, and `index` is that of
     /// this entry.
-    pub(crate) fn set_versions(&mut self, index: u64, request: VersionsSet) -> Response {
+    pub fn set_versions(&mut self, index: u64, request: VersionsSet) -> Response {
         let VersionsSet { cluster_version, downgrade_target, decided_at } = request;
         if decided_at < self.versions.set_at {
             return Response::Outdated;

@@ -49,7 +49,7 @@ pub fn member_id(peer_urls: &[String], cluster_token: &str) -> u64 {
 }
 
 /// Computes the id of a cluster with these first members.
-pub fn cluster_id(member_ids: &[u64]) -> u64 {
+pub(crate) fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut sorted = member_ids.to_vec();
     sorted.sort_unstable();
     hash(sorted.into_iter().map(u64::to_be_bytes))
@@ -62,7 +62,7 @@ fn hash(parts: impl IntoIterator<Item: AsRef<[u8]>>) -> u64 {
 }
 
 /// The id of the member that a change affects.
-pub fn changed(change: &Change) -> u64 {
+pub(crate) fn changed(change: &Change) -> u64 {
     match change {
         Change::Add(member) | Change::Update(member) => member.id,
         Change::Remove(id) | Change::Promote(id) => *id,
@@ -93,7 +93,11 @@ impl Members {
 
     /// Restores the members from a checkpoint, or from the member list that the cluster sent to a
     /// joining member. `removed` contains the ids of removed members.
-    pub fn restore(cluster_id: u64, records: Vec<MemberRecord>, removed: Vec<u64>) -> Members {
+    pub(crate) fn restore(
+        cluster_id: u64,
+        records: Vec<MemberRecord>,
+        removed: Vec<u64>,
+    ) -> Members {
         let members = records.into_iter().map(|record| (record.id, record)).collect();
         Members { cluster_id, members, removed: removed.into_iter().collect() }
     }
@@ -109,7 +113,7 @@ impl Members {
     }
 
     /// Whether a member with this id was removed. The id is never used again.
-    pub fn is_removed(&self, id: u64) -> bool {
+    pub(crate) fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
     }
 
@@ -126,7 +130,7 @@ impl Members {
     /// [`Error::NotEnoughStartedMembers`] for the last voter, because raft needs one. Promoting:
     /// [`Error::MemberNotFound`], [`Error::MemberNotLearner`]. Updating: [`Error::MemberNotFound`],
     /// [`Error::PeerUrlExists`].
-    pub fn check(&self, change: &Change) -> Result<(), Error> {
+    pub(crate) fn check(&self, change: &Change) -> Result<(), Error> {
         let known = |id| self.get(id).ok_or(Error::MemberNotFound);
         match change {
             Change::Add(member) => {
@@ -166,7 +170,7 @@ impl Members {
     ///
     /// # Errors
     /// See [`Members::check`]. Nothing was changed then.
-    pub fn change(&mut self, change: Change) -> Result<(), Error> {
+    pub(crate) fn change(&mut self, change: Change) -> Result<(), Error> {
         self.check(&change)?;
         match change {
             Change::Add(member) => {
@@ -189,7 +193,7 @@ impl Members {
 
     /// Sets the name and client URLs that a started member publishes. Ignores an unknown member: it
     /// was removed in the meantime.
-    pub fn publish(&mut self, id: u64, name: String, client_urls: Vec<String>) {
+    pub(crate) fn publish(&mut self, id: u64, name: String, client_urls: Vec<String>) {
         if let Some(member) = self.members.get_mut(&id) {
             member.name = name;
             member.client_urls = client_urls;
@@ -197,17 +201,17 @@ impl Members {
     }
 
     /// The voters, by id.
-    pub fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values().filter(|member| !member.is_learner)
     }
 
     /// The learners, by id.
-    pub fn learners(&self) -> impl Iterator<Item = &MemberRecord> {
+    pub(crate) fn learners(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values().filter(|member| member.is_learner)
     }
 
     /// The ids of the voters and of the learners.
-    pub fn voters_and_learners(&self) -> (Vec<u64>, Vec<u64>) {
+    pub(crate) fn voters_and_learners(&self) -> (Vec<u64>, Vec<u64>) {
         let voters = self.voters().map(|member| member.id).collect();
         (voters, self.learners().map(|member| member.id).collect())
     }

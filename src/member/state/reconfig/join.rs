@@ -2,7 +2,7 @@
 //!
 //! A join is a series of membership changes, and has no state of its own. The new member publishes its name only
 //! after its promotion, so a learner without a name is an unfinished join. Until the promotion the quorum is
-//! unchanged, so a failed join blocks no write. `src/server/join/mod.rs` is the joining node's side.
+//! unchanged, so a failed join blocks no write. `src/server/server/join/mod.rs` is the joining node's side.
 //!
 //! A voter that was lost before it published its name cannot be replaced by name, and needs `member remove`.
 
@@ -26,7 +26,7 @@ pub(crate) enum JoinStep {
 }
 
 /// Whether a member has begun to join, and does not vote yet.
-pub(crate) fn is_joining(member: &MemberRecord) -> bool {
+pub fn is_joining(member: &MemberRecord) -> bool {
     member.is_learner && member.name.is_empty()
 }
 

@@ -18,7 +18,7 @@
 //! These are etcd's rules with their exceptions: a single member may always add another one, and a
 //! learner may always be removed.
 
-pub(crate) mod join;
+pub mod join;
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ const PEER_URLS_MAX: usize = 64;
 const PEER_URL_BYTES_MAX: usize = 4096;
 
 /// A peer counts as connected if the connection has lasted longer than this; etcd's value.
-pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+pub const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 /// A learner can be promoted if it has at least this percentage of the leader's log; etcd's value.
 const IN_SYNC_PERCENT: u128 = 90;
 

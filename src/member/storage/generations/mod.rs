@@ -105,13 +105,13 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn is_new(member_dir: &Path) -> Result<bool, StorageError> {
+    pub(crate) fn is_new(member_dir: &Path) -> Result<bool, StorageError> {
         let exists = member_dir.join(CURRENT).try_exists();
         Ok(!exists.map_err(|error| StorageError::io(member_dir, "look for CURRENT", error))?)
     }
 
     /// The path of the file that names the current checkpoint.
-    pub fn current(member_dir: &Path) -> PathBuf {
+    pub(crate) fn current(member_dir: &Path) -> PathBuf {
         member_dir.join(CURRENT)
     }
 
@@ -119,7 +119,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn any(member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
+    pub(crate) fn any(member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
         let found = checkpoints(member_dir)
             .map_err(|error| StorageError::io(member_dir, "look for a checkpoint", error))?;
         let healing = Some(member_dir.join(HEALING)).filter(|path| path.exists());
@@ -212,7 +212,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn raise_format(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn raise_format(&mut self) -> Result<(), StorageError> {
         let text = fs::read(self.member_dir.join(CURRENT));
         let is_raised = text.is_ok_and(|text| text == current::encode(self.number).as_bytes());
         if is_raised { Ok(()) } else { self.name(self.number) }
@@ -222,14 +222,14 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn of_damaged(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
+    pub(crate) fn of_damaged(member_dir: &Path) -> Result<DiskGenerations, StorageError> {
         let mut generations = DiskGenerations::locked(member_dir)?;
         generations.number = generations.highest()?;
         Ok(generations)
     }
 
     /// The checkpoint named by `CURRENT`, if the name is valid and the checkpoint exists.
-    pub fn counting(&self) -> Option<PathBuf> {
+    pub(crate) fn counting(&self) -> Option<PathBuf> {
         DiskGenerations::named(&self.member_dir)
     }
 
@@ -243,7 +243,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn all(&self) -> Result<Vec<(u64, PathBuf)>, StorageError> {
+    pub(crate) fn all(&self) -> Result<Vec<(u64, PathBuf)>, StorageError> {
         let found = checkpoints(&self.member_dir);
         let found = found.map_err(|error| self.io("look for checkpoints", error))?;
         let dirs = found.into_iter().filter(|path| path.is_dir());
@@ -257,7 +257,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn name(&mut self, number: u64) -> Result<(), StorageError> {
+    pub(crate) fn name(&mut self, number: u64) -> Result<(), StorageError> {
         let temporary = self.member_dir.join(format!("{CURRENT}.next"));
         let syncs = !std::mem::take(&mut self.skips_next_sync);
         let written = File::create(&temporary).and_then(|mut file| {
@@ -281,7 +281,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// See [`StorageError`].
-    pub fn begin_beside(&self, layout: Layout) -> Result<SledStorage, StorageError> {
+    pub(crate) fn begin_beside(&self, layout: Layout) -> Result<SledStorage, StorageError> {
         let healing = self.member_dir.join(HEALING);
         remove(&healing).map_err(|error| self.io("remove an incomplete repair", error))?;
         SledStorage::open_or_create(&healing, layout)
@@ -292,7 +292,7 @@ impl DiskGenerations {
     ///
     /// # Errors
     /// Only a restart can tell which checkpoint is current: see the module documentation.
-    pub fn replace_damaged(&mut self) -> Result<Vec<PathBuf>, StorageError> {
+    pub(crate) fn replace_damaged(&mut self) -> Result<Vec<PathBuf>, StorageError> {
         let aside = self.set_aside().map_err(|error| self.io("move damaged checkpoints", error))?;
         self.switch_to_beside()?;
         Ok(aside)

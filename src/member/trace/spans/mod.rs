@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use http::{HeaderMap, HeaderValue};
-pub(crate) use opentelemetry::KeyValue;
+pub use opentelemetry::KeyValue;
 use opentelemetry::propagation::{Extractor, TextMapPropagator as _};
 use opentelemetry::trace::{
     Span as _, SpanBuilder, SpanKind, Status, TraceContextExt as _, Tracer as _,
@@ -44,7 +44,7 @@ const MILLION: f64 = 1e6;
 
 /// Begins the spans of one server. Clones belong to the same server.
 #[derive(Debug, Clone)]
-pub(crate) struct Tracer(Arc<Scopes>);
+pub struct Tracer(Arc<Scopes>);
 
 #[derive(Debug)]
 struct Scopes {
@@ -57,7 +57,7 @@ struct Scopes {
 
 /// A handle to a span of a sampled request. It does not keep the span from ending.
 #[derive(Debug, Clone)]
-pub(crate) struct Trace(Arc<Place>);
+pub struct Trace(Arc<Place>);
 
 #[derive(Debug)]
 struct Place {
@@ -67,7 +67,7 @@ struct Place {
 
 /// An operation in progress. It ends when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Span(Trace);
+pub struct Span(Trace);
 
 impl Tracer {
     /// Creates the tracer of a server, and the task that sends its spans. Does not wait for the
@@ -75,7 +75,7 @@ impl Tracer {
     ///
     /// # Errors
     /// The address is invalid.
-    pub(crate) fn start(settings: &Settings) -> Result<(Tracer, Export), ExporterBuildError> {
+    pub fn start(settings: &Settings) -> Result<(Tracer, Export), ExporterBuildError> {
         let instance = Some(&settings.instance_id).filter(|id| !id.is_empty());
         // Go decodes the values of OTEL_RESOURCE_ATTRIBUTES, as the specification demands.
         let given = EnvResourceDetector::new().detect();
@@ -110,7 +110,7 @@ impl Tracer {
     /// not sampled: the caller decides that, or else the sampling rate.
     ///
     /// `describe` returns the name and the attributes. It is called only for a sampled call.
-    pub(crate) fn call(
+    pub fn call(
         &self,
         headers: &HeaderMap,
         describe: impl FnOnce() -> (String, Vec<KeyValue>),
@@ -144,7 +144,7 @@ impl Tracer {
     }
 
     /// The trace that another member continues here: the result of [`Trace::traceparent`] there.
-    pub(crate) fn continued(&self, traceparent: &str) -> Option<Trace> {
+    pub fn continued(&self, traceparent: &str) -> Option<Trace> {
         let mut headers = HeaderMap::new();
         headers.insert(TRACEPARENT, HeaderValue::try_from(traceparent).ok()?);
         let context =
@@ -185,7 +185,7 @@ impl Trace {
     }
 
     /// Like [`Trace::child`], for an operation that began earlier.
-    pub(crate) fn child_since(
+    pub fn child_since(
         &self,
         name: &'static str,
         attributes: Vec<KeyValue>,
@@ -197,7 +197,7 @@ impl Trace {
     }
 
     /// Begins a child that etcd does not have: a stage of a write.
-    pub(crate) fn stage(&self, name: &'static str) -> Span {
+    pub fn stage(&self, name: &'static str) -> Span {
         self.begin(&self.0.tracer.0.stages, SpanBuilder::from_name(name))
     }
 
@@ -228,12 +228,12 @@ impl Trace {
     }
 
     /// Adds an attribute to the span.
-    pub(crate) fn attribute(&self, attribute: KeyValue) {
+    pub fn attribute(&self, attribute: KeyValue) {
         self.0.context.span().set_attribute(attribute);
     }
 
     /// Marks the span as failed.
-    pub(crate) fn fail(&self, reason: impl Into<Cow<'static, str>>) {
+    pub fn fail(&self, reason: impl Into<Cow<'static, str>>) {
         self.0.context.span().set_status(Status::error(reason));
     }
 
@@ -260,7 +260,7 @@ impl Drop for Span {
 }
 
 /// An attribute with a key or another byte string of a client. An attribute must be text.
-pub(crate) fn text(name: &'static str, bytes: &[u8]) -> KeyValue {
+pub fn text(name: &'static str, bytes: &[u8]) -> KeyValue {
     let shown = bytes.get(..ATTRIBUTE_BYTES_MAX).unwrap_or(bytes);
     KeyValue::new(name, String::from_utf8_lossy(shown).into_owned())
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use kvorum::internal::remote::{Call, Failed, Need, Policy, Purpose};
+use kvorum_server::client::remote::{Call, Failed, Need, Policy, Purpose};
 
 use super::{Client, failure};
 use crate::program::failure::{EXIT_BAD_CONNECTION, Failure};

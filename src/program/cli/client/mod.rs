@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::Error;
-use kvorum::internal::api::LOGIN_KEY;
-use kvorum::internal::discovery::client_urls;
-use kvorum::internal::remote::{
+use kvorum::pb::etcdserverpb::AuthenticateRequest;
+use kvorum_server::api::LOGIN_KEY;
+use kvorum_server::client::remote::{
     Call, Credentials, Endpoints, MEMBER_LIST, Need, RANGE, STATUS, Unusable, error_in,
 };
-use kvorum::internal::servers::{self, Servers, WatchEnd};
-use kvorum::internal::transport::connector;
-use kvorum::pb::etcdserverpb::AuthenticateRequest;
+use kvorum_server::client::servers::{self, Servers, WatchEnd};
+use kvorum_server::server::discovery::srv::client_urls;
+use kvorum_server::transport::connector;
 use prost::Message;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use kvorum::Error;
-use kvorum::internal::remote::{Credentials, SNAPSHOT};
-use kvorum::internal::snapshot_file::Part;
 use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotRequest, SnapshotResponse};
+use kvorum_server::client::remote::{Credentials, SNAPSHOT};
+use kvorum_server::client::snapshot_file::Part;
 use tonic::Streaming;
 
 use super::arguments::Arguments;
@@ -113,7 +113,7 @@ async fn begin(client: &Client) -> Result<Streaming<SnapshotResponse>, Failure> 
 
 #[cfg(test)]
 mod tests {
-    use kvorum::internal::transport::connector::Dial;
+    use kvorum_server::transport::connector::Dial;
 
     use super::super::connection::Settings;
     use super::super::line::parse_flags;

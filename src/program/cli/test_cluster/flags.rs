@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use clap::ValueHint::AnyPath;
 use kvorum::config::LogLevel;
-use kvorum::internal::config::parse_duration;
 use kvorum::testing::{Error, MEMBERS_MAX, Selector};
+use kvorum_server::config::parse_duration;
 
 use super::super::Failure;
 use super::super::arguments::{Choice, did_you_mean};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Arg;
-use kvorum::internal::config::wrapped;
-use kvorum::internal::failover::Scenario;
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Explorer};
+use kvorum_server::config::help::wrapped;
+use kvorum_testing::failover::Scenario;
 
 use super::super::arguments::flags_of;
 use super::super::help::{columns, example, narrow};

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Arg;
 use kvorum::config::Config;
-use kvorum::internal::config::decode_text;
-use kvorum::internal::os::input::{SETTINGS_BYTES_MAX, read_file};
 use kvorum::testing::{Action, Builder, Schedule};
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_server::config::decode_text;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use self::flags::{Cluster, Errors, OfAction, OfSchedule, Output, Shape, TestCluster};

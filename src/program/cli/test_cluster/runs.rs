@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum::internal::failover::{Failover, Scenario, Summary};
-use kvorum::internal::testing::Known;
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Exploration, Explorer, Schedule};
+use kvorum_testing::explore::known::Known;
+use kvorum_testing::failover::{Failover, Scenario, Summary};
 
 use super::super::Failure;
 use super::super::arguments::{Arguments, flags_of, items};

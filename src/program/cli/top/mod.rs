@@ -13,13 +13,13 @@ use clap::Args;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::internal::config::parse_duration;
-use kvorum::internal::kvorumpb::{UsageRequest, UsageResponse};
-use kvorum::internal::remote::{MEMBER_LIST, STATUS};
-use kvorum::internal::tally::{INTERVAL_MAX, ROWS_MAX};
 use kvorum::pb::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
+use kvorum_member::engine::tally::{INTERVAL_MAX, ROWS_MAX};
+use kvorum_member::pb::kvorumpb::{UsageRequest, UsageResponse};
+use kvorum_server::client::remote::{MEMBER_LIST, STATUS};
+use kvorum_server::config::parse_duration;
 use rustix::termios::{LocalModes, tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kvorum::internal::kvorumpb::{KeyUsage, KeysUsage, UsageResponse};
 use kvorum::pb::etcdserverpb::{Member, StatusResponse};
+use kvorum_member::pb::kvorumpb::{KeyUsage, KeysUsage, UsageResponse};
 use serde_json::{Map, Value, json};
 
 use crate::program::cli::table::human_bytes;
@@ -102,7 +102,7 @@ impl Report {
             })
             .collect();
         clients.sort_by_key(|(client, ..)| {
-            std::cmp::Reverse(kvorum::internal::tally::load_of(client))
+            std::cmp::Reverse(kvorum_member::engine::tally::load_of(client))
         });
         let rows = clients.into_iter().take(self.limit).map(|(client, member, usage)| {
             let rate = |count| rate(count, Duration::from_millis(usage.interval_ms));

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::internal::kvorumpb::{KeyUsage, KeysUsage};
-use kvorum::internal::remote::RANGE;
-use kvorum::internal::tally::Tally;
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use kvorum_member::engine::tally::Tally;
+use kvorum_member::pb::kvorumpb::{KeyUsage, KeysUsage};
+use kvorum_server::client::remote::RANGE;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 

@@ -18,9 +18,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::Error;
 use kvorum::client::{Guard, Session, prefix_range};
-use kvorum::internal::remote::{RANGE, RETRY_BACKOFF, error_of};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
+use kvorum_server::client::remote::{RANGE, RETRY_BACKOFF, error_of};
 use prost::Message as _;
 use tokio::time::timeout;
 

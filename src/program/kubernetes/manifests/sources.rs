@@ -4,12 +4,12 @@
 //! kustomization below the same path includes is not applied alone.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use kvorum::internal::config::{decode_text, find_scalar};
-use kvorum::internal::os::input::{DATA_BYTES_MAX, read_file};
+use kvorum_member::os::input::{DATA_BYTES_MAX, read_file};
+use kvorum_server::config::decode_text;
+use kvorum_server::config::yaml_search::find_scalar;
 
 const KUSTOMIZATIONS: [&str; 3] = ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 const CHART: &str = "Chart.yaml";

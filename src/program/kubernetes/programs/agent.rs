@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kvorum::internal::tls::download::{DownloadTls, HandshakeError, TlsStream};
+use kvorum_server::tls::download::{DownloadTls, HandshakeError, TlsStream};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout,

@@ -15,7 +15,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use kvorum::internal::config::find_scalar;
+use kvorum_server::config::yaml_search::find_scalar;
 use sha2::Sha512;
 
 use super::download;

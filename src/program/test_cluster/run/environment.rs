@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::internal::testing::DOWNLOAD_WAIT_MAX;
 use kvorum::testing::{Cluster, Error};
+use kvorum_testing::trace::download::DOWNLOAD_WAIT_MAX;
 use rustix::process::test_kill_process;
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use kvorum::internal::testing::Test;
 use kvorum::testing::{Cluster, Error, Exploration, Explorer};
+use kvorum_testing::explore::trial::Test;
 use tokio::time::timeout;
 
 use super::super::api::Turn;

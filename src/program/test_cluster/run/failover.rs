@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvorum::internal::failover::{self, Exit, Failover, InstanceExit, Summary};
 use kvorum::testing::{Cluster, Error};
+use kvorum_testing::failover::{self, Exit, Failover, InstanceExit, Summary};
 use rustix::process::Signal;
 use tokio::sync::watch;
 

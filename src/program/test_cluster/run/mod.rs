@@ -23,10 +23,11 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use kvorum::internal::testing::{Known, RecordedStep};
-use kvorum::internal::text::{Layout, Line, Tone};
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Error, Schedule, Timeline};
+use kvorum_testing::RecordedStep;
+use kvorum_testing::explore::known::Known;
+use kvorum_testing::text::{Layout, Line, Tone};
 use rustix::process::Signal;
 use tokio::sync::watch;
 

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 
 use futures_util::{StreamExt as _, stream};
-use kvorum::internal::testing::RecordedStep;
+use kvorum_testing::RecordedStep;
 
 use super::super::process::Output;
 use super::trial::RunResult;

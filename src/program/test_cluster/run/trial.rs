@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use kvorum::internal::os::same_user::explain_refusal;
-use kvorum::internal::testing::advice_without_requests;
 use kvorum::testing::{Cluster, Timeline};
+use kvorum_member::os::same_user::explain_refusal;
+use kvorum_testing::error::advice_without_requests;
 use rustix::process::Signal;
 
 use super::super::report::check_limit;
 use super::super::warn_of_unmet_faults;
-use crate::program::terminal::command_line;
-
 use super::environment::Environment;
 use super::running::{self, End};
 use super::{EXIT_TROUBLE, Runner, Trial, interrupted, schedule_of, untested};
 use crate::program::failure::Failure;
+use crate::program::terminal::command_line;
 
 /// Why a mix can cause no fault.
 const NEEDS: &str = "some kinds need watchers, leases, tokens or several members";

@@ -17,7 +17,7 @@ const IGNORED: &str = "CommonName of client sending a request against gateway wi
                        not used as expected";
 
 /// The routes of `gateway` without clients whose certificate has a name, while `is_enabled`.
-pub fn without_certificates(
+pub(crate) fn without_certificates(
     gateway: Router,
     is_enabled: impl Fn() -> bool + Clone + Send + Sync + 'static,
 ) -> Router {

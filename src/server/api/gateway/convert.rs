@@ -135,19 +135,19 @@ fn broken(error: impl std::fmt::Display) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::pb::etcdserverpb::response_op::Response as Op;
+    use kvorum_member::pb::etcdserverpb::{
+        AuthUserListResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
+    };
+    use kvorum_member::pb::mvccpb::KeyValue;
     use prost::Message;
     use prost_reflect::DescriptorPool;
 
     use super::*;
-    use crate::pb::etcdserverpb::response_op::Response as Op;
-    use crate::pb::etcdserverpb::{
-        AuthUserListResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
-    };
-    use crate::pb::mvccpb::KeyValue;
 
     /// Converts a message that arrives in pieces. Returns the most input that had to wait.
     fn assert_same(name: &str, message: &impl Message, piece_bytes: usize) -> usize {
-        let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+        let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
         let kind = pool.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap();
         let encoded = message.encode_to_vec();
         let mut converter = Converter::new(kind.clone(), encoded.len());

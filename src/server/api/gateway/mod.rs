@@ -48,6 +48,8 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, TE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version};
 use http_body_util::BodyExt as _;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::task;
 use prost::Message as _;
 use prost_reflect::{
     DescriptorError, DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
@@ -59,11 +61,9 @@ use tower::Service as _;
 use super::http::clean_path::redirect;
 use super::http::is_websocket;
 use super::intercept::grpc_timeout;
-use crate::invariant::Must as _;
-use crate::os::task;
 use crate::transport::half_closed::{Answering, Endless};
 use crate::transport::listener::Connection;
-pub use certificates::without_certificates;
+pub(crate) use certificates::without_certificates;
 pub(crate) use stop::until_stopped;
 use stream::{JsonObjects, Replies, Requests};
 use unique::Unique;
@@ -161,8 +161,8 @@ pub fn router(grpc: Router, max_message_bytes: usize) -> Result<Router, Descript
 
 /// The method for each path.
 fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
-    let pool =
-        DescriptorPool::decode(crate::pb::DESCRIPTORS).must("the built-in descriptors are valid");
+    let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS)
+        .must("the built-in descriptors are valid");
     let mut routes = BTreeMap::new();
     for (path, service, method) in ROUTES {
         let service = pool.get_service_by_name(service);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::{self, Next};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
 use tokio::sync::watch;
 
-use crate::api::status::status;
-use crate::error::Error;
 use crate::transport::listener::DRAIN_TIMEOUT;
 
 /// How long a call may take after the stop has begun. The rest of the time is for sending the error.

@@ -9,11 +9,12 @@
 //! Each direction has at most one message in memory and reads the next one on demand, so a slow receiver
 //! slows the sender.
 
+use http_body::Frame;
+use kvorum_member::os::memory::{LARGE_BYTES, Reservation};
+
 use super::convert::{Converter, IN_PARTS_BYTES};
 use super::*;
 use crate::api::intercept::PREFIX_BYTES;
-use crate::os::memory::{LARGE_BYTES, Reservation};
-use http_body::Frame;
 
 /// Limit of bytes that are read and discarded after the first object of a body or after an error.
 /// After that, the response is sent. A client that continues to write may not receive it.

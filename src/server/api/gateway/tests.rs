@@ -4,6 +4,8 @@ use std::convert::Infallible;
 use axum::routing::post;
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
+use kvorum_member::os::task;
+use kvorum_member::pb::{etcdserverpb as pb, mvccpb};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -13,9 +15,6 @@ use tower::ServiceExt as _;
 
 use super::*;
 use crate::api::fake_service::{Reply, streaming, unary};
-use crate::os::task;
-use crate::pb::etcdserverpb as pb;
-use crate::pb::mvccpb;
 
 const LIMIT: usize = 4096;
 
@@ -186,7 +185,7 @@ async fn seen(body: &str) -> String {
 
 /// Returns the only value in a response of the fake server, as text.
 fn seen_in(answer: &Value) -> String {
-    let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+    let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
     let put = pool.get_message_by_name("etcdserverpb.PutRequest").unwrap();
     let json = json!({ "value": answer["kvs"][0]["value"] }).to_string();
     let put = pb::PutRequest::decode(to_proto(&put, json.as_bytes()).unwrap()).unwrap();
@@ -195,7 +194,7 @@ fn seen_in(answer: &Value) -> String {
 
 #[test]
 fn every_route_stands_for_a_method_and_every_method_but_one_has_a_route() {
-    let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+    let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
     let routed: BTreeSet<(&str, &str)> =
         ROUTES.iter().map(|(_, service, method)| (*service, *method)).collect();
     let methods: Vec<_> =
@@ -357,7 +356,7 @@ async fn errors_keep_their_text_and_get_an_http_status() {
 
 /// Returns a range request for a key with this text.
 fn key(text: &str) -> String {
-    let kinds = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+    let kinds = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
     let range = kinds.get_message_by_name("etcdserverpb.RangeRequest").unwrap();
     let request = pb::RangeRequest { key: text.to_owned().into(), ..Default::default() };
     let mut json = Vec::new();
@@ -561,9 +560,10 @@ async fn an_object_that_never_ends_is_given_up_at_the_limit() {
 
 #[tokio::test]
 async fn grpc_and_json_and_probes_are_served_on_one_port() {
+    use kvorum_member::metrics::Metrics;
+    use kvorum_member::pb::etcdserverpb::kv_client::KvClient;
+
     use super::super::http::{self, AccessControl, tests::FakeSource};
-    use crate::metrics::Metrics;
-    use crate::pb::etcdserverpb::kv_client::KvClient;
     use crate::transport::listener::{Listener, ServeOptions, SocketOptions, serve};
 
     let grpc = Fake::router();
@@ -607,7 +607,7 @@ async fn grpc_and_json_and_probes_are_served_on_one_port() {
 
 /// The parts of the JSON of a reply with two messages if it is a stream, and otherwise one. Each has over a MiB.
 async fn parts_of_large_reply(server_streaming: bool) -> Vec<Bytes> {
-    let pool = DescriptorPool::decode(crate::pb::DESCRIPTORS).unwrap();
+    let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
     let output = pool.get_message_by_name("etcdserverpb.RangeResponse").unwrap();
     let kvs = vec![record(b"key", &[7; 1100]); 1000];
     let message = pb::RangeResponse { kvs, ..Default::default() }.encode_to_vec();

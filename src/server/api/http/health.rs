@@ -11,13 +11,13 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
 use http::{Method, StatusCode};
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{AlarmMember, AlarmType};
 use url::form_urlencoded;
 
 use super::{
     CONTENT_TYPE_OPTIONS, Endpoints, HealthSource, NOSNIFF, error, method_not_allowed, plain,
 };
-use crate::error::Error;
-use crate::pb::etcdserverpb::{AlarmMember, AlarmType};
 
 /// The routes of all health checks.
 pub(super) fn routes<H: HealthSource>() -> Router<Arc<Endpoints<H>>> {

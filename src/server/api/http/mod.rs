@@ -36,17 +36,16 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
 use http::header::{ALLOW, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, StatusCode};
+use kvorum_member::error::Error;
+use kvorum_member::metrics::Metrics;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::AlarmMember;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::Semaphore;
 use tower::Service as _;
 
 use self::clean_path::cleaned;
-use crate::error::Error;
-use crate::metrics::Metrics;
-use crate::os::task;
-use crate::pb::etcdserverpb::AlarmMember;
 use crate::transport::listener::is_grpc;
-
 #[cfg(feature = "gateway")]
 pub(super) use access::is_websocket;
 pub(crate) use access::without_web_pages;
@@ -54,7 +53,7 @@ pub use access::{AccessControl, guarded};
 pub(crate) use starting::Starting;
 
 /// Limit of concurrent `/metrics` requests. Further requests wait.
-pub const MAX_SCRAPES: usize = 8;
+pub(crate) const MAX_SCRAPES: usize = 8;
 
 const PLAIN_TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const METRICS_TEXT: HeaderValue =
@@ -65,7 +64,7 @@ const CONTENT_TYPE_OPTIONS: HeaderName = HeaderName::from_static("x-content-type
 const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
 
 /// The state of the server that the endpoints need. Reads use root permissions.
-pub trait HealthSource: Send + Sync + 'static {
+pub(crate) trait HealthSource: Send + Sync + 'static {
     /// Does a serializable or a linearizable read of one key.
     fn read(&self, serializable: bool) -> impl Future<Output = Result<(), Error>> + Send;
     /// Whether this member knows a leader.
@@ -112,7 +111,7 @@ struct Endpoints<H> {
 /// The endpoints of a client port. Other paths return 404; merge the gateway's router into this
 /// one. `request_timeout` limits each read of a health check. etcd uses 5 seconds plus two election
 /// timeouts.
-pub fn client_router<H: HealthSource>(
+pub(crate) fn client_router<H: HealthSource>(
     source: Arc<H>,
     metrics: Arc<Metrics>,
     request_timeout: Duration,
@@ -129,7 +128,7 @@ pub fn client_router<H: HealthSource>(
 }
 
 /// The endpoints of `--listen-metrics-urls`: health and metrics. Other paths return 404.
-pub fn metrics_router<H: HealthSource>(
+pub(crate) fn metrics_router<H: HealthSource>(
     source: Arc<H>,
     metrics: Arc<Metrics>,
     request_timeout: Duration,
@@ -153,14 +152,14 @@ fn monitoring<H: HealthSource>(endpoints: &Arc<Endpoints<H>>) -> Router {
 
 /// A router for gRPC and HTTP on one port: gRPC requests go to `grpc`, all others through `access`
 /// to `http`.
-pub fn one_port(grpc: Router, http: Router, access: AccessControl) -> Router {
+pub(crate) fn one_port(grpc: Router, http: Router, access: AccessControl) -> Router {
     split(grpc, guarded(http, access))
 }
 
 /// `grpc` alone, for the client port if `--listen-client-http-urls` is set. Other requests get
 /// status 415, as in grpc-go. The gRPC router would answer 200 with an error in the gRPC status,
 /// which a health probe would take as healthy.
-pub fn grpc_only(grpc: Router) -> Router {
+pub(crate) fn grpc_only(grpc: Router) -> Router {
     let refusal = || async {
         error(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,

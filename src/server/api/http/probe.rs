@@ -1,9 +1,10 @@
 //! Implements [`HealthSource`] for the engine.
 
+use kvorum_member::engine::Engine;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::AlarmMember;
+
 use super::{HealthSource, Versions};
-use crate::engine::Engine;
-use crate::error::Error;
-use crate::pb::etcdserverpb::AlarmMember;
 
 impl HealthSource for Engine {
     async fn read(&self, serializable: bool) -> Result<(), Error> {

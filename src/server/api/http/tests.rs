@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use http::Version;
 use http::header::{HOST, ORIGIN};
 use http_body_util::BodyExt as _;
+use kvorum_member::pb::etcdserverpb::AlarmType;
 use parking_lot::Mutex;
 use serde_json::json;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::pb::etcdserverpb::AlarmType;
 use crate::transport::listener::Connection;
 
 /// A server whose state is set by the test.

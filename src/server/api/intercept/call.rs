@@ -11,6 +11,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::metrics::GrpcMethod;
+use kvorum_member::runtime::drain::RefusableCall;
+use kvorum_member::trace::Span;
 use parking_lot::Mutex;
 use tonic::codegen::BoxFuture;
 use tonic::{Code, Status};
@@ -23,11 +28,6 @@ use super::received::Received;
 use super::slow::Cause;
 use super::stops::Stops;
 use super::{InterceptorState, Response, span};
-use crate::api::status::status;
-use crate::error::Error;
-use crate::metrics::GrpcMethod;
-use crate::runtime::drain::RefusableCall;
-use crate::trace::Span;
 use crate::transport::listener::{Connection, Redirect};
 
 /// The call of `kvorum top`, which waits on purpose.

@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvorum_member::os::task;
+use kvorum_member::runtime::drain::{Draining, RefusableCall, drained};
 use tokio::sync::watch;
 
 use super::stops::Stops;
-use crate::os::task;
-use crate::runtime::drain::{Draining, RefusableCall, drained};
 use crate::transport::listener::Redirect;
 
 /// The streams that stay open, and are useless without a leader.

@@ -10,12 +10,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame};
+use kvorum_member::metrics::GrpcMethod;
 use parking_lot::Mutex;
 use tonic::Status;
 
 use super::InterceptorState;
 use super::received::{PREFIX_BYTES, Received};
-use crate::metrics::GrpcMethod;
 
 /// The body of a request. It counts messages and bytes. A message above the limit fails with
 /// grpc-go's error before it is read into memory.

@@ -40,6 +40,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName};
+use kvorum_member::engine::{Credentials, Traffic};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::metrics::Metrics;
+use kvorum_member::runtime::drain::Draining;
+use kvorum_member::trace::Tracer;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::codegen::BoxFuture;
@@ -47,13 +53,6 @@ use tonic::codegen::BoxFuture;
 use self::call::{Accounting, Call, ResponseBody};
 use self::messages::Messages;
 use self::stops::{Stops, deadline, watch_leader};
-use super::status::status;
-use crate::engine::{Credentials, Traffic};
-use crate::error::Error;
-use crate::metrics::Metrics;
-use crate::runtime::drain::Draining;
-use crate::trace::Tracer;
-
 pub(super) use messages::RequestBody;
 pub(super) use proof::Proof;
 pub(super) use received::PREFIX_BYTES;

@@ -2,8 +2,8 @@
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use kvorum_member::engine::Credentials;
 
-use crate::engine::Credentials;
 use crate::transport::listener::Connection;
 
 /// The metadata keys with a token, in the order in which etcd looks for them. Its clients use the

@@ -67,11 +67,13 @@ fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::pb::etcdserverpb::request_op::Request;
+    use kvorum_member::pb::etcdserverpb::{
+        Compare, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    };
     use prost::Message;
 
     use super::*;
-    use crate::pb::etcdserverpb::request_op::Request;
-    use crate::pb::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
     fn range(method: &str, message: &impl Message, chunk_bytes: usize) -> [String; 2] {
         let mut received = Received::default();

@@ -5,10 +5,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::os::task;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-
-use crate::os::task;
 
 /// After a warning with a [`Cause`], further such calls are only counted for this time.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use kvorum_member::trace::{KeyValue, Span, Trace, Tracer};
 use tonic::Code;
 
-use crate::trace::{KeyValue, Span, Trace, Tracer};
 use crate::transport::listener::Connection;
 
 /// Begins the span of a call, if it is sampled, and adds it to the extensions of the request for the

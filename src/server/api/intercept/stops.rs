@@ -9,16 +9,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderMap, HeaderName};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::os::task;
 use tokio::time::Sleep;
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
-use super::super::status::status;
-use super::InterceptorState;
-use super::grpc_timeout;
-use crate::error::Error;
-use crate::os::task;
+use super::{InterceptorState, grpc_timeout};
 
 /// Number of consecutive checks without a leader, one election timeout apart, after which streams
 /// that require a leader are ended. New calls are refused immediately, but setting up a stream
@@ -31,7 +30,7 @@ const DRAINED: &str = "etcdserver: this member cannot serve; connect to another 
 static TIMEOUT_KEY: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Parses `grpc-timeout`: up to eight digits and a unit.
-pub(crate) fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+pub fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     let Some(value) = headers.get(&TIMEOUT_KEY) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let is_short = text.len() <= 9 && text.starts_with(|first: char| first.is_ascii_digit());

@@ -3,7 +3,13 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{
+    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, WatchRequest, WatchResponse,
+};
 use prost::Message as _;
+use test_support::log::TestLog;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::Stream as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -15,12 +21,6 @@ use super::messages::Passed;
 use super::stops::LEADERLESS_CHECKS;
 use super::*;
 use crate::api::fake_service::{Reply, streaming, unary};
-use crate::os::task;
-use crate::os::test_log::TestLog;
-use crate::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    ResponseHeader, WatchRequest, WatchResponse,
-};
 use crate::transport::listener::Connection;
 
 const LIMIT: u32 = 1000;

@@ -1,12 +1,12 @@
 //! The Auth service. The engine does the work.
 
+use kvorum_member::error::status::status;
+use kvorum_member::pb::etcdserverpb::AuthStatusRequest;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, Method, answer, forward};
 use super::pieces::encode;
-use crate::api::status::status;
-use crate::pb::etcdserverpb::AuthStatusRequest;
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {

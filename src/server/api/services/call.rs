@@ -11,6 +11,9 @@ use futures_util::FutureExt as _;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
+use kvorum_member::engine::{Credentials, Engine};
+use kvorum_member::runtime::drain::RefusableCall;
+use kvorum_member::trace::Trace;
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
@@ -21,9 +24,6 @@ use tonic_prost::ProstDecoder;
 
 use crate::api::intercept::{Proof, RequestBody, Response};
 use crate::api::max_message_bytes;
-use crate::engine::{Credentials, Engine};
-use crate::runtime::drain::RefusableCall;
-use crate::trace::Trace;
 use crate::transport::half_closed::Answering;
 use crate::transport::listener::Connection;
 
@@ -42,7 +42,7 @@ macro_rules! forward {
             $crate::api::services::call::answer(async {
                 let (engine, request) = call.request().await?;
                 let response =
-                    engine.$method(request).await.map_err($crate::api::status::status)?;
+                    engine.$method(request).await.map_err(kvorum_member::error::status::status)?;
                 $crate::api::services::pieces::encode(&response)
             })
         }

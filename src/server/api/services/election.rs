@@ -6,6 +6,15 @@
 //!
 //! As in etcd, a campaign without a lease gets a lease of 60 seconds that is not renewed.
 
+use kvorum_member::engine::Engine;
+use kvorum_member::error::status::lock_status;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
+use kvorum_member::pb::mvccpb;
+use kvorum_member::pb::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -17,15 +26,6 @@ use super::concurrency::{
     CallLease, Failure, Queue, Watcher, acquire, first_kv, put_if, release, revision,
 };
 use super::pieces::{self, InPieces, encode};
-use crate::api::status::lock_status;
-use crate::engine::Engine;
-use crate::os::task;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest};
-use crate::pb::mvccpb;
-use crate::pb::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
-};
 
 /// Number of values that are buffered for a slow observer.
 const OBSERVED_VALUES: usize = 16;

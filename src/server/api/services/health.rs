@@ -3,6 +3,8 @@
 //! The only known service is the empty name, which means the whole server. Its status is always
 //! `SERVING`. Use `/readyz` and `/livez` to check whether the member can serve reads and writes.
 
+use kvorum_member::pb::health::health_check_response::ServingStatus;
+use kvorum_member::pb::health::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
@@ -10,8 +12,6 @@ use tonic::Status;
 use super::call::{Method, answer};
 use super::pieces::{self, InPieces, encode};
 use super::until_stopped::UntilStopped;
-use crate::pb::health::health_check_response::ServingStatus;
-use crate::pb::health::{HealthCheckRequest, HealthCheckResponse};
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {

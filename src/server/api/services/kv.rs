@@ -1,6 +1,9 @@
 //! The KV service. It passes requests to the engine and returns its responses unchanged. The
 //! engine does all checks and sets the headers.
 
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::pb::etcdserverpb::RangeRequest;
 use tokio::task::JoinSet;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -9,9 +12,6 @@ use tonic::body::Body;
 
 use super::call::{Call, Method, answer, forward};
 use super::pieces;
-use crate::api::status::status;
-use crate::error::Error;
-use crate::pb::etcdserverpb::RangeRequest;
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {

@@ -5,13 +5,13 @@
 //! seconds that is not renewed, so such a lock is for short work only. If a client disconnects
 //! while it waits, it leaves the queue.
 
+use kvorum_member::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::call::{Call, Method, answer};
 use super::concurrency::{Queue, acquire, release};
 use super::pieces::encode;
-use crate::pb::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {

@@ -1,16 +1,16 @@
 //! The Maintenance service.
 
 use futures_util::stream::poll_fn;
+use kvorum_member::error::status::status;
+use kvorum_member::pb::etcdserverpb::{
+    DefragmentRequest, HashRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
+};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 use super::call::{Call, Method, answer, forward};
 use super::pieces::{self, InPieces, encode};
-use crate::api::status::status;
-use crate::pb::etcdserverpb::{
-    DefragmentRequest, HashRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
-};
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {

@@ -26,11 +26,11 @@ pub(super) mod until_stopped;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use kvorum_member::engine::Engine;
 use tonic::codegen::BoxFuture;
 
 use self::call::{Call, Method};
 use super::intercept::{Dispatch, RequestBody, Response};
-use crate::engine::Engine;
 
 /// The methods of the service with this name.
 fn service(name: &str) -> Option<fn(&str) -> Option<Method>> {
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn each_method_of_the_proto_files_is_served_except_those_of_the_peer_port() {
         let mut unserved = Vec::new();
-        for file in FileDescriptorSet::decode(crate::pb::DESCRIPTORS).unwrap().file {
+        for file in FileDescriptorSet::decode(kvorum_member::pb::DESCRIPTORS).unwrap().file {
             for service in &file.service {
                 let name = format!("{}.{}", file.package(), service.name());
                 let Some(find) = super::service(&name) else {

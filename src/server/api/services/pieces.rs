@@ -10,6 +10,12 @@ use std::task::{Context, Poll};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
+use kvorum_member::os::memory::{LARGE_BYTES, keep_buffers};
+use kvorum_member::pb::etcdserverpb::response_op::Response as Op;
+use kvorum_member::pb::etcdserverpb::{
+    DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
+};
+use kvorum_member::state::answer::List;
 use prost::Message;
 use prost::encoding::{self, WireType};
 use tokio_stream::Stream;
@@ -17,12 +23,6 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::intercept::PREFIX_BYTES;
-use crate::os::memory::{LARGE_BYTES, keep_buffers};
-use crate::pb::etcdserverpb::response_op::Response as Op;
-use crate::pb::etcdserverpb::{
-    DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
-};
-use crate::state::answer::List;
 
 /// Messages and records are copied into a frame until it is this large, in bytes. A larger record is not copied.
 const FRAME_BYTES: usize = 64 << 10;
@@ -337,9 +337,9 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
+    use kvorum_member::pb::etcdserverpb::{PutResponse, RangeStreamResponse, ResponseHeader};
 
     use super::*;
-    use crate::pb::etcdserverpb::{PutResponse, RangeStreamResponse, ResponseHeader};
 
     const RECORD_BYTES: usize = 30_000;
 

@@ -9,12 +9,11 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
 use tokio::sync::watch;
 use tokio_stream::Stream;
 use tonic::Status;
-
-use crate::api::status::status;
-use crate::error::Error;
 
 /// A stream that ends when the server stops.
 pub(crate) struct UntilStopped<S> {

@@ -8,6 +8,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::os::{paused_clock, task};
+use kvorum_member::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
@@ -19,9 +22,6 @@ use super::methods::{MEMBER_LIST, RANGE};
 use super::server::{Remote, Repeats, Session};
 use super::single_flight::SingleFlight;
 use super::unusable::{Check, Unusable};
-use crate::error::Error;
-use crate::os::{paused_clock, task};
-use crate::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
 
 /// Pause before a failed request is repeated.
 pub const RETRY_BACKOFF: Duration = Duration::from_millis(50);

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -21,8 +23,6 @@ use super::search::Search;
 use super::server::{Credentials, Remote, Repeats, Session};
 use super::unusable::{Check, Unusable};
 use super::url::has_tls;
-use crate::error::Error;
-use crate::invariant::Must as _;
 
 /// Time for the answer to a health check, before the next endpoint is checked too.
 const OVERDUE_AFTER: Duration = Duration::from_millis(500);

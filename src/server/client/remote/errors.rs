@@ -1,9 +1,9 @@
 //! Turns the status of a failed call into the [`Error`] that a server in this process would return.
 
+use kvorum_member::error::{Error, causes};
 use tonic::{Code, ConnectError, Status};
 
 use super::wire::NotGrpc;
-use crate::error::{Error, causes};
 use crate::transport::connector::is_dequeued;
 
 /// How the gRPC layer of etcd and kvorum begins its refusal of a request, before it has read it.
@@ -39,7 +39,7 @@ pub(in crate::client) fn is_other_protocol(status: &Status) -> bool {
 }
 
 /// Whether the connection broke, or the server cannot answer now.
-pub fn is_lost(status: &Status) -> bool {
+pub(crate) fn is_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable || is_broken(status)
 }
 

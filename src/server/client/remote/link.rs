@@ -10,13 +10,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::invariant::Must as _;
+use kvorum_member::peer::{BadUrl, Connector};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
 use super::methods::{KEEP_ALIVE, WATCH};
-use crate::invariant::Must as _;
-use crate::peer::{BadUrl, Connector};
 use crate::tls::client::ClientTls;
 use crate::transport::connector::{Dial, lazy_connector};
 use crate::transport::counted::ReceivedBytes;

@@ -1,12 +1,11 @@
 //! Where a read in pages continues. The callers send the requests.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::range_request::SortOrder;
+use kvorum_member::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use kvorum_member::pb::mvccpb::KeyValue;
 use prost::Message as _;
-
-use crate::error::Error;
-use crate::pb::etcdserverpb::range_request::SortOrder;
-use crate::pb::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
-use crate::pb::mvccpb::KeyValue;
 
 /// A read of a range in pages, all at the revision of the first one. The keys must be sorted by key.
 #[derive(Debug, Clone)]
@@ -55,7 +54,7 @@ impl Paging {
 }
 
 /// A key of a response.
-pub(crate) fn decode(kv: Bytes) -> Result<KeyValue, Error> {
+pub fn decode(kv: Bytes) -> Result<KeyValue, Error> {
     KeyValue::decode(kv)
         .map_err(|error| Error::Other(format!("invalid response of the server: {error}")))
 }

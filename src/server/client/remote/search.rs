@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvorum_member::invariant::Must as _;
 use tokio::time::sleep;
 
 use super::endpoint::{Endpoint, Need, RETRY_BACKOFF};
-use crate::invariant::Must as _;
 
 /// The settings of one search.
 pub(super) struct Search<'a> {

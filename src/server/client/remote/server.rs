@@ -5,6 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -18,12 +20,10 @@ use super::errors::{error_in, error_of};
 use super::link::Link;
 use super::single_flight::SingleFlight;
 use super::wire::Outgoing;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// The header that marks a health check.
-pub(crate) const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
+pub const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
 /// Requests of a stream that wait for the connection.
 const STREAM_REQUESTS_MAX: usize = 16;
 /// How often a request is sent again because users or roles have changed, as in Go's client.
@@ -120,7 +120,7 @@ impl Remote {
     }
 
     /// Sends this header with each call.
-    pub(crate) fn with_header(mut self, name: &'static str, value: &'static str) -> Remote {
+    pub fn with_header(mut self, name: &'static str, value: &'static str) -> Remote {
         self.headers.insert(name, HeaderValue::from_static(value));
         self
     }
@@ -137,7 +137,7 @@ impl Remote {
     }
 
     /// Logs in only after a call was refused. A login needs a leader, and some calls do not.
-    pub(crate) fn lazily(self) -> Remote {
+    pub fn lazily(self) -> Remote {
         Remote { token: Arc::new(Mutex::new(Some(Token::default()))), ..self }
     }
 

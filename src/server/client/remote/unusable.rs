@@ -2,11 +2,11 @@
 
 use std::{fmt, io};
 
+use kvorum_member::error::causes;
 use tonic::Status;
 
 use super::errors::{is_broken, is_refused};
 use super::wire::NotGrpc;
-use crate::error::causes;
 use crate::tls::client::{Rejected, rejected};
 
 /// Its text names the flags of etcdctl.

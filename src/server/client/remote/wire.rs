@@ -164,7 +164,9 @@ struct OneFrame(Option<Bytes>);
 impl OneFrame {
     fn of(message: &[u8]) -> Result<OneFrame, Status> {
         let Ok(length) = u32::try_from(message.len()) else {
-            return Err(Status::invalid_argument(crate::error::Error::RequestTooLarge.to_string()));
+            return Err(Status::invalid_argument(
+                kvorum_member::error::Error::RequestTooLarge.to_string(),
+            ));
         };
         let mut frame = Vec::with_capacity(PREFIX_BYTES + message.len());
         frame.put_u8(0);

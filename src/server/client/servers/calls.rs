@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::{Error, NOT_APPLIED_KEY};
+use kvorum_member::os::paused_clock;
+use kvorum_member::pb::etcdserverpb::request_op::Request;
+use kvorum_member::pb::etcdserverpb::{RangeRequest, TxnRequest};
 use prost::Message;
 use tonic::{Status, Streaming};
 
 use crate::client::remote::{
     Call, Endpoints, Failed, Need, Policy, Purpose, Unusable, error_of, is_other_protocol,
 };
-use crate::error::{Error, NOT_APPLIED_KEY};
-use crate::os::paused_clock;
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{RangeRequest, TxnRequest};
 
 /// The settings of one client.
 #[derive(Debug, Clone, Copy)]
@@ -176,7 +176,7 @@ mod tests {
         status.metadata_mut().insert(NOT_APPLIED_KEY, 1_u64.into());
         assert_eq!(error(status), Error::NoSpace);
     }
-    use crate::pb::etcdserverpb::{PutRequest, RequestOp};
+    use kvorum_member::pb::etcdserverpb::{PutRequest, RequestOp};
 
     /// A transaction that is retried after a lost response would be applied twice.
     #[test]

@@ -15,6 +15,11 @@ mod watches;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+use kvorum_member::os::paused_clock;
+use kvorum_member::pb::etcdserverpb::{
+    LeaseKeepAliveResponse, SnapshotRequest, SnapshotResponse, WatchCreateRequest, WatchResponse,
+};
 use tonic::Streaming;
 
 use self::calls::Calls;
@@ -24,11 +29,6 @@ use self::renewals::Renewals;
 use self::watches::Watches;
 pub use self::watches::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
 use super::remote::{Call, Endpoints, Failed, Need, SNAPSHOT};
-use crate::error::Error;
-use crate::os::paused_clock;
-use crate::pb::etcdserverpb::{
-    LeaseKeepAliveResponse, SnapshotRequest, SnapshotResponse, WatchCreateRequest, WatchResponse,
-};
 
 /// A new watch waits beyond the timeout if this many bytes have arrived for other watches meanwhile. The value
 /// is larger than the ping traffic of an idle connection.

@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::{paused_clock, task};
+use kvorum_member::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Status, Streaming};
 
 use super::calls::{Calls, next};
 use crate::client::remote::{Call, Failed, KEEP_ALIVE, Policy, Purpose, Unusable};
-use crate::invariant::Must as _;
-use crate::os::{paused_clock, task};
-use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 /// Time without an answer, after which the task tries a second stream.
 const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(250);

@@ -1,8 +1,10 @@
 //! Damaged configuration files, flags and variables: `tests/fuzz/main.rs` explains how. It cannot call
 //! the parser without access to the machine.
 
+use kvorum_member::random::Rng;
+use test_support::{damage, fuzz};
+
 use super::{Outcome, run_file, run_with};
-use crate::random::{damage, seeds};
 
 /// Uses all parts of YAML that the reader knows.
 const FILE: &str = r#"%YAML 1.1
@@ -60,9 +62,10 @@ fn damaged_files_are_read_or_refused() {
         run_file(FILE.into()),
         Outcome::Run { .. } | Outcome::Fail { exit_code: 1, .. }
     ));
-    seeds::run("--lib", "damaged_files_are_read_or_refused", 300, |rng| {
+    fuzz::run("-p kvorum-server", "damaged_files_are_read_or_refused", 300, |seed| {
+        let rng = &mut Rng::new(seed);
         let mut file = FILE.as_bytes().to_vec();
-        damage::bytes(&mut file, rng);
+        damage::bytes(&mut file, rng.next());
         // As another editor would save it.
         if rng.chance(10) {
             file = file.iter().flat_map(|byte| [*byte, 0]).collect();
@@ -73,11 +76,12 @@ fn damaged_files_are_read_or_refused() {
 
 #[test]
 fn damaged_flags_and_variables_are_read_or_refused() {
-    seeds::run("--lib", "damaged_flags_and_variables_are_read_or_refused", 300, |rng| {
+    fuzz::run("-p kvorum-server", "damaged_flags_and_variables_are_read_or_refused", 300, |seed| {
+        let rng = &mut Rng::new(seed);
         let (name, value) = rng.pick(&SETTINGS);
         let mut damaged = |text: String| {
             let mut bytes = text.into_bytes();
-            damage::bytes(&mut bytes, rng);
+            damage::bytes(&mut bytes, rng.next());
             String::from_utf8_lossy(&bytes).into_owned()
         };
         let (flag, value) = (damaged(format!("--{name}={value}")), damaged(value.to_owned()));

@@ -1523,7 +1523,7 @@ fn ready_made_configurations_are_valid() {
 /// `--help` does not show the keys of a file, so the page must have each one that differs from its flag.
 #[test]
 fn the_documentation_has_each_key_that_is_not_the_name_of_its_flag() {
-    let page = include_str!("../../../docs/flags.md");
+    let page = include_str!("../../../../docs/flags.md");
     let line_with = |text: &str| page.lines().find(|line| line.contains(text));
     for flag in flag::all() {
         let Some(path) = flag.yaml_path() else {

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kvorum_member::error::advice::FORCE_WITH_AUTO;
+
 use super::Check;
 use crate::config::flag::DEFAULT_NAME;
 use crate::config::secrets::{HIDDEN, without_users};
 use crate::config::url::{self, Url};
 use crate::config::value::{ClusterState, Value as _};
-use crate::error::advice::FORCE_WITH_AUTO;
 
 impl Check<'_> {
     pub(super) fn listeners(&mut self) {

@@ -3,4 +3,4 @@
 pub(crate) mod peers;
 pub(super) mod registry;
 #[cfg(feature = "discovery")]
-pub(crate) mod srv;
+pub mod srv;

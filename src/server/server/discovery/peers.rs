@@ -19,13 +19,12 @@
 use std::error::Error;
 use std::time::Duration;
 
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::{MembersRequest, MembersResponse};
+use kvorum_member::peer::{Timeouts, refusal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
-
-use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::pb::kvorumpb::{MembersRequest, MembersResponse};
-use crate::peer::{Timeouts, refusal};
 
 /// Time limit for a peer to answer a member of a new cluster; etcd's value. It does not grow on a slow
 /// network, because the links check the same again.
@@ -159,11 +158,11 @@ pub(in crate::server) mod tests {
     use axum::routing::post;
     use bytes::Bytes;
     use http_body_util::{BodyExt as _, Full};
+    use kvorum_member::pb::kvorumpb::{MemberRecord, Responder};
     use prost::Message as _;
     use tonic::transport::{Endpoint, Uri};
 
     use super::*;
-    use crate::pb::kvorumpb::{MemberRecord, Responder};
     use crate::transport::in_process::in_process_channel;
 
     /// How a test peer handles the request.

@@ -17,22 +17,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_member::peer::{Connector, refusal};
+use kvorum_member::state::members::member_id;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::client::remote::{Credentials, RANGE, Remote, WATCH, error_of};
 use crate::config::{Config, Url, without_users};
-use crate::error::Error;
-use crate::pb::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-    watch_request::RequestUnion,
-};
-use crate::pb::mvccpb::KeyValue;
-use crate::peer::{Connector, refusal};
 use crate::server::StartError;
 use crate::server::own_urls::NotAdvertised;
-use crate::state::members::member_id;
 use crate::tls::client::ClientTls;
 use crate::tls::{Side, TlsSettings};
 use crate::transport::connector::{CLIENT_PING_INTERVAL, Dial, PING_TIMEOUT, connector_with};

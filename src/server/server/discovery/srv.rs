@@ -26,14 +26,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kvorum_member::os::dns::Resolver;
+use kvorum_member::startup::join;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{Config, Url};
-use crate::os::dns::Resolver;
 use crate::server::StartError;
 use crate::server::blocking::blocking;
 use crate::server::own_urls::NotAdvertised;
-use crate::startup::join;
 
 /// No new lookup starts later than this after the first one.
 const LOOKUPS_FOR: Duration = Duration::from_secs(30);
@@ -123,7 +123,7 @@ pub async fn client_urls(domain: &str, name: &str) -> Result<Vec<String>, String
     failed.filter(|_| urls.is_empty()).map_or(Ok(urls), Err)
 }
 
-/// [Boxed](crate::os::task).
+/// [Boxed](kvorum_member::os::task).
 fn srv_records(service: String) -> BoxFuture<'static, Result<Vec<(String, u16)>, String>> {
     Box::pin(async move { Resolver::of_system().await.service(&service).await })
 }

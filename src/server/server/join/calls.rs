@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use kvorum_member::pb::kvorumpb::join_response::Outcome;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::{JoinRequest, JoinResponse, MembersRequest};
+use kvorum_member::peer::directories::DirectoryIds;
+use kvorum_member::peer::{ACCEPT_TIMEOUT, Connector};
+use kvorum_member::startup::decision::Answer;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::config::Config;
-use crate::pb::kvorumpb::join_response::Outcome;
-use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::pb::kvorumpb::{JoinRequest, JoinResponse, MembersRequest};
-use crate::peer::directories::DirectoryIds;
-use crate::peer::{ACCEPT_TIMEOUT, Connector};
 use crate::server::sockets::peer_timeouts;
-use crate::startup::decision::Answer;
 
 /// A join fails if the cluster has not taken part in it for so long.
 pub(in crate::server) const SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! The side of the node in `--join` and `--initial-cluster-state=auto`. [`crate::state::reconfig::join`] has the rules
+//! The side of the node in `--join` and `--initial-cluster-state=auto`. [`kvorum_member::state::reconfig::join`] has the rules
 //! of the cluster.
 //!
 //! ```text
@@ -6,7 +6,7 @@
 //!    (`starting_node`)       (`request`)                                         (`promotion`)
 //! ```
 //!
-//! [`crate::startup::decision`] decides whether a node joins at all.
+//! [`kvorum_member::startup::decision`] decides whether a node joins at all.
 //!
 //! A joining node is a learner until it has caught up. If the cluster has no room for another learner, the next node
 //! waits for at least 10 seconds. It then removes the earlier learner if that is gone, and otherwise joins beside it.

@@ -1,11 +1,11 @@
 //! The last step of a join: the learner catches up, and becomes a voter.
 
+use kvorum_member::engine::Engine;
+use kvorum_member::pb::etcdserverpb::MemberPromoteRequest;
+use kvorum_member::state::reconfig::join::is_joining;
 use tokio::time::{Instant, sleep};
 
 use super::calls::{RETRY_BACKOFF, SILENCE_MAX};
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::MemberPromoteRequest;
-use crate::state::reconfig::join::is_joining;
 
 /// Waits until a joining member has caught up, and has it promoted. Returns early if it stops.
 pub(in crate::server) async fn become_voter(engine: &Engine) {

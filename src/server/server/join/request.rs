@@ -5,25 +5,25 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::etcdserverpb::AuthenticateRequest;
+use kvorum_member::pb::kvorumpb::join_response::Outcome;
+use kvorum_member::pb::kvorumpb::{
+    JoinRequest, JoinResponse, MemberRecord, MembersRequest, MembersResponse, Obstacle,
+};
+use kvorum_member::peer::refusal;
+use kvorum_member::startup::error::OpenError;
+use kvorum_member::startup::join::check_version;
+use kvorum_member::version::ETCD_STORAGE_VERSION;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::calls::{Calls, backoff};
 use super::starting_node::StartingNode;
 use crate::config::{Config, DEFAULT_NAME};
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::pb::etcdserverpb::AuthenticateRequest;
-use crate::pb::kvorumpb::join_response::Outcome;
-use crate::pb::kvorumpb::{
-    JoinRequest, JoinResponse, MemberRecord, MembersRequest, MembersResponse, Obstacle,
-};
-use crate::peer::refusal;
 use crate::server::StartError;
 use crate::server::sockets::peer_timeouts;
-use crate::startup::error::OpenError;
-use crate::startup::join::check_version;
-use crate::version::ETCD_STORAGE_VERSION;
 
 /// How long a node waits for another join, or for a member with its name at another URL.
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,13 @@
 
 use std::time::SystemTime;
 
+use kvorum_member::log::Log;
+use kvorum_member::os::files;
+use kvorum_member::startup::error::OpenError;
+
 use crate::config::Config;
-use crate::log::Log;
-use crate::os::files;
 use crate::server::StartError;
 use crate::server::blocking::blocking;
-use crate::startup::error::OpenError;
 
 /// Moves the files of an interrupted join aside, because the next one has another member ID.
 pub(in crate::server) async fn set_aside(config: &Config) -> Result<(), StartError> {

@@ -7,15 +7,14 @@ use axum::body::Body;
 use axum::extract::Request as HttpRequest;
 use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
+use kvorum_member::pb::kvorumpb::{ConfirmRequest, ConfirmResponse, MembersRequest};
+use kvorum_member::peer::identity::CallerClaims;
+use kvorum_member::peer::refusal;
+use kvorum_member::startup::decision::Answer;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
-
-use crate::pb::kvorumpb::{ConfirmRequest, ConfirmResponse, MembersRequest};
-use crate::peer::identity::CallerClaims;
-use crate::peer::refusal;
-use crate::startup::decision::Answer;
 
 const PROOF_BYTES: usize = 16;
 

@@ -14,6 +14,36 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use kvorum_member::auth::passwords::Passwords;
+use kvorum_member::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
+use kvorum_member::log::LogWithFaults;
+use kvorum_member::log_event::DETAIL;
+use kvorum_member::os::boot_clock::BootClock;
+use kvorum_member::os::runtime::WeakRuntime;
+use kvorum_member::os::task;
+use kvorum_member::pb::kvorumpb::Responder;
+use kvorum_member::peer::directories::Directories;
+use kvorum_member::peer::proofs::Proofs;
+use kvorum_member::peer::snapshot::Incoming;
+use kvorum_member::peer::{Connector, Peers};
+use kvorum_member::runtime::assemble::{Durable, Network, assemble};
+use kvorum_member::runtime::drain::DrainSignals;
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::runtime::file_watch::FileWatch;
+use kvorum_member::runtime::forwarder::PeerForwarder;
+use kvorum_member::runtime::gauges::Gauges;
+use kvorum_member::runtime::mailbox::{Mailbox, mailbox};
+use kvorum_member::runtime::membership_watch::MembershipWatch;
+use kvorum_member::runtime::messages::RaftInput;
+use kvorum_member::runtime::outbox::PeerOutbox;
+use kvorum_member::runtime::published::Published;
+use kvorum_member::runtime::shared::MemberHandles;
+use kvorum_member::runtime::{auto_compact, space, space_watch};
+use kvorum_member::snapshot::transfer::OutgoingSnapshots;
+use kvorum_member::startup::recover::Recovery;
+use kvorum_member::trace::{Export, Tracer};
+use kvorum_member::values::ReadCache;
+use kvorum_member::version::{ETCD_STORAGE_VERSION, ETCD_VERSION};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, watch};
@@ -29,37 +59,7 @@ use super::advertised::fallback_urls;
 use super::peer_service::{PULLS_MAX, PeerService, join_refusal};
 use super::sockets::peer_timeouts;
 use super::stop::{Stop, end_on_fatal, spawn_task};
-use crate::auth::passwords::Passwords;
 use crate::config::{Config, Url};
-use crate::engine::{Audit, Engine, Parts, SAVES_MAX, Throttle, Versions};
-use crate::log::LogWithFaults;
-use crate::log_event::DETAIL;
-use crate::os::boot_clock::BootClock;
-use crate::os::runtime::WeakRuntime;
-use crate::os::task;
-use crate::pb::kvorumpb::Responder;
-use crate::peer::directories::Directories;
-use crate::peer::proofs::Proofs;
-use crate::peer::snapshot::Incoming;
-use crate::peer::{Connector, Peers};
-use crate::runtime::assemble::{Durable, Network, assemble};
-use crate::runtime::drain::DrainSignals;
-use crate::runtime::fatal::FatalCell;
-use crate::runtime::file_watch::FileWatch;
-use crate::runtime::forwarder::PeerForwarder;
-use crate::runtime::gauges::Gauges;
-use crate::runtime::mailbox::{Mailbox, mailbox};
-use crate::runtime::membership_watch::MembershipWatch;
-use crate::runtime::messages::RaftInput;
-use crate::runtime::outbox::PeerOutbox;
-use crate::runtime::published::Published;
-use crate::runtime::shared::MemberHandles;
-use crate::runtime::{auto_compact, space, space_watch};
-use crate::snapshot::transfer::OutgoingSnapshots;
-use crate::startup::recover::Recovery;
-use crate::trace::{Export, Tracer};
-use crate::values::ReadCache;
-use crate::version::{ETCD_STORAGE_VERSION, ETCD_VERSION};
 
 /// The open files of a member.
 pub(super) struct Data {
@@ -317,7 +317,8 @@ fn lease_runtime(peer_runtime: &WeakRuntime) -> WeakRuntime {
 /// not prevent the start.
 fn tracer(config: &Config) -> Option<(Tracer, Export)> {
     let settings = tracing_settings(config)?;
-    let crate::trace::Settings { address, service_name, samples_per_million, .. } = &settings;
+    let kvorum_member::trace::Settings { address, service_name, samples_per_million, .. } =
+        &settings;
     match Tracer::start(&settings) {
         Ok(started) => {
             tracing::info!(name: DETAIL,

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use crate::os::task;
-use crate::peer::directories::Refused;
-use crate::peer::{Events, PeerEvent};
-use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::RaftInput;
-use crate::runtime::shared::MemberHandles;
-use crate::runtime::stop_file::StopFile;
+use kvorum_member::os::task;
+use kvorum_member::peer::directories::Refused;
+use kvorum_member::peer::{Events, PeerEvent};
+use kvorum_member::runtime::mailbox::Mailbox;
+use kvorum_member::runtime::messages::RaftInput;
+use kvorum_member::runtime::shared::MemberHandles;
+use kvorum_member::runtime::stop_file::StopFile;
 
 /// `campaigns_at_start`: the first election need not wait for the election timeout.
 pub(super) fn peer_events(

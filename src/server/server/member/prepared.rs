@@ -6,19 +6,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::auth::tokens::Tokens;
+use kvorum_member::engine::Limits;
+use kvorum_member::metrics::Metrics;
+use kvorum_member::os::faults::Faults;
+use kvorum_member::os::runtime::WeakRuntime;
+use kvorum_member::peer::Connector;
+use kvorum_member::runtime::policies::Policies;
+use kvorum_member::startup::recover::{self, DataLocation};
+
 use super::settings::{limits, place};
-use crate::auth::tokens::Tokens;
 use crate::config::{Config, MetricsLevel, parse_duration};
-use crate::engine::Limits;
-use crate::metrics::Metrics;
-use crate::os::faults::Faults;
-use crate::os::runtime::WeakRuntime;
-use crate::peer::Connector;
-use crate::runtime::policies::Policies;
 use crate::server::blocking::blocking;
 use crate::server::sockets::peer_connector;
 use crate::server::{Hooks, StartError};
-use crate::startup::recover::{self, DataLocation};
 
 /// See the module documentation.
 pub(in crate::server) struct Prepared {

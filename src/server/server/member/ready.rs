@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::error::Error;
+use kvorum_member::log::Entry;
+use kvorum_member::log_event::DETAIL;
+use kvorum_member::pb::kvorumpb::auth_change::Change;
+use kvorum_member::pb::kvorumpb::command::Request;
+use kvorum_member::pb::kvorumpb::{AuthChange, Command};
+use kvorum_member::raft;
+use kvorum_member::runtime::fatal::FatalCell;
+use kvorum_member::runtime::published::Published;
 use prost::Message as _;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Member;
 use crate::config::Config;
-use crate::engine::Engine;
-use crate::error::Error;
-use crate::log::Entry;
-use crate::log_event::DETAIL;
-use crate::pb::kvorumpb::auth_change::Change;
-use crate::pb::kvorumpb::command::Request;
-use crate::pb::kvorumpb::{AuthChange, Command};
-use crate::raft;
-use crate::runtime::fatal::FatalCell;
-use crate::runtime::published::Published;
 use crate::server::advertised::{Advertised, store_peer_urls};
 use crate::server::{StartError, events, join};
 
@@ -202,8 +202,9 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
+    use test_support::log::TestLog;
+
     use super::*;
-    use crate::os::test_log::TestLog;
     use crate::server::first_start::PeerListeners;
     use crate::server::start;
 

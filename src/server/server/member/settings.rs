@@ -2,20 +2,21 @@
 
 use std::ops::RangeInclusive;
 
+use kvorum_member::engine::Limits;
+use kvorum_member::metrics::Metrics;
+use kvorum_member::os::memory;
+use kvorum_member::runtime::apply_thread::CompactionPace;
+use kvorum_member::runtime::assemble::Settings;
+use kvorum_member::runtime::auto_compact::Retention;
+use kvorum_member::runtime::checkpoint_thread::FULL_RETRY;
+use kvorum_member::runtime::watch_hub::WatchConfig;
+use kvorum_member::startup::recover::{Bootstrap, DataLocation};
+use kvorum_member::storage::SledLimit;
+use kvorum_member::trace;
+use kvorum_member::version::ETCD_STORAGE_VERSION;
+
 use crate::config::{AutoCompaction, ClusterState, Config, Gate};
-use crate::engine::Limits;
-use crate::metrics::Metrics;
-use crate::os::memory;
-use crate::runtime::apply_thread::CompactionPace;
-use crate::runtime::assemble::Settings;
-use crate::runtime::auto_compact::Retention;
-use crate::runtime::checkpoint_thread::FULL_RETRY;
-use crate::runtime::watch_hub::WatchConfig;
 use crate::server::StartError;
-use crate::startup::recover::{Bootstrap, DataLocation};
-use crate::storage::SledLimit;
-use crate::trace;
-use crate::version::ETCD_STORAGE_VERSION;
 
 pub(in crate::server) fn place(config: &Config) -> DataLocation {
     if config.in_memory {

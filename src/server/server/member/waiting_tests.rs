@@ -1,24 +1,24 @@
 //! Tests that the thread of the async runtime waits neither for the state nor for the log's disk, and that
 //! loops of calls let other tasks run. Each runtime has one thread.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::future::join_all;
+use kvorum_member::engine::{Credentials, Engine};
+use kvorum_member::error::Error;
+use kvorum_member::pb::authpb::Permission;
+use kvorum_member::pb::authpb::permission::Type;
+use kvorum_member::pb::etcdserverpb::*;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use crate::api::http::client_router;
 use crate::config::Config;
-use crate::engine::{Credentials, Engine};
-use crate::error::Error;
-use crate::pb::authpb::{Permission, permission::Type};
-use crate::pb::etcdserverpb::*;
 use crate::server::Server;
 use crate::server::corruption_tests::{configs, start};
 

@@ -6,20 +6,20 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use kvorum_member::engine::Engine;
+use kvorum_member::os::task;
+use kvorum_member::runtime::apply_thread::ApplyThread;
+use kvorum_member::runtime::checkpoint_thread::CheckpointThread;
+use kvorum_member::runtime::file_watch::FileWatch;
+use kvorum_member::runtime::lag_watch;
+use kvorum_member::runtime::log_thread::LogThread;
+use kvorum_member::runtime::mailbox::Mailbox;
+use kvorum_member::runtime::messages::{CheckpointTask, RaftInput};
+use kvorum_member::runtime::raft_thread::{RaftParts, RaftThread};
+use kvorum_member::runtime::shared::MemberHandles;
 use tokio::task::JoinHandle;
 
 use crate::config::{Config, Gate};
-use crate::engine::Engine;
-use crate::os::task;
-use crate::runtime::apply_thread::ApplyThread;
-use crate::runtime::checkpoint_thread::CheckpointThread;
-use crate::runtime::file_watch::FileWatch;
-use crate::runtime::lag_watch;
-use crate::runtime::log_thread::LogThread;
-use crate::runtime::mailbox::Mailbox;
-use crate::runtime::messages::{CheckpointTask, RaftInput};
-use crate::runtime::raft_thread::{RaftParts, RaftThread};
-use crate::runtime::shared::MemberHandles;
 use crate::server::StartError;
 use crate::server::stop::{Threads, spawn};
 

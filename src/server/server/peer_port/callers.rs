@@ -1,21 +1,21 @@
 //! Checks who calls the peer port, and logs the calls that are refused.
 //!
 //! A call is refused if the caller belongs to another cluster, was removed, addresses another member
-//! ([`crate::peer::identity`]), knows other data directories ([`crate::peer::directories`]), or is not
+//! ([`kvorum_member::peer::identity`]), knows other data directories ([`kvorum_member::peer::directories`]), or is not
 //! admitted ([`Receiver::admit`]). The error says what to change, because it appears in the log of the
 //! member that cannot join. The log lines about IDs have etcd's texts and fields, because scripts wait for
 //! them.
 
 use std::sync::{Arc, Once};
 
+use kvorum_member::engine::Audit;
+use kvorum_member::pb::kvorumpb::MembersRequest;
+use kvorum_member::peer::directories::DirectoryIds;
+use kvorum_member::peer::identity::{self, CallerClaims};
+use kvorum_member::peer::{PeerCall, Receiver, refusal};
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
-use crate::engine::Audit;
-use crate::pb::kvorumpb::MembersRequest;
-use crate::peer::directories::DirectoryIds;
-use crate::peer::identity::{self, CallerClaims};
-use crate::peer::{PeerCall, Receiver, refusal};
 use crate::transport::listener::Connection;
 
 /// See the module documentation.

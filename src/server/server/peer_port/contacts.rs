@@ -8,14 +8,14 @@ use std::convert::Infallible;
 use axum::Router;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvorum_member::engine::Engine;
+use kvorum_member::error::status::status;
+use kvorum_member::pb::kvorumpb::MembersRequest;
+use kvorum_member::peer::{Client, Contact, ContactKind, REFUSED_BACKOFF};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::reverse;
-use crate::api::status::status;
-use crate::engine::Engine;
-use crate::pb::kvorumpb::MembersRequest;
-use crate::peer::{Client, Contact, ContactKind, REFUSED_BACKOFF};
 
 /// Runs until the future is dropped. Each contact has one action at a time, which is repeated while the contact
 /// lasts. `router` is that of the peer port.

@@ -45,6 +45,26 @@ use axum::routing::any;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName};
 use http::{Method, StatusCode};
+use kvorum_member::engine::Audit;
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::metrics::{Metrics, PeerMetrics};
+use kvorum_member::pb::etcdserverpb::{
+    HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberPromoteRequest, MemberPromoteResponse,
+};
+use kvorum_member::pb::kvorumpb::peer_server::{self, PeerServer};
+use kvorum_member::pb::kvorumpb::{
+    CanServeRequest, CanServeResponse, ConfirmRequest, ConfirmResponse, JoinRequest, JoinResponse,
+    MembersRequest, MembersResponse, ProbeRequest, ProbeResponse, Proposal, PullImageRequest,
+    RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
+    RollingHashesResponse, SnapshotChunk,
+};
+use kvorum_member::peer::identity::Secret;
+use kvorum_member::peer::pull::ImageChunks;
+use kvorum_member::peer::{
+    PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies, refusal, renewal,
+};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
@@ -57,26 +77,6 @@ use self::progress::{Progress, with_reports};
 use crate::api::UntilStopped;
 use crate::api::http::{
     JSON, Versions, method_not_allowed, not_found, version_answer, without_web_pages,
-};
-use crate::api::status::status;
-use crate::engine::Audit;
-use crate::error::Error;
-use crate::metrics::{Metrics, PeerMetrics};
-use crate::pb::etcdserverpb::{
-    HashKvRequest, HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberPromoteRequest, MemberPromoteResponse,
-};
-use crate::pb::kvorumpb::peer_server::{self, PeerServer};
-use crate::pb::kvorumpb::{
-    CanServeRequest, CanServeResponse, ConfirmRequest, ConfirmResponse, JoinRequest, JoinResponse,
-    MembersRequest, MembersResponse, ProbeRequest, ProbeResponse, Proposal, PullImageRequest,
-    RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
-    RollingHashesResponse, SnapshotChunk,
-};
-use crate::peer::identity::Secret;
-use crate::peer::pull::ImageChunks;
-use crate::peer::{
-    PEER_MESSAGE_BYTES_MAX, PeerCall, Receiver, Refusals, SnapshotReplies, refusal, renewal,
 };
 use crate::transport::listener::Connection;
 

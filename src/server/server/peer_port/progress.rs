@@ -8,10 +8,10 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
+use kvorum_member::pb::kvorumpb::SnapshotProgress;
+use kvorum_member::peer::SnapshotReplies;
 use tonic::Request;
 
-use crate::pb::kvorumpb::SnapshotProgress;
-use crate::peer::SnapshotReplies;
 use crate::transport::counted::ReceivedBytes;
 
 /// Minimum number of bytes between two reports. Heartbeats alone then cause hardly any.

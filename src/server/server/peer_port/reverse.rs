@@ -1,4 +1,4 @@
-//! The two ends of the call `Reverse`, which carries a [reverse connection](crate::peer::reverse).
+//! The two ends of the call `Reverse`, which carries a [reverse connection](kvorum_member::peer::reverse).
 //!
 //! Invariant: no byte passes to or from a caller that the peer port would refuse at that moment.
 
@@ -7,6 +7,10 @@ use std::sync::Arc;
 use axum::{Extension, Router};
 use bytes::BytesMut;
 use futures_util::stream::BoxStream;
+use kvorum_member::os::task;
+use kvorum_member::pb::kvorumpb::ReverseBytes;
+use kvorum_member::peer::reverse::Reverse;
+use kvorum_member::peer::{Client, PeerCall};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
@@ -14,10 +18,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::callers::{Callers, OpenedTo};
-use crate::os::task;
-use crate::pb::kvorumpb::ReverseBytes;
-use crate::peer::reverse::Reverse;
-use crate::peer::{Client, PeerCall};
 use crate::transport::in_process;
 
 /// Maximum size of one message of the call, in bytes.

@@ -2,6 +2,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
+use kvorum_member::os::task;
+use kvorum_member::pb::kvorumpb::peer_client::PeerClient;
+use kvorum_member::pb::kvorumpb::refusal::Reason;
+use kvorum_member::pb::kvorumpb::{
+    MemberRecord, Responder, RollingHash, SnapshotProgress, snapshot_chunk,
+};
+use kvorum_member::peer::directories::{Age, Directories, Usage};
+use kvorum_member::peer::identity::Identity;
+use kvorum_member::peer::proofs::Proofs;
+use kvorum_member::peer::reverse::Reverse;
+use kvorum_member::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers, Timeouts};
+use kvorum_member::version::ProtocolVersion;
+use test_support::ports::free_port;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -11,22 +24,11 @@ use tonic::Code;
 use url::Url;
 
 use super::*;
-use crate::os::task;
-use crate::os::test_ports::free_port;
-use crate::pb::kvorumpb::peer_client::PeerClient;
-use crate::pb::kvorumpb::refusal::Reason;
-use crate::pb::kvorumpb::{MemberRecord, Responder, RollingHash, SnapshotProgress, snapshot_chunk};
-use crate::peer::directories::{Age, Directories, Usage};
-use crate::peer::identity::Identity;
-use crate::peer::proofs::Proofs;
-use crate::peer::reverse::Reverse;
-use crate::peer::{BULK_QUEUE_BYTES, Connector, Lane, PeerEvent, Peers, Timeouts};
 use crate::tls::client::ClientTls;
 use crate::tls::tests::TestCa;
 use crate::tls::{AutoTls, Side, Tls, TlsSettings};
 use crate::transport::connector::{Dial, connector, connector_with};
 use crate::transport::listener::{self, Listener, ServeOptions, SocketOptions};
-use crate::version::ProtocolVersion;
 
 /// Longer than any operation in these tests takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -466,9 +468,9 @@ async fn a_peer_that_comes_back_is_reached_again() {
 async fn calls_leave_a_connection_that_does_not_lead_to_the_peer() {
     let (server, stranger) = (Server::start(), Server::start());
     // This makes it refuse the sender, as a member with another ID would.
-    let other_directory = crate::peer::directories::DirectoryIds::parse("f=1").unwrap();
+    let other_directory = kvorum_member::peer::directories::DirectoryIds::parse("f=1").unwrap();
     stranger.fake.directories.receive(&other_directory).await.unwrap();
-    let own_directory = crate::peer::directories::DirectoryIds::parse("f=2").unwrap();
+    let own_directory = kvorum_member::peer::directories::DirectoryIds::parse("f=2").unwrap();
     let (right, wrong, connect) =
         (server.url.to_string(), stranger.url.to_string(), patient_connector(None));
     // The first channel is for calls, the second for messages, and the third for calls beside these messages.

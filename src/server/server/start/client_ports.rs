@@ -13,13 +13,13 @@ use std::sync::{Arc, OnceLock};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use kvorum_member::os::faults::Gate;
+use kvorum_member::os::task;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::api::http::Starting;
 use crate::config::Config;
-use crate::os::faults::Gate;
-use crate::os::task;
 use crate::server::sockets::{grpc_serve_options, serve_options};
 use crate::server::{events, runtime_end};
 use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions};

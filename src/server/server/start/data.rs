@@ -1,23 +1,24 @@
 //! The phase "carry it out" of a start: carries out the plan in the data directory.
 
+use kvorum_member::engine::Limits;
+use kvorum_member::log_event::STEP;
+use kvorum_member::peer::directories::Directories;
+use kvorum_member::peer::proofs::Proofs;
+use kvorum_member::runtime::fatal::Fatal;
+use kvorum_member::snapshot::transfer::RESUME_MAX;
+use kvorum_member::startup::recover::{self, DataLocation, Recovery};
+use kvorum_member::startup::stage::RESTORED;
+
 use super::directory::age;
 use super::plan::Plan;
 use super::warnings::warn_of_flags;
 use crate::config::Config;
-use crate::engine::Limits;
-use crate::log_event::STEP;
-use crate::peer::directories::Directories;
-use crate::peer::proofs::Proofs;
-use crate::runtime::fatal::Fatal;
 use crate::server::StartError;
 use crate::server::blocking::blocking;
 use crate::server::first_start::PeerListeners;
 use crate::server::member::settings::random;
 use crate::server::member::{Data, Prepared};
 use crate::server::sockets::own_peer_urls;
-use crate::snapshot::transfer::RESUME_MAX;
-use crate::startup::recover::{self, DataLocation, Recovery};
-use crate::startup::stage::RESTORED;
 
 /// Creates or forces the member, if that is the plan, and opens its other files.
 pub(super) async fn carry_out(

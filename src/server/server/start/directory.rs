@@ -1,9 +1,13 @@
 //! The phase "read the directory" of a start: reads the flags that describe the cluster, and the data directory.
 
+use kvorum_member::log::{BOOTSTRAP, HardState};
+use kvorum_member::peer::directories::{Age, Directories, Usage};
+use kvorum_member::raft::{Start, is_change, last_removal};
+use kvorum_member::startup::decision::{Directory, Flags, Mode, OwnMember};
+use kvorum_member::startup::recover::{self, Bootstrap, Recovery};
+use kvorum_member::startup::stage::RESTORED;
+
 use crate::config::{ClusterState, Config, Url};
-use crate::log::{BOOTSTRAP, HardState};
-use crate::peer::directories::{Age, Directories, Usage};
-use crate::raft::{Start, is_change, last_removal};
 use crate::server::blocking::blocking;
 use crate::server::discovery::registry::Registry;
 #[cfg(feature = "discovery")]
@@ -13,9 +17,6 @@ use crate::server::member::Prepared;
 use crate::server::member::settings::{bootstrap, random};
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, repair};
-use crate::startup::decision::{Directory, Flags, Mode, OwnMember};
-use crate::startup::recover::{self, Bootstrap, Recovery};
-use crate::startup::stage::RESTORED;
 
 /// What a start knows before it asks the other nodes.
 pub(super) struct Found {

@@ -5,7 +5,7 @@
 //! | prepare            | this one       | checks the flags, binds the client ports, loads the keys        |
 //! | read the directory | `directory`    | runs discovery, and opens the member if there is one            |
 //! | ask the peers      | `questions`    | calls the nodes that the flags name                             |
-//! | decide             | `plan`         | calls [`crate::startup::decision`]; waits and asks again; joins |
+//! | decide             | `plan`         | calls [`kvorum_member::startup::decision`]; waits and asks again; joins |
 //! | carry it out       | `data`         | creates or forces the member                                    |
 //! | start the threads  | `member`       | the member calls its peers from here on                         |
 //! | serve              | `serve`        | peers and metrics at once, clients when the member is ready     |
@@ -22,6 +22,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::FutureExt as _;
+use kvorum_member::invariant;
+use kvorum_member::os::paused_clock;
+use kvorum_member::os::runtime::Runtime;
+use kvorum_member::runtime::fatal::Fatal;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -35,10 +39,6 @@ use super::running::{self, Running};
 use super::sockets::Bound;
 use super::{Hooks, OpenSockets, Server, Start, StartError, events};
 use crate::config::Config;
-use crate::invariant;
-use crate::os::paused_clock;
-use crate::os::runtime::Runtime;
-use crate::runtime::fatal::Fatal;
 
 /// Runs all phases. After an error, nothing runs any more.
 pub(super) async fn server(

@@ -1,4 +1,4 @@
-//! The phases "ask the peers" and "decide" of a start: asks the other nodes and [decides](crate::startup::decision), until the
+//! The phases "ask the peers" and "decide" of a start: asks the other nodes and [decides](kvorum_member::startup::decision), until the
 //! decision is one that changes the data directory or starts the member.
 //!
 //! A node with `auto` waits here without a timeout, as a member of a new cluster waits for a quorum.
@@ -6,14 +6,20 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvorum_member::error::advice::FORCE_WITH_AUTO;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::startup::decision::{
+    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
+};
+use kvorum_member::startup::error::OpenError;
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation, Recovery};
+use kvorum_member::startup::{join, leftovers};
 use tokio::time::{Instant, sleep};
 
 use super::directory::Found;
 use super::questions::{Round, ask};
 use super::warnings::warn_of_member_beside;
 use crate::config::Config;
-use crate::error::advice::FORCE_WITH_AUTO;
-use crate::invariant::Must as _;
 use crate::server::blocking::blocking;
 use crate::server::first_start::PeerListeners;
 use crate::server::join::{
@@ -22,12 +28,6 @@ use crate::server::join::{
 use crate::server::member::Prepared;
 use crate::server::sockets::advertised_peer_urls;
 use crate::server::{StartError, own_urls};
-use crate::startup::decision::{
-    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
-};
-use crate::startup::error::OpenError;
-use crate::startup::recover::{self, Bootstrap, DataLocation, Recovery};
-use crate::startup::{join, leftovers};
 
 /// The nodes rarely start at the same moment, so the first warning waits this long.
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(2);

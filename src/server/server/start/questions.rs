@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
+use kvorum_member::pb::kvorumpb::MembersRequest;
+use kvorum_member::peer::refusal;
+use kvorum_member::startup::decision::{
+    self, Answer, Answers, Directory, Flags, Mode, Node, nodes_to_ask,
+};
+use kvorum_member::startup::recover::Bootstrap;
 
-use crate::pb::kvorumpb::MembersRequest;
-use crate::peer::refusal;
 use crate::server::blocking::blocking;
 use crate::server::join::Calls;
 use crate::server::sockets::peer_timeouts;
 use crate::server::{StartError, discovery};
-use crate::startup::decision::{self, Answer, Answers, Directory, Flags, Mode, Node, nodes_to_ask};
-use crate::startup::recover::Bootstrap;
 
 /// The results of one round.
 #[derive(Default)]

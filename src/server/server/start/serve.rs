@@ -4,13 +4,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use kvorum_member::os::runtime::Runtime;
+use kvorum_member::os::task;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::client_ports::{ClientPorts, EarlyListeners};
 use crate::config::{Config, Gate};
-use crate::os::runtime::Runtime;
-use crate::os::task;
 use crate::server::advertised::Advertised;
 use crate::server::blocking::blocking;
 use crate::server::first_start::PeerListeners;
@@ -45,7 +45,7 @@ pub(super) struct Serving<'a> {
     pub(super) client_urls: &'a [url::Url],
 }
 
-/// The parts of a [`Server`](crate::Server) that this phase creates.
+/// The parts of a [`Server`](crate::server::Server) that this phase creates.
 pub(super) struct Served {
     pub(super) peer_urls: Vec<url::Url>,
     pub(super) router: axum::Router,

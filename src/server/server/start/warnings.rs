@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use kvorum_member::pb::kvorumpb::MemberRecord;
+use kvorum_member::startup::leftovers;
+use kvorum_member::state::StateMachine;
+use kvorum_member::state::members::Members;
+
 use crate::config::{ClusterState, Config, Url};
-use crate::pb::kvorumpb::MemberRecord;
 use crate::server::member::settings::bootstrap;
-use crate::startup::leftovers;
-use crate::state::StateMachine;
-use crate::state::members::Members;
 
 /// Compares the flags with the member that was opened or created.
 pub(super) fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool) {

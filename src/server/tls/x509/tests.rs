@@ -1,3 +1,4 @@
+use kvorum_member::random::Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, KeyPair, NameConstraints,
@@ -5,7 +6,6 @@ use rcgen::{
 
 use super::super::{pem, revoked::Revoked};
 use super::*;
-use crate::random::Rng;
 
 /// Damaged inputs for each seed.
 const ROUNDS: usize = 2_000;
@@ -30,7 +30,7 @@ fn damage(random: &mut Rng, data: &mut Vec<u8>) {
 
 /// The seeds; `KVORUM_TLS_SEEDS=7..8` repeats one.
 fn seeds() -> std::ops::Range<u64> {
-    crate::random::seed_range::from_env("KVORUM_TLS_SEEDS").unwrap_or(0..4)
+    test_support::seeds::from_env("KVORUM_TLS_SEEDS").unwrap_or(0..4)
 }
 
 /// A CA with every extension that is read, and a certificate that it signed.

@@ -1,10 +1,10 @@
 //! Tests of the end of the received data, on a paused clock.
 
+use kvorum_member::os::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::time::Instant;
 
 use super::*;
-use crate::os::task;
 
 #[tokio::test(start_paused = true)]
 async fn the_end_is_reported_after_the_answer_is_sent() {

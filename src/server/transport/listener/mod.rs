@@ -40,6 +40,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::os::faults::{Gate, Gated};
+use kvorum_member::os::task;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -47,9 +49,6 @@ use tokio::time::timeout;
 
 use self::connection::ListenerState;
 use self::socket::Addresses;
-use crate::os::faults::{Gate, Gated};
-use crate::os::task;
-
 use super::http2::windows::CLIENT_STREAM_WINDOW_BYTES;
 pub(crate) use super::http2::windows::MEMBER_STREAM_WINDOW_BYTES;
 pub(super) use connection::{HEADER_LIST_BYTES_MAX, MAX_ERROR_RESETS};
@@ -65,7 +64,7 @@ pub use socket::{Io, Listener, SocketOptions, is_listening};
 /// checkpoint and peers.
 /// Same value as etcd's `reservedInternalFDNum`. The program raises the soft limit of open files to
 /// the hard one, as Go does.
-pub const RESERVED_DESCRIPTORS: u64 = 150;
+pub(crate) const RESERVED_DESCRIPTORS: u64 = 150;
 /// The default of [`ServeOptions::drain_timeout`].
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connection limit if the system does not report a limit of file descriptors.
@@ -146,12 +145,12 @@ pub struct Connection {
     /// The address to which the client connected; `None` for a Unix socket.
     pub local: Option<SocketAddr>,
     /// Whether the connection uses TLS.
-    pub tls: bool,
+    pub(crate) tls: bool,
     /// The common name in the client's verified certificate. It is etcd's user name if clients
     /// authenticate with certificates.
-    pub peer_common_name: Option<String>,
+    pub(crate) peer_common_name: Option<String>,
     /// Whether that certificate is from a CA that the peers do not share with the clients.
-    pub is_member: bool,
+    pub(crate) is_member: bool,
 }
 
 /// Serves `routes` on `listener`. When `shutdown` completes, the task stops accepting, waits for
@@ -168,7 +167,7 @@ pub fn serve(
 }
 
 /// [`serve`] in the task of the caller. Dropping the future drops all connections.
-pub(crate) async fn run(
+pub async fn run(
     listener: impl Borrow<Listener> + Send,
     routes: Routes,
     options: ServeOptions,
@@ -261,7 +260,7 @@ pub(crate) async fn run_until_replaced(
 }
 
 /// Closes each connection at once, as if nobody listened. Never returns.
-pub async fn refuse(listener: &Listener) -> Infallible {
+pub(crate) async fn refuse(listener: &Listener) -> Infallible {
     loop {
         if listener.accept().await.is_err() {
             tokio::time::sleep(ACCEPT_BACKOFF).await;

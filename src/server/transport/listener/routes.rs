@@ -52,7 +52,7 @@ impl From<Router> for Routes {
 
 impl Routes {
     /// Routes in which `grpc` gets everything.
-    pub(crate) fn of_grpc(grpc: Grpc) -> Routes {
+    pub fn of_grpc(grpc: Grpc) -> Routes {
         let service = Arc::clone(&grpc);
         let service = tower::service_fn(move |request| service(request));
         let router = Router::new().fallback_service(service);

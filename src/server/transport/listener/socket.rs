@@ -3,23 +3,22 @@
 //! Nagle's algorithm is off on every accepted socket. With it, a call would take 40 ms.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
+use kvorum_member::os::listening::Listening;
+use kvorum_member::os::localhost;
+use kvorum_member::os::same_user::{Ancestor, SameUser};
 use percent_encoding::percent_decode_str;
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use url::Url;
 
-use crate::os::listening::Listening;
-use crate::os::localhost;
-use crate::os::same_user::{Ancestor, SameUser};
 use crate::tls::Tls;
 
 /// Length of the kernel's queue of connections that are not yet accepted. The kernel may use a
@@ -190,7 +189,7 @@ impl Listener {
     /// # Errors
     ///
     /// The descriptor is not a listening TCP or Unix socket.
-    pub fn adopt(socket: RawSocket, tls: Option<Tls>) -> io::Result<Listener> {
+    pub(crate) fn adopt(socket: RawSocket, tls: Option<Tls>) -> io::Result<Listener> {
         let explain = |reason: &dyn std::fmt::Display| {
             let text = format!("cannot use an inherited socket: {reason}");
             io::Error::new(io::ErrorKind::InvalidInput, text)
@@ -224,7 +223,7 @@ impl Listener {
     }
 
     /// Accepts clients with and without TLS, for two listen URLs that differ only in the scheme.
-    pub fn serve_both(&mut self, tls: Tls) {
+    pub(crate) fn serve_both(&mut self, tls: Tls) {
         self.security = Security::Both(tls);
     }
 
@@ -236,12 +235,12 @@ impl Listener {
     }
 
     /// The bound URL with the actual port.
-    pub fn local_url(&self) -> &Url {
+    pub(crate) fn local_url(&self) -> &Url {
         &self.url
     }
 
     /// `host:port`, or the path of a Unix socket.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         let address = match &self.socket {
             Socket::Tcp(listener) => listener.local_addr().ok().map(|it| canonical(it).to_string()),
             Socket::Unix { .. } => unix_path(&self.url).map(|path| path.display().to_string()),
@@ -250,7 +249,7 @@ impl Listener {
     }
 
     /// For each kind of connection that it accepts, whether that uses TLS.
-    pub fn uses_tls(&self) -> &'static [bool] {
+    pub(crate) fn uses_tls(&self) -> &'static [bool] {
         match self.security {
             Security::Plain => &[false],
             Security::Tls(_) => &[true],

@@ -11,9 +11,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
+use kvorum_member::os::task;
 use tokio::runtime::Handle;
-
-use crate::os::task;
 
 /// Limits for the rest of a request. Beyond them, the stream is reset.
 pub(super) const UNREAD_FOR: Duration = Duration::from_secs(1);

@@ -6,22 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error as StoreError;
 
 use super::Closure;
 use super::known::Known;
 use super::outcome::{Exploration, PlanVerdict, Report};
 use super::plan::{Plan, plans};
 use super::trial::{self, Settings, Trial, TrialReader};
-use crate::testing::Cluster;
-use crate::testing::actions::method::Method;
-use crate::testing::comparison::calls::Call;
-use crate::testing::comparison::difference;
-use crate::testing::comparison::facts::Facts;
-use crate::testing::comparison::fault::{PlannedFault, usual_kinds};
-use crate::testing::comparison::mask::Mask;
-use crate::testing::rules::Kind;
-use crate::testing::rules::explore::TestSymptom;
-use crate::testing::trace::file::replay;
+use crate::Cluster;
+use crate::actions::method::Method;
+use crate::comparison::calls::Call;
+use crate::comparison::difference;
+use crate::comparison::facts::Facts;
+use crate::comparison::fault::{PlannedFault, usual_kinds};
+use crate::comparison::mask::Mask;
+use crate::rules::Kind;
+use crate::rules::explore::TestSymptom;
+use crate::trace::file::replay;
 
 /// Reads `key=value key=value`.
 fn facts(text: &str) -> Facts {
@@ -262,11 +263,7 @@ async fn a_saved_trace_tells_the_same_as_its_run() {
     replay(&std::fs::read_to_string(directory.path().join("1.jsonl")).unwrap(), &mut reader);
     for Trial { run: trial, timeline } in [run, reader.finish()] {
         let calls = trial.calls.iter().map(|call| {
-            (
-                &call.key[..],
-                call.value.as_deref().unwrap(),
-                call.has_error(&[crate::Error::Timeout]),
-            )
+            (&call.key[..], call.value.as_deref().unwrap(), call.has_error(&[StoreError::Timeout]))
         });
         assert_eq!(
             Vec::from_iter(calls),

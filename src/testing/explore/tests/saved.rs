@@ -8,11 +8,11 @@ use futures_util::FutureExt as _;
 use super::super::clean::{CleanRuns, record};
 use super::super::plan::Plan;
 use super::super::trial::{Trial, TrialReader};
-use crate::testing::comparison::baseline::Baseline;
-use crate::testing::rules::explore::{Case, judge};
-use crate::testing::trace::file::replay;
+use crate::comparison::baseline::Baseline;
+use crate::rules::explore::{Case, judge};
+use crate::trace::file::replay;
 
-const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/explored/traces");
+const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/explored/traces");
 /// The positions of the runs in a file.
 const CLEAN: [usize; 2] = [0, 1];
 const WITH_FAULT: usize = 2;

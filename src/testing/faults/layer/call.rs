@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use crc32c::crc32c;
-
-use super::wire::decode;
-use crate::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
-use crate::pb::etcdserverpb::request_op::Request;
-use crate::pb::etcdserverpb::{
+use kvorum_member::pb::etcdserverpb::compare::{CompareResult, TargetUnion};
+use kvorum_member::pb::etcdserverpb::request_op::Request;
+use kvorum_member::pb::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, MemberListRequest, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
-use crate::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
-use crate::pb::v3lockpb::{LockRequest, UnlockRequest};
-use crate::testing::actions::method::{Method, Methods};
-use crate::testing::trace::seen::{Put, Request as Described};
+use kvorum_member::pb::v3electionpb::{CampaignRequest, ProclaimRequest, ResignRequest};
+use kvorum_member::pb::v3lockpb::{LockRequest, UnlockRequest};
+
+use super::wire::decode;
+use crate::actions::method::{Method, Methods};
+use crate::trace::seen::{Put, Request as Described};
 
 /// A request.
 #[derive(Default)]

@@ -1,9 +1,10 @@
 //! Whether etcd can return an error to one request. `fail-request` causes no other ones.
 
+use kvorum_member::error::Error;
+
 use super::call::Call;
-use crate::error::Error;
-use crate::testing::actions::method::Method;
-use crate::testing::actions::occasion::{Occasion, occasion};
+use crate::actions::method::Method;
+use crate::actions::occasion::{Occasion, occasion};
 
 /// Whether etcd can return this error to this request. `has_auth`: authentication is enabled.
 pub(super) fn is_possible(error: &Error, call: &Call, has_auth: bool) -> bool {
@@ -31,11 +32,12 @@ pub(super) fn is_possible(error: &Error, call: &Call, has_auth: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::pb::etcdserverpb::RangeRequest;
+
     use super::super::wire::encode;
     use super::*;
-    use crate::pb::etcdserverpb::RangeRequest;
-    use crate::testing::actions::method::Methods;
-    use crate::testing::actions::occasion;
+    use crate::actions::method::Methods;
+    use crate::actions::occasion;
 
     #[test]
     fn an_error_needs_its_occasion() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
+use kvorum_member::os::task;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -14,8 +15,7 @@ use tokio::time::sleep;
 use super::Passing;
 use super::call::Call;
 use super::points::Held;
-use crate::os::task;
-use crate::testing::trace::seen::overlap;
+use crate::trace::seen::overlap;
 
 /// A write of `late-write` waits at most so long for another one.
 const LATE_MAX: Duration = Duration::from_secs(5);

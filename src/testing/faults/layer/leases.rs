@@ -12,12 +12,12 @@ use axum::response::Response;
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::BodyExt as _;
+use kvorum_member::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 use super::Passing;
 use super::wire::{Frames, MESSAGE_BYTES_MAX, decode};
-use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::testing::actions::Action;
-use crate::testing::trace::seen::Seen;
+use crate::actions::Action;
+use crate::trace::seen::Seen;
 
 /// The most leases that are followed.
 const LEASES_MAX: usize = 100_000;

@@ -34,6 +34,9 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::HeaderMap;
 use http::header::USER_AGENT;
+use kvorum_member::invariant::Must as _;
+use kvorum_server::client::remote::{HEALTH_CHECK_KEY, KEEP_ALIVE, WATCH};
+use kvorum_server::transport::listener::{Connection, Grpc};
 use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
 use tokio::sync::{OwnedRwLockWriteGuard, RwLock, broadcast};
@@ -46,18 +49,14 @@ use self::rules::Rules;
 pub(crate) use self::rules::{Fault, REPEAT_TIME, REPEATS_MAX};
 use self::tokens::Tokens;
 pub(crate) use self::unary::ETCD_TIMEOUT;
-
 pub(crate) use self::wire::failure;
 use super::named_clients::Names;
-use crate::client::remote::{HEALTH_CHECK_KEY, KEEP_ALIVE, WATCH};
-use crate::invariant::Must as _;
-use crate::testing::actions::Action;
-use crate::testing::actions::method::PATHS;
-use crate::testing::actions::selector::Selector;
-use crate::testing::trace::Event;
-use crate::testing::trace::journal::Journal;
-use crate::testing::trace::seen::{Library, Seen};
-use crate::transport::listener::{Connection, Grpc};
+use crate::actions::Action;
+use crate::actions::method::PATHS;
+use crate::actions::selector::Selector;
+use crate::trace::Event;
+use crate::trace::journal::Journal;
+use crate::trace::seen::{Library, Seen};
 
 /// The header that marks the cluster's own calls.
 pub(crate) const OWN_CALL: &str = "kvorum-test-cluster";

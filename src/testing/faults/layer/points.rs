@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::call::Call;
-use crate::testing::actions::method::{Method, Methods};
-use crate::testing::actions::selector::{Selector, escaped, unescaped};
-use crate::testing::trace::seen::stem;
+use crate::actions::method::{Method, Methods};
+use crate::actions::selector::{Selector, escaped, unescaped};
+use crate::trace::seen::stem;
 
 /// The most kinds of requests that are counted with their keys.
 const KINDS_MAX: usize = 4096;
@@ -183,9 +183,10 @@ impl Points {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::pb::etcdserverpb::PutRequest;
+
     use super::super::wire::encode;
     use super::*;
-    use crate::pb::etcdserverpb::PutRequest;
 
     #[test]
     fn the_point_of_a_request_finds_it_again() {

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::random::Rng;
 
 use super::call::Call;
 use super::errors::is_possible;
-use crate::error::Error;
-use crate::random::Rng;
-use crate::testing::actions::Action;
-use crate::testing::actions::method::Methods;
-use crate::testing::actions::occasion::{Occasion, check, occasion};
-use crate::testing::actions::selector::{PARTS, Selector};
+use crate::actions::Action;
+use crate::actions::method::Methods;
+use crate::actions::occasion::{Occasion, check, occasion};
+use crate::actions::selector::{PARTS, Selector};
 
 /// The most faults of requests and watchers at a time.
 const RULES_MAX: usize = 1000;
@@ -220,10 +220,11 @@ impl Rule {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_member::pb::etcdserverpb::PutRequest;
+
     use super::super::wire::encode;
     use super::*;
-    use crate::pb::etcdserverpb::PutRequest;
-    use crate::testing::actions::method::Method;
+    use crate::actions::method::Method;
 
     #[test]
     fn the_seed_decides_which_requests_a_probability_selects() {

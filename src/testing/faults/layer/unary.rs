@@ -11,6 +11,14 @@ use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::{lock_status, status};
+use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::etcdserverpb::{
+    AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
+};
+use kvorum_server::api::deadline;
+use kvorum_server::client::remote::error_of;
 use tonic::{Code, Status};
 
 use super::call::Call;
@@ -18,18 +26,10 @@ use super::points::Waiting;
 use super::rules::Fault;
 use super::wire::{MESSAGE_BYTES_MAX, decode, encode, error_in, failure, trailers};
 use super::{Passing, late, quietly, requires_leader};
-use crate::api::deadline;
-use crate::api::status::{lock_status, status};
-use crate::client::remote::error_of;
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::pb::etcdserverpb::{
-    AuthenticateResponse, LeaseGrantResponse, MemberListResponse, PutResponse, TxnResponse,
-};
+use crate::actions::method::Method;
+use crate::faults::named_clients::UNNAMED;
 use crate::saved_state::IDENTITY_LEASE;
-use crate::testing::actions::method::Method;
-use crate::testing::faults::named_clients::UNNAMED;
-use crate::testing::trace::seen::{CallError, Seen};
+use crate::trace::seen::{CallError, Seen};
 
 /// etcd ends a request after this time, with its default settings.
 pub(crate) const ETCD_TIMEOUT: Duration = Duration::from_secs(7);

@@ -189,7 +189,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::testing::wait::until;
+    use crate::wait::until;
 
     const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,5 +1,5 @@
 //! Serves the named clients of a member that is a process. The process has no
-//! [layer](crate::testing::faults::layer), so a listener in this process stands in front of it.
+//! [layer](crate::faults::layer), so a listener in this process stands in front of it.
 //!
 //! ```text
 //! gRPC ─────────────┬─▶ layer ─▶ channel ─┬─▶ process
@@ -20,21 +20,24 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::StatusCode;
 use http_body_util::{BodyStream, StreamBody};
+use kvorum_member::error::Error as StoreError;
+use kvorum_member::os::faults::Gate;
+use kvorum_server::api::http::{AccessControl, guarded};
+use kvorum_server::config::{Config, Url};
+use kvorum_server::server::client_tls_settings;
+use kvorum_server::tls::client::ClientTls;
+use kvorum_server::tls::{Tls, TlsError, TlsSettings};
+use kvorum_server::transport::connector::{self, Dial, connector_with, send_http1};
+use kvorum_server::transport::listener::{
+    self, Grpc, Listener, Routes, ServeOptions, SocketOptions,
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
-use crate::api::http::{AccessControl, guarded};
-use crate::config::{Config, Url};
-use crate::os::faults::Gate;
-use crate::server::client_tls_settings;
-use crate::testing::faults::layer::{Layer, failure};
-use crate::tls::client::ClientTls;
-use crate::tls::{Tls, TlsError, TlsSettings};
-use crate::transport::connector::{self, Dial, connector_with, send_http1};
-use crate::transport::listener::{self, Grpc, Listener, Routes, ServeOptions, SocketOptions};
+use crate::faults::layer::{Layer, failure};
 
 /// etcd closes connections that ping without a call, and a pause must not break them.
 const PING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -112,16 +115,18 @@ impl Front {
                     let _ = tokio::time::timeout(END_MAX, gate.closed()).await;
                 }
                 let error =
-                    if is_late { crate::Error::DeadlineExceeded } else { crate::Error::Stopped };
-                Ok(failure(crate::api::status::status(error)))
+                    if is_late { StoreError::DeadlineExceeded } else { StoreError::Stopped };
+                Ok(failure(kvorum_member::error::status::status(error)))
             })
         });
         let Routes { router, grpc, draining, spin } = Routes::of_grpc(layer.wrap(grpc, member, 0));
         // The process refuses what is too large.
         #[cfg(feature = "gateway")]
-        let router =
-            crate::api::gateway::router(router, config.max_request_bytes as usize + (1 << 20))
-                .map_err(io::Error::other)?;
+        let router = kvorum_server::api::gateway::router(
+            router,
+            config.max_request_bytes as usize + (1 << 20),
+        )
+        .map_err(io::Error::other)?;
         let router = router.fallback(move |request| async move { remote.forward(request).await });
         let cors = config.cors.iter().cloned().collect();
         let router = guarded(router, AccessControl { cors, ..AccessControl::default() });

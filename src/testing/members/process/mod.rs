@@ -3,7 +3,7 @@
 //! ```text
 //! this process ─┬─ signals ──────────────▶ member     kill, stop, pause, resume
 //!               ├─ etcd's API ───────────▶ member     leader, term, changes of the cluster
-//!               └─ proxy ◀── other members            cuts and delays, see `crate::testing::faults::network`
+//!               └─ proxy ◀── other members            cuts and delays, see `crate::faults::network`
 //! ```
 //!
 //! | Module | Job |
@@ -27,6 +27,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvorum_member::error::Error as StoreError;
+use kvorum_member::os::faults::{Gate, Passage};
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{
+    MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
+};
+use kvorum_server::client::Client;
+use kvorum_server::client::remote::error_of;
+use kvorum_server::config::{Config, LogLevel, Url};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -44,18 +53,10 @@ use self::proxy::Proxies;
 use super::admin::Admin;
 use super::directory::Ports;
 use super::{Change, Common, Identity, Member, Simulated, View, state_error};
-use crate::client::Client;
-use crate::client::remote::error_of;
-use crate::config::{Config, LogLevel, Url};
-use crate::os::faults::{Gate, Passage};
-use crate::os::task;
-use crate::pb::etcdserverpb::{
-    MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
-};
-use crate::testing::error::{Error, needs_user};
-use crate::testing::faults::network::Network;
-use crate::testing::state::State;
-use crate::testing::wait::until;
+use crate::error::{Error, needs_user};
+use crate::faults::network::Network;
+use crate::state::State;
+use crate::wait::until;
 
 /// Time between two questions for a member's leader and term.
 const STATUS_INTERVAL: Duration = Duration::from_millis(20);
@@ -341,7 +342,7 @@ impl Member for Process {
         Ok(())
     }
 
-    async fn request(&self, change: Change) -> Result<(), crate::Error> {
+    async fn request(&self, change: Change) -> Result<(), StoreError> {
         let done = async {
             match change {
                 Change::MoveLeader(target_id) => {
@@ -359,7 +360,7 @@ impl Member for Process {
                 }
             }
         };
-        let done = timeout(SIGNAL_MAX, done).await.map_err(|_| crate::Error::Timeout)?;
+        let done = timeout(SIGNAL_MAX, done).await.map_err(|_| StoreError::Timeout)?;
         done.map_err(|status| error_of(&status))
     }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::testing::wait::until;
+use crate::wait::until;
 
 /// Time for an answer to `--version`.
 const VERSION_MAX: Duration = Duration::from_secs(10);

@@ -13,6 +13,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::os::listening::Listening;
+use kvorum_member::os::task;
 use parking_lot::Mutex;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream};
@@ -20,10 +22,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::sender::{self, Connection, Sockets};
-use crate::os::listening::Listening;
-use crate::os::task;
-use crate::testing::faults::network::Network;
-use crate::testing::wait::POLL_INTERVAL;
+use crate::faults::network::Network;
+use crate::wait::POLL_INTERVAL;
 
 /// Time between two checks whether a caller that has sent something has hung up.
 const HANG_UP_INTERVAL: Duration = Duration::from_millis(50);
@@ -138,7 +138,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::testing::members::directory::Directory;
+    use crate::members::directory::Directory;
 
     const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
     const SILENCE: Duration = Duration::from_millis(50);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::testing::model::context::{Assessment, Context};
-use crate::testing::model::faults::Moment;
-use crate::testing::model::refusals::Refusals;
-use crate::testing::model::symptom::Symptom;
+use crate::model::context::{Assessment, Context};
+use crate::model::faults::Moment;
+use crate::model::refusals::Refusals;
+use crate::model::symptom::Symptom;
 
 /// The most leases that are followed.
 const LEASES_MAX: usize = 1000;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::testing::model::context::Context;
-use crate::testing::model::faults::Faults;
-use crate::testing::state::State;
+use crate::model::context::Context;
+use crate::model::faults::Faults;
+use crate::state::State;
 
 /// The time that a client needs to renew a lease after its connection broke. A request can wait 7 seconds for the old
 /// leader.

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::lease::LeasedKey;
-use crate::testing::model::context::{Assessment, Context};
-use crate::testing::model::evidence::MissingEvidence;
-use crate::testing::model::faults::Moment;
-use crate::testing::model::locks::{Locks, lock_name};
-use crate::testing::model::symptom::{Problem, Symptom};
-use crate::testing::trace::seen::stem;
+use crate::model::context::{Assessment, Context};
+use crate::model::evidence::MissingEvidence;
+use crate::model::faults::Moment;
+use crate::model::locks::{Locks, lock_name};
+use crate::model::symptom::{Problem, Symptom};
+use crate::trace::seen::stem;
 
 /// The most ended leases whose keys are followed.
 const LEASES_MAX: usize = 1000;

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
 
 use self::dead::DeadLeases;
 use self::lease::{Lease, LeaseEnd, LeaseState, LeasedKey};
@@ -30,9 +31,8 @@ use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding
 use super::evidence::MissingEvidence;
 use super::locks::{Locks, lock_name};
 use super::symptom::{Problem, Symptom};
-use crate::error::Error;
-use crate::testing::trace::seen::{CallError, Put, Seen, stem};
-use crate::testing::trace::{Event, UNNAMED};
+use crate::trace::seen::{CallError, Put, Seen, stem};
+use crate::trace::{Event, UNNAMED};
 
 /// The most keys of one lease that are followed.
 const KEYS_MAX: usize = 100;

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::testing::model::context::{Assessment, Context};
-use crate::testing::model::faults::Moment;
-use crate::testing::model::symptom::{Problem, Symptom};
-use crate::testing::trace::seen::stem;
+use crate::model::context::{Assessment, Context};
+use crate::model::faults::Moment;
+use crate::model::symptom::{Problem, Symptom};
+use crate::trace::seen::stem;
 
 /// The most live and the most missing keys that are followed.
 const KEYS_MAX: usize = 100;

@@ -1,6 +1,6 @@
 //! The states of a lease, and of its keys after its end.
 
-use crate::testing::model::tests::{assessed, wait};
+use crate::model::tests::{assessed, wait};
 
 #[test]
 fn only_the_keys_of_a_renewed_lease_must_come_back() {

@@ -13,10 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::queues::lock_name;
-use crate::testing::model::context::{Context, two_intervals};
-use crate::testing::model::faults::{Moment, Period};
-use crate::testing::trace::RequestGroup;
-use crate::testing::trace::seen::{Put, Range, Seen, contains};
+use crate::model::context::{Context, two_intervals};
+use crate::model::faults::{Moment, Period};
+use crate::trace::RequestGroup;
+use crate::trace::seen::{Put, Range, Seen, contains};
 
 /// The interval that is assumed if a holder writes too rarely for the run without faults to show it.
 const RARE_WORK_INTERVAL: Duration = Duration::from_secs(8);

@@ -25,8 +25,8 @@ use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding
 use super::evidence::MissingEvidence;
 use super::faults::Period;
 use super::symptom::Symptom;
-use crate::testing::trace::seen::{Put, Range, Request, Seen, stem};
-use crate::testing::trace::{Event, UNNAMED};
+use crate::trace::seen::{Put, Range, Request, Seen, stem};
+use crate::trace::{Event, UNNAMED};
 
 /// The most keys of locks, and the most written stems and watched ranges, that are followed for one client.
 const KEYS_MAX: usize = 1000;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 /// The name of the lock that has this key with this lease.
-pub(in crate::testing::model) fn lock_name(key: &[u8], lease: i64) -> &[u8] {
+pub(in crate::model) fn lock_name(key: &[u8], lease: i64) -> &[u8] {
     key.strip_suffix(format!("/{lease:x}").as_bytes()).unwrap_or(key)
 }
 

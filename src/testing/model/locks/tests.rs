@@ -1,6 +1,6 @@
 //! What a holder must do after its lock has expired.
 
-use crate::testing::model::tests::{assessed, wait};
+use crate::model::tests::{assessed, wait};
 
 #[test]
 fn a_former_holder_must_stop_its_work() {

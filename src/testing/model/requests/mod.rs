@@ -25,9 +25,9 @@ use self::turns::Turns;
 use super::context::{Assessment, Context, Use};
 use super::evidence::MissingEvidence;
 use super::symptom::{Problem, Symptom};
-use crate::testing::actions::method::Method;
-use crate::testing::trace::RequestGroup;
-use crate::testing::trace::seen::Seen;
+use crate::actions::method::Method;
+use crate::trace::RequestGroup;
+use crate::trace::seen::Seen;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Requests {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::testing::model::context::Context;
-use crate::testing::model::symptom::Symptom;
+use crate::model::context::Context;
+use crate::model::symptom::Symptom;
 
 /// A storm has more requests in a second than this, and this many times more than any second before the fault.
 const STORM_MIN: u64 = 100;

@@ -17,11 +17,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::testing::actions::method::Method;
-use crate::testing::model::context::Context;
-use crate::testing::model::symptom::Symptom;
-use crate::testing::trace::RequestGroup;
-use crate::testing::trace::seen::{CallError, Request, stem};
+use crate::actions::method::Method;
+use crate::model::context::Context;
+use crate::model::symptom::Symptom;
+use crate::trace::RequestGroup;
+use crate::trace::seen::{CallError, Request, stem};
 
 /// The most open and the most failed requests that are followed.
 const REQUESTS_MAX: usize = 10_000;

@@ -1,6 +1,6 @@
 //! The requests that a lost member has got.
 
-use crate::testing::model::tests::{assessed, wait};
+use crate::model::tests::{assessed, wait};
 
 #[test]
 fn a_request_must_be_repeated_or_its_member_avoided() {

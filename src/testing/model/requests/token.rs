@@ -1,12 +1,12 @@
 //! Whether a client logs in again after its token was refused.
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
 
-use crate::error::Error;
-use crate::testing::actions::method::Method;
-use crate::testing::model::context::Context;
-use crate::testing::model::refusals::Refusals;
-use crate::testing::trace::seen::{CallError, Request};
+use crate::actions::method::Method;
+use crate::model::context::Context;
+use crate::model::refusals::Refusals;
+use crate::trace::seen::{CallError, Request};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Token {

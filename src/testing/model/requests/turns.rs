@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 
 use super::retries::SUCCESSES_MIN;
-use crate::testing::model::context::Context;
-use crate::testing::trace::RequestGroup;
-use crate::testing::trace::seen::Request;
+use crate::model::context::Context;
+use crate::trace::RequestGroup;
+use crate::trace::seen::Request;
 
 /// The successes in a row that a group needs while other requests of its client still go to a lost member. Twelve
 /// requests all miss one of three members by chance in less than 1 % of the runs.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::testing::trace::{CheckResult, Event};
+use crate::trace::{CheckResult, Event};
 
 #[derive(Debug, Default)]
 pub(crate) enum Invariant {

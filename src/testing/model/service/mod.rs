@@ -11,8 +11,8 @@ use self::probes::Probes;
 pub(crate) use self::probes::{FailedProbes, PROBES_MIN};
 use self::start::Start;
 use super::Model;
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, Expected, Reader};
+use crate::trace::seen::Seen;
+use crate::trace::{Event, Expected, Reader};
 
 /// See the module documentation.
 #[derive(Default)]

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::testing::model::Faults;
-use crate::testing::trace::seen::Seen;
-use crate::testing::trace::{Event, UNNAMED};
+use crate::model::Faults;
+use crate::trace::seen::Seen;
+use crate::trace::{Event, UNNAMED};
 
 /// This many probes must succeed in a row. After earlier series that ended with a failure, it takes more.
 pub(crate) const PROBES_MIN: u32 = 10;

@@ -5,10 +5,10 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::actions::method::Method;
-use crate::testing::model::{Change, Holding, Model};
-use crate::testing::trace::Event;
-use crate::testing::trace::seen::{CallError, Seen};
+use crate::actions::method::Method;
+use crate::model::{Change, Holding, Model};
+use crate::trace::Event;
+use crate::trace::seen::{CallError, Seen};
 
 #[derive(Default)]
 pub(crate) struct Start {

@@ -17,9 +17,9 @@ use self::ranges::{NEIGHBOURS_MAX, is_single_key, overlapping, read_replaces, si
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding, Use};
 use super::faults::{Faults, Period};
 use super::locks::Locks;
-use crate::testing::actions::method::Method;
-use crate::testing::trace::seen::{Interruption, Range, Request, Seen, stem};
-use crate::testing::trace::{Event, UNNAMED};
+use crate::actions::method::Method;
+use crate::trace::seen::{Interruption, Range, Request, Seen, stem};
+use crate::trace::{Event, UNNAMED};
 
 /// The most ranges that are remembered as read by a client.
 const READ_RANGES_MAX: usize = 1000;

@@ -17,12 +17,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::unseen::UnseenKeys;
-use crate::testing::model::context::{Assessment, Context};
-use crate::testing::model::evidence::MissingEvidence;
-use crate::testing::model::faults::{FAULT_EFFECT_DELAY, Faults, Moment, Period};
-use crate::testing::model::refusals::Refusals;
-use crate::testing::model::symptom::{Gap, Problem, Symptom};
-use crate::testing::trace::seen::Interruption;
+use crate::model::context::{Assessment, Context};
+use crate::model::evidence::MissingEvidence;
+use crate::model::faults::{FAULT_EFFECT_DELAY, Faults, Moment, Period};
+use crate::model::refusals::Refusals;
+use crate::model::symptom::{Gap, Problem, Symptom};
+use crate::trace::seen::Interruption;
 
 /// Reads within this time are the pages of one list. A later one shows that the client polls.
 const LIST_TIME: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::testing::trace::seen::{Range, contains};
+use crate::trace::seen::{Range, contains};
 
 /// A key is looked for in this many ranges near it.
 pub(super) const NEIGHBOURS_MAX: usize = 32;

@@ -1,6 +1,6 @@
 //! The states of a watched range.
 
-use crate::testing::model::tests::{assessed, wait};
+use crate::model::tests::{assessed, wait};
 
 #[test]
 fn each_state_has_its_problem_or_lacks_its_evidence() {

@@ -2,10 +2,10 @@
 
 use super::case::Case;
 use super::symptom::TestSymptom;
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::mask::numbers;
-use crate::testing::comparison::output::is_changed;
-use crate::testing::rules::kind::Kind;
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::mask::numbers;
+use crate::comparison::output::is_changed;
+use crate::rules::kind::Kind;
 
 /// The most missing lines that are compared with the most new ones.
 const COMPARED_LINES_MAX: usize = 1000;

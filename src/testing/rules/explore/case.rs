@@ -1,12 +1,12 @@
 //! A run with a fault beside the clean runs, and the questions that several rules ask about it.
 
 use super::symptom::TestSymptom;
-use crate::testing::comparison::baseline::Baseline;
-use crate::testing::comparison::calls::Call;
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::test_run::{FaultSite, TestRun};
-use crate::testing::rules::kind::Kind;
-use crate::testing::trace::seen::overlap;
+use crate::comparison::baseline::Baseline;
+use crate::comparison::calls::Call;
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::test_run::{FaultSite, TestRun};
+use crate::rules::kind::Kind;
+use crate::trace::seen::overlap;
 
 /// The most later calls that are compared with each call of a clean run.
 const COMPARED_CALLS_MAX: usize = 1000;

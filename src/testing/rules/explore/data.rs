@@ -1,9 +1,9 @@
 //! The rules about which differences of the data count. The [proofs](super::proof) decide whether they are bugs.
 
 use super::case::Case;
-use crate::testing::comparison::difference::{Change, Difference};
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::trace::seen::overlap;
+use crate::comparison::difference::{Change, Difference};
+use crate::comparison::fault::PlannedFault;
+use crate::trace::seen::overlap;
 
 /// The differences that count, each with its sentence.
 pub(super) fn counted_differences(case: Case<'_>) -> Vec<(Difference, String)> {

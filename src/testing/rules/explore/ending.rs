@@ -2,11 +2,11 @@
 
 use super::case::Case;
 use super::symptom::TestSymptom;
-use crate::testing::comparison::crash::{Crash, crashes};
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::mask::without_numbers;
-use crate::testing::rules::kind::Kind;
-use crate::testing::trace::Raised;
+use crate::comparison::crash::{Crash, crashes};
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::mask::without_numbers;
+use crate::rules::kind::Kind;
+use crate::trace::Raised;
 
 pub(super) fn symptoms(case: Case<'_>) -> Vec<TestSymptom> {
     let mut symptoms = Vec::new();

@@ -23,9 +23,9 @@ pub(crate) use self::case::Case;
 pub use self::symptom::TestSymptom;
 pub(crate) use self::symptom::ordered;
 use super::kind::Kind;
-use crate::testing::comparison::difference::Change;
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::test_run::TestRun;
+use crate::comparison::difference::Change;
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::test_run::TestRun;
 
 const LATE_PUT: &str = "A write without a comparison can take effect after later ones, and overwrite them. That needs a cluster \
     of several members whose leader hangs or is cut off. A comparison of the key's revision prevents it.";

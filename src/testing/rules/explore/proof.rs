@@ -4,10 +4,10 @@
 //! another way. So a difference needs a cause at the request of the fault.
 
 use super::case::Case;
-use crate::testing::comparison::calls::Call;
-use crate::testing::comparison::difference::{Change, Difference};
-use crate::testing::comparison::fault::PlannedFault;
-use crate::testing::comparison::test_run::TestRun;
+use crate::comparison::calls::Call;
+use crate::comparison::difference::{Change, Difference};
+use crate::comparison::fault::PlannedFault;
+use crate::comparison::test_run::TestRun;
 
 pub(super) fn is_proven(case: Case<'_>, difference: &Difference) -> bool {
     // These faults let no request fail.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::testing::rules::kind::Kind;
+use crate::rules::kind::Kind;
 
 /// What a run with a fault shows, and the clean runs do not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TestSymptom {
     /// `crash`, `failed-assertion`, `wrong-answer`, `hang`, `failed-check`, `late-failure`, `other-data`, or the kind
-    /// of a [finding](crate::testing::timeline::Finding).
+    /// of a [finding](crate::timeline::Finding).
     pub kind: &'static str,
     /// The keys and the field, or the request, without what varies: `jobs/* .owner`, `put jobs/*`.
     pub subject: String,

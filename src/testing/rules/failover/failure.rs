@@ -2,8 +2,8 @@
 
 use super::recovery::Recovery;
 use super::verdict::Cause;
-use crate::testing::model::{Invariant, Problem, ServiceModel, Symptom};
-use crate::testing::trace::RequestGroup;
+use crate::model::{Invariant, Problem, ServiceModel, Symptom};
+use crate::trace::RequestGroup;
 
 /// The rules that need no time limit, and so also apply during the faults.
 pub(super) fn at_any_time(service: &ServiceModel) -> Option<Cause> {

@@ -1,6 +1,6 @@
 //! Tells the facts about a service from the guesses. Only a fact fails a scenario.
 
-use crate::testing::model::{Problem, ServiceModel, Symptom};
+use crate::model::{Problem, ServiceModel, Symptom};
 
 /// Whether it depends on the purpose of the program that this problem does harm. Only a probe can tell that.
 pub(super) fn is_guess(service: &ServiceModel, problem: &Problem) -> bool {

@@ -21,7 +21,7 @@ use std::time::Duration;
 pub(crate) use self::pass::EVIDENCE_WAIT_MAX;
 use self::recovery::Recovery;
 pub(crate) use self::verdict::{Cause, Checked, ScenarioVerdict};
-use crate::testing::model::ServiceModel;
+use crate::model::ServiceModel;
 
 /// The machine was too busy if it has delayed kvorum itself by more than this part of the time to recover.
 const STALLED_PART: u32 = 5;

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use super::recovery::Recovery;
 use super::verdict::{Cause, Checked, Pass, ScenarioVerdict};
-use crate::testing::model::{
-    MissingEvidence, Model, Problem, SUCCESSES_MAX, ServiceModel, Symptom,
-};
-use crate::testing::trace::RequestGroup;
+use crate::model::{MissingEvidence, Model, Problem, SUCCESSES_MAX, ServiceModel, Symptom};
+use crate::trace::RequestGroup;
 
 /// A service has recovered when nothing has been wrong for this time.
 const STABLE_TIME: Duration = Duration::from_secs(2);

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::guess::is_guess;
-use crate::testing::model::{Assessment, MissingEvidence, Model, Problem, ServiceModel, Symptom};
-use crate::testing::rules::overdue::is_overdue;
+use crate::model::{Assessment, MissingEvidence, Model, Problem, ServiceModel, Symptom};
+use crate::rules::overdue::is_overdue;
 
 pub(super) struct Recovery<'a> {
     pub(super) service: &'a ServiceModel,

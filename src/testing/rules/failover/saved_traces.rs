@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::tests::word;
 use super::{ScenarioVerdict, verdict};
-use crate::testing::model::ServiceModel;
-use crate::testing::trace::file::replay;
-use crate::testing::trace::{Event, Reader};
+use crate::model::ServiceModel;
+use crate::trace::file::replay;
+use crate::trace::{Event, Reader};
 
 /// The name of a file is `SERVICE.REMOVED-LINE.SCENARIO.VERDICT.jsonl`.
-const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mutants/traces");
+const TRACES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/mutants/traces");
 
 /// Keeps the first verdict. A trace goes on until its cluster has ended.
 #[derive(Default)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::verdict::{Pass, ScenarioVerdict};
-use crate::testing::model::ServiceModel;
-use crate::testing::model::tests::{STEP, events, wait};
-use crate::testing::trace::download::DownloadEvent;
-use crate::testing::trace::{Event, Expected, Profile, Reader, RequestGroup};
+use crate::model::ServiceModel;
+use crate::model::tests::{STEP, events, wait};
+use crate::trace::download::DownloadEvent;
+use crate::trace::{Event, Expected, Profile, Reader, RequestGroup};
 
 pub(super) fn word(verdict: &ScenarioVerdict) -> &'static str {
     match verdict {

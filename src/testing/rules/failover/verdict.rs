@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::testing::model::{MissingEvidence, Problem};
-use crate::testing::rules::kind::Kind;
-use crate::testing::trace::InstanceExit;
+use crate::model::{MissingEvidence, Problem};
+use crate::rules::kind::Kind;
+use crate::trace::InstanceExit;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum ScenarioVerdict {

@@ -15,21 +15,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvorum_member::pb::etcdserverpb::{PutRequest, RangeRequest};
 use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use self::pending::Pending;
 use super::mix::{Faults, Mix};
 use super::{InvalidSchedule, Schedule};
-use crate::pb::etcdserverpb::{PutRequest, RangeRequest};
-
-use crate::testing::cluster::Cluster;
-use crate::testing::cluster::status::MemberStatus;
-
-use crate::testing::state::State;
-use crate::testing::timeline::met::failed;
-use crate::testing::timeline::{MAX_REQUESTS, READS, SLOW, Timeline, WRITES};
-use crate::testing::trace::Event;
+use crate::cluster::Cluster;
+use crate::cluster::status::MemberStatus;
+use crate::state::State;
+use crate::timeline::met::failed;
+use crate::timeline::{MAX_REQUESTS, READS, SLOW, Timeline, WRITES};
+use crate::trace::Event;
 
 /// The time between two requests of a kind to a member. Longer runs have a longer one, so that their
 /// requests fit into a timeline.
@@ -96,7 +94,7 @@ impl Cluster {
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
     /// use std::time::Duration;
-    /// use kvorum::testing::{Cluster, Schedule, WRITES};
+    /// # use kvorum_testing::{Cluster, Schedule, WRITES};
     ///
     /// let cluster = Cluster::start(3).await?;
     /// let schedule: Schedule = "every 5s for 20s: kill leader, after 2s restart all".parse()?;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::testing::schedule::{Planned, Time};
+use crate::schedule::{Planned, Time};
 
 /// An action that takes longer holds up neither the next one nor the end of the run. It may be the next
 /// one that lets it end: `heal`, while `stop m1` waits for a slow disk.
@@ -83,7 +83,7 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Schedule;
+    use crate::Schedule;
 
     fn pending(schedule: &str) -> Pending {
         Pending::new(schedule.parse::<Schedule>().unwrap().plan(3).unwrap())

@@ -7,15 +7,15 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::HOLD_MAX;
-use crate::testing::actions::Action;
-use crate::testing::cluster::Cluster;
-use crate::testing::faults::layer::Held;
-use crate::testing::schedule::Awaiting;
-use crate::testing::schedule::mix::{Mix, Need, Program};
-use crate::testing::state::State;
-use crate::testing::timeline::met::failed;
-use crate::testing::trace::Event;
-use crate::testing::wait::until;
+use crate::actions::Action;
+use crate::cluster::Cluster;
+use crate::faults::layer::Held;
+use crate::schedule::Awaiting;
+use crate::schedule::mix::{Mix, Need, Program};
+use crate::state::State;
+use crate::timeline::met::failed;
+use crate::trace::Event;
+use crate::wait::until;
 
 /// Requests wait at most so long for the actions of a step with `during`, and for the next leader.
 const DURING_MAX: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::testing::wait::until;
+use crate::wait::until;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 

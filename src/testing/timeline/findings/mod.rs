@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::invariant::Must as _;
 
-use crate::invariant::Must as _;
-use crate::testing::actions::Meets;
-use crate::testing::comparison::mask::without_numbers;
-use crate::testing::model::{FAULT_EFFECT_DELAY, Model, Problem, Symptom};
-use crate::testing::rules::Kind;
-use crate::testing::rules::run::{self, LastingLoss, Trigger};
-use crate::testing::trace::seen::{Seen, quoted};
-use crate::testing::trace::{Event, Reader};
+use crate::actions::Meets;
+use crate::comparison::mask::without_numbers;
+use crate::model::{FAULT_EFFECT_DELAY, Model, Problem, Symptom};
+use crate::rules::Kind;
+use crate::rules::run::{self, LastingLoss, Trigger};
+use crate::trace::seen::{Seen, quoted};
+use crate::trace::{Event, Reader};
 
 /// The most findings.
 const FINDINGS_MAX: usize = 1000;

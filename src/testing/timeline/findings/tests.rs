@@ -1,12 +1,13 @@
 //! Each rule, with a client that breaks it and with correct ones that differ in one step.
 
+use kvorum_member::error::Error;
+
 use super::*;
-use crate::error::Error;
-use crate::testing::actions::method::Method;
-use crate::testing::model::tests::{STEP, events};
-use crate::testing::timeline::Timeline;
-use crate::testing::trace::Situation;
-use crate::testing::trace::seen::{CallError, Interruption, Put, Request};
+use crate::actions::method::Method;
+use crate::model::tests::{STEP, events};
+use crate::timeline::Timeline;
+use crate::trace::Situation;
+use crate::trace::seen::{CallError, Interruption, Put, Request};
 
 /// The kinds of the findings after these steps, one second apart. See the arms below for their words.
 fn found(steps: &str) -> String {

@@ -19,6 +19,10 @@ use kvorum::pb::etcdserverpb::*;
 use kvorum::{Config, Server};
 use prost::Message as _;
 use serde_json::{Value, json};
+use test_common::cluster::Ask as _;
+use test_common::judge;
+use test_support::member::TestServer;
+use test_support::wait::soon;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
@@ -27,9 +31,6 @@ use self::table::{
     cases,
 };
 use crate::auth::rig::{Caller, WIRE};
-use crate::common::judge;
-use crate::common::server::TestServer;
-use crate::common::wait::soon;
 
 /// What the first response or the error of a call means.
 fn outcome(method: &str, answer: Result<Option<Bytes>, Status>) -> Result<Outcome, String> {

@@ -5,12 +5,11 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response, StatusCode};
+use test_common::grpc::{RawClient, RawStream};
+use test_support::wait::soon;
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::Channel;
-
-use crate::common::grpc::{RawClient, RawStream};
-use crate::common::wait::soon;
 
 /// A message begins with a flag for compression, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;

@@ -8,6 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use test_support::wait::soon;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -15,7 +16,6 @@ use tonic::transport::Channel;
 
 pub(super) use self::call::{BREAKS, Break, Call, RESET};
 use self::call::{Closing, Connection};
-use crate::common::wait::soon;
 
 pub(super) const AUTHENTICATE: &str = "etcdserverpb.Auth/Authenticate";
 pub(super) const COMPACT: &str = "etcdserverpb.KV/Compact";

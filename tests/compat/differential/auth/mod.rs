@@ -15,20 +15,21 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthUserGetRequest,
     AuthenticateRequest, AuthenticateResponse, WatchRequest, watch_request::RequestUnion,
 };
+use kvorum_member::random::Rng;
 use prost::Message as _;
 use serde_json::json;
-
-use crate::common::accepted::{
+use test_common::accepted::{
     JWT_AFTER_NEW_PASSWORD, NO_KEYS, PERMISSION_TWICE, SIMPLE_TOKENS_AFTER_RESTART,
     WATCH_AFTER_REVOCATION,
 };
-use crate::common::grpc::RawClient;
-use crate::common::{judge, server};
+use test_common::grpc::RawClient;
+use test_common::judge;
+use test_support::server;
+
 use crate::differential::accept::has_backward_range;
 use crate::differential::generate::Op;
 use crate::differential::half::METHOD;

@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use kvorum::internal::random::Rng;
 use kvorum::pb::authpb::{Permission, UserAddOptions};
 use kvorum::pb::etcdserverpb::*;
 use kvorum::pb::{v3electionpb::LeaderRequest, v3lockpb::UnlockRequest};
+use kvorum_member::random::Rng;
 use prost::Message as _;
 
 use crate::differential::generate::{self, Known, Op};

@@ -12,11 +12,12 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use serde_json::{Value, json};
+use test_common::grpc::Wire;
+use test_common::judge;
+use test_support::server;
+use test_support::wait::until;
 
 use self::stream::{Framing, Method, Stream, Transport};
-use crate::common::grpc::Wire;
-use crate::common::wait::until;
-use crate::common::{judge, server};
 use crate::differential::lockstep::Side;
 
 const WATCH: Method = Method("etcdserverpb.Watch/Watch", "/v3/watch");

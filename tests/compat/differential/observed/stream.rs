@@ -4,12 +4,12 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use prost::Message as _;
 use prost_reflect::DynamicMessage;
 use serde_json::Value;
+use test_common::grpc::Wire;
+use test_common::mask::Identity;
+use test_support::wait::soon;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use crate::common::grpc::Wire;
-use crate::common::mask::Identity;
-use crate::common::wait::soon;
 use crate::differential::lockstep::Side;
 
 /// gRPC's flag and length before a message.

@@ -1,12 +1,12 @@
 //! A start finds what a killed process has left in the page cache, and must sync it before it relies on it.
 //! Each kill here comes between a change and its sync.
 
-use kvorum::internal::storage::Layout;
+use kvorum_member::storage::Layout;
+use test_support::process::strings;
 
 use super::commands::Snapshot;
 use super::journal::Kind;
 use super::rig::{Rig, TRUNCATES};
-use crate::common::process::strings;
 use crate::crash::layouts::cache_flag;
 
 /// Starts the member after the kill. It must keep the rules, and then have nothing unsynced.

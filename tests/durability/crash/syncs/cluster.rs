@@ -2,17 +2,18 @@
 
 use std::fs;
 
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::cluster_client::ClusterClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_support::member::initial_cluster;
+use test_support::ports::free_port;
+use test_support::wait::{soon, until};
 
 use super::journal::Kind;
 use super::rig::{Rig, TRUNCATES};
 use super::rules::Rule;
-use crate::common::member::initial_cluster;
-use crate::common::ports::free_port;
-use crate::common::wait::{soon, until};
 use crate::crash::layouts::{cache_flag, is_in};
 
 /// Three members that are not started yet.

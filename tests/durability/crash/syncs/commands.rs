@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
+use kvorum_member::storage::Layout;
 use prost::encoding::{bytes, message, uint64};
+use test_common::cluster::LONG_TIMEOUTS;
 
 use super::journal::Kind;
 use super::rig::Rig;
-use crate::common::cluster::LONG_TIMEOUTS;
 use crate::crash::layouts::{cache_flag, is_in};
 use crate::data_dir::rig::copy_dir;
 
@@ -44,7 +44,7 @@ impl Snapshot {
         fs::write(wal_dir.join("0000000000000000-0000000000000000.wal"), self.etcd_log()).unwrap();
     }
 
-    /// A log with the IDs of the member, and a put of [`UNAPPLIED_KEY`]. `src/etcd_files/wal` has the format.
+    /// A log with the IDs of the member, and a put of [`UNAPPLIED_KEY`]. `src/member/etcd_files/wal` has the format.
     fn etcd_log(&self) -> Vec<u8> {
         const METADATA: u64 = 1;
         const ENTRY: u64 = 2;

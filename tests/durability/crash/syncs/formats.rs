@@ -10,7 +10,7 @@ pub(super) const SEGMENT: &str = "*.segment";
 /// sled's file. The marker `snap/db` has the same name.
 const SLED_FILES: [&str; 2] = ["*/ckpt-*/db", "*/healing/db"];
 
-/// See `src/log/mod.rs` for these.
+/// See `src/member/log/mod.rs` for these.
 const RECORD_MAGIC: u32 = 0x4b56_7200;
 const FLAGS: u32 = 0xff;
 const HAS_HARD_STATE: u32 = 1;

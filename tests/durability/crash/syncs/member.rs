@@ -3,16 +3,17 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use kvorum::internal::storage::Layout;
 use kvorum::pb::etcdserverpb as pb;
 use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::lease_client::LeaseClient;
+use kvorum_member::storage::Layout;
+use test_common::cluster::Ask as _;
+use test_support::wait::{soon, until_blocking};
 
 use super::formats::SEGMENT;
 use super::journal::{Kind, matches};
 use super::rig::{Rig, TRUNCATES};
 use super::rules::Rule;
-use crate::common::wait::{soon, until_blocking};
 use crate::crash::layouts::{cache_flag, is_in};
 
 const LAYOUTS: [Layout; 2] = [Layout::Sled, Layout::File];

@@ -11,14 +11,16 @@ use kvorum::pb::etcdserverpb::kv_client::KvClient;
 use kvorum::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
 use tempfile::TempDir;
+use test_common::cluster::Ask as _;
+use test_support::member::TestServer;
+use test_support::process::strings;
+use test_support::scratch::scratch;
+use test_support::server::kvorum;
+use test_support::wait::{WAIT_TIMEOUT, pause_since, soon, until, until_blocking};
 
 use super::formats;
 use super::journal::{Kind, Operation};
 use super::rules::{Checker, Rule};
-use crate::common::process::strings;
-use crate::common::scratch::scratch;
-use crate::common::server::{TestServer, kvorum};
-use crate::common::wait::{WAIT_TIMEOUT, pause_since, soon, until, until_blocking};
 use crate::crash::interrupted::LIBRARY;
 
 /// A member with these flags writes a checkpoint after every few entries, and truncates its log.

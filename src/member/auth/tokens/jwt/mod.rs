@@ -62,7 +62,7 @@ impl JwtTokens {
     }
 
     /// Issues a token with these claims.
-    pub fn issue(&self, claims: &Claims) -> Result<String, Error> {
+    pub(crate) fn issue(&self, claims: &Claims) -> Result<String, Error> {
         let Claims { user, revision, password_id } = claims;
         let now = (self.clock)();
         let expires_secs = now.saturating_add(self.ttl).as_secs();

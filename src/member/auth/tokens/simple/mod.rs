@@ -48,7 +48,7 @@ impl SimpleTokens {
 
     /// Issues a token that is valid on members that have applied `index`. The secret must not be
     /// empty: [`SimpleTokens::verify`] refuses an empty one.
-    pub fn issue(&self, user: &str, index: u64, secret: &[u8]) -> Result<String, Error> {
+    pub(crate) fn issue(&self, user: &str, index: u64, secret: &[u8]) -> Result<String, Error> {
         let issued_ms = (self.clock)().as_millis() as u64;
         let mut payload = vec![VERSION];
         payload.extend(issued_ms.to_be_bytes());
@@ -64,12 +64,12 @@ impl SimpleTokens {
 
     /// The index that a member must have applied before it can verify the token. It is not yet
     /// authentic: limit the time to wait for it.
-    pub fn index_of(token: &str) -> Option<u64> {
+    pub(crate) fn index_of(token: &str) -> Option<u64> {
         split(token).map(|(_, index)| index)
     }
 
     /// Returns the user if the token is valid. This counts as a use, from which the TTL begins again.
-    pub fn verify(
+    pub(crate) fn verify(
         &self,
         token: &str,
         secret_of: impl FnOnce(&str) -> Option<Vec<u8>>,

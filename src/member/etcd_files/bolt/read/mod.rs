@@ -97,7 +97,7 @@ impl Database {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub fn open(file: File, len: u64) -> Result<Database, ReadError> {
+    pub(crate) fn open(file: File, len: u64) -> Result<Database, ReadError> {
         let meta = newest_meta(&file, len)?;
         let page_bytes = u64::from(meta.page_size);
         if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes)
@@ -112,7 +112,7 @@ impl Database {
     }
 
     /// Returns the total size of all pages, in bytes. The file may be longer.
-    pub fn size_bytes(&self) -> u64 {
+    pub(crate) fn size_bytes(&self) -> u64 {
         // `open` has checked that this is at most the file's length.
         self.meta.high_water.saturating_mul(u64::from(self.meta.page_size))
     }
@@ -121,7 +121,7 @@ impl Database {
     ///
     /// # Errors
     /// The freelist, if there is one, is damaged.
-    pub fn scan(&self) -> Result<Scan<'_>, ReadError> {
+    pub(crate) fn scan(&self) -> Result<Scan<'_>, ReadError> {
         let mut scan = Scan {
             pages: Pages {
                 database: self,
@@ -182,9 +182,9 @@ fn newest_meta(file: &File, len: u64) -> Result<Meta, ReadError> {
 
 /// A bucket in the root.
 #[derive(Debug, Clone)]
-pub struct BucketRow {
+pub(crate) struct BucketRow {
     /// Its name.
-    pub name: Bytes,
+    pub(crate) name: Bytes,
     /// Its header, followed by a page if the bucket is inline.
     value: Bytes,
     /// The page that contains the value.
@@ -193,16 +193,16 @@ pub struct BucketRow {
 
 /// A row. It keeps its whole read buffer in memory: copy what you keep.
 #[derive(Debug, Clone)]
-pub struct Row {
+pub(crate) struct Row {
     /// The key.
-    pub key: Bytes,
+    pub(crate) key: Bytes,
     /// The value.
-    pub value: Bytes,
+    pub(crate) value: Bytes,
 }
 
 /// One pass over a file. It can read each bucket once.
 #[derive(Debug)]
-pub struct Scan<'a> {
+pub(crate) struct Scan<'a> {
     pages: Pages<'a>,
 }
 
@@ -211,7 +211,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub fn buckets(&mut self) -> Result<Vec<BucketRow>, ReadError> {
+    pub(crate) fn buckets(&mut self) -> Result<Vec<BucketRow>, ReadError> {
         let root = self.pages.database.meta.root.root;
         let mut walk = Walk::from_page(&mut self.pages, root)?;
         let mut buckets = Vec::new();
@@ -232,7 +232,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub fn rows(&mut self, bucket: &BucketRow) -> Result<Rows<'_, 'a>, ReadError> {
+    pub(crate) fn rows(&mut self, bucket: &BucketRow) -> Result<Rows<'_, 'a>, ReadError> {
         let page = bucket.page;
         let header = BucketHeader::decode(&bucket.value)
             .ok_or(ReadError::Page { page, problem: "a bucket has no header" })?;
@@ -248,7 +248,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// A page is neither in a tree nor on the freelist.
-    pub fn end(&self) -> Result<(), ReadError> {
+    pub(crate) fn end(&self) -> Result<(), ReadError> {
         let meta = &self.pages.database.meta;
         if meta.freelist == NO_FREELIST {
             return Ok(());
@@ -264,7 +264,7 @@ impl<'a> Scan<'a> {
 
 /// See [`Scan::rows`].
 #[derive(Debug)]
-pub struct Rows<'s, 'a> {
+pub(crate) struct Rows<'s, 'a> {
     pages: &'s mut Pages<'a>,
     walk: Walk,
 }
@@ -274,7 +274,7 @@ impl Rows<'_, '_> {
     ///
     /// # Errors
     /// [`ReadError`].
-    pub fn next(&mut self) -> Result<Option<Row>, ReadError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, ReadError> {
         match self.walk.next(self.pages)? {
             None => Ok(None),
             Some(Element { flags: 0, key, value, .. }) => Ok(Some(Row { key, value })),

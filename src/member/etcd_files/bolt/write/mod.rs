@@ -73,7 +73,7 @@ pub struct Plan {
 
 impl Plan {
     /// The size of the file, in bytes.
-    pub fn file_bytes(&self) -> u64 {
+    pub(crate) fn file_bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
 }
@@ -133,13 +133,13 @@ impl Writer {
     ///
     /// # Errors
     /// Those of [`Writer::row`].
-    pub fn plan_row(&mut self, key: &[u8], value_len: usize) -> Result<(), WriteError> {
+    pub(crate) fn plan_row(&mut self, key: &[u8], value_len: usize) -> Result<(), WriteError> {
         invariant!(self.is_planning(), "the second pass has the values");
         self.tree.make_room(&mut self.pages, 0, key, value_len)
     }
 
     /// Whether this is the first pass.
-    pub fn is_planning(&self) -> bool {
+    pub(crate) fn is_planning(&self) -> bool {
         self.plan.is_none()
     }
 

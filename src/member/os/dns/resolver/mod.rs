@@ -32,7 +32,7 @@ type Answer<T = RData> = Result<Vec<T>, String>;
 ///
 /// Each lookup returns an empty list if there are no records, and an error if that is not known.
 #[derive(Debug)]
-pub(crate) struct Resolver {
+pub struct Resolver {
     pub(super) conf: Conf,
     /// The text of `/etc/hosts`.
     hosts: String,
@@ -40,7 +40,7 @@ pub(crate) struct Resolver {
 
 impl Resolver {
     /// Reads the files. One that cannot be read counts as empty.
-    pub(crate) async fn of_system() -> Resolver {
+    pub async fn of_system() -> Resolver {
         let read = |path| String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).into();
         let paths = ["/etc/resolv.conf", "/etc/hosts", "/proc/sys/kernel/hostname"];
         let texts = task::spawn_blocking(move || paths.map(read)).await;
@@ -49,7 +49,7 @@ impl Resolver {
     }
 
     /// The addresses of a host, those of IPv4 first. An IP address is its own address.
-    pub(crate) async fn addresses(&self, host: &str) -> Answer<IpAddr> {
+    pub async fn addresses(&self, host: &str) -> Answer<IpAddr> {
         if let Ok(address) = host.parse::<IpAddr>() {
             return Ok(vec![address.to_canonical()]);
         }
@@ -68,7 +68,7 @@ impl Resolver {
 
     /// The names of an address. Without a line in `/etc/hosts`, a loopback address is `localhost`.
     #[cfg(feature = "tls")]
-    pub(crate) async fn names(&self, address: IpAddr) -> Answer<String> {
+    pub async fn names(&self, address: IpAddr) -> Answer<String> {
         let listed = self.hosts().filter(|(other, _)| *other == address);
         let listed: Vec<String> = listed.map(|(_, name)| name.to_owned()).collect();
         if !listed.is_empty() {
@@ -84,7 +84,7 @@ impl Resolver {
 
     /// The hosts and ports in the SRV records of a service.
     #[cfg(feature = "discovery")]
-    pub(crate) async fn service(&self, service: &str) -> Answer<(String, u16)> {
+    pub async fn service(&self, service: &str) -> Answer<(String, u16)> {
         let records = self.search(service, &[RecordType::SRV]).await?;
         let targets = records.iter().filter_map(|record| match record {
             // The target "." means that there is no such service.

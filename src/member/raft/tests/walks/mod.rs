@@ -26,9 +26,9 @@ mod walk;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use walk::{Situation, Walk};
+use test_support::seeds;
 
-use crate::random::seed_range;
+use walk::{Situation, Walk};
 
 /// The seeds to run if `KVORUM_RAFT_SEEDS` is not set.
 const SEEDS: Range<u64> = 0..200;
@@ -39,7 +39,7 @@ const TURNS: usize = 1200;
 
 #[test]
 fn raft_is_safe_under_faults_and_makes_progress_after_them() {
-    if let Some(seeds) = seed_range::from_env("KVORUM_RAFT_SEEDS") {
+    if let Some(seeds) = seeds::from_env("KVORUM_RAFT_SEEDS") {
         check_seeds(seeds);
         return;
     }

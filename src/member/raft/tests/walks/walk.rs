@@ -158,7 +158,7 @@ impl Walk {
     /// Stops a member for good, because the member `informer` has applied its removal. That can be the member itself.
     ///
     /// A leader that commits its own removal may be the only one to know of that commit. The last voter then needs its
-    /// response, or else `--force-new-cluster` (see "Membership" in `src/raft/README.md`). So such a member stops only
+    /// response, or else `--force-new-cluster` (see "Membership" in `src/member/raft/README.md`). So such a member stops only
     /// when that voter refuses it.
     pub(super) fn stop_removed(&mut self, id: u64, informer: u64) {
         let state = &self.running[&informer].state;

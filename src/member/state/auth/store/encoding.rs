@@ -21,7 +21,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// A description of the first invalid row.
-    pub fn from_rows(rows: &[AuthRow], token_key: Bytes) -> Result<AuthStore, String> {
+    pub(crate) fn from_rows(rows: &[AuthRow], token_key: Bytes) -> Result<AuthStore, String> {
         let mut enabled = false;
         let mut revision = 0;
         let mut users = Vec::new();

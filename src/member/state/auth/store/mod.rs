@@ -85,18 +85,18 @@ impl AuthStore {
     }
 
     /// The auth revision.
-    pub fn revision(&self) -> u64 {
+    pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// The key that signs simple tokens. Empty until [`Change::TokenKey`] was applied.
-    pub fn token_key(&self) -> &Bytes {
+    pub(crate) fn token_key(&self) -> &Bytes {
         &self.token_key
     }
 
     /// The secret that signs a user's simple tokens. It changes with the user's password. `None` if
     /// there is no such user, or nobody has logged in since authentication was enabled.
-    pub fn token_secret(&self, user: &str) -> Option<Vec<u8>> {
+    pub(crate) fn token_secret(&self, user: &str) -> Option<Vec<u8>> {
         let user = self.users.get(user)?;
         if self.token_key.is_empty() {
             return None;
@@ -105,12 +105,12 @@ impl AuthStore {
     }
 
     /// All users by name.
-    pub fn users(&self) -> impl Iterator<Item = &User> {
+    pub(crate) fn users(&self) -> impl Iterator<Item = &User> {
         self.users.values()
     }
 
     /// All roles by name.
-    pub fn roles(&self) -> impl Iterator<Item = &Role> {
+    pub(crate) fn roles(&self) -> impl Iterator<Item = &Role> {
         self.roles.values()
     }
 
@@ -118,7 +118,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// [`Error::UserNotFound`].
-    pub fn user(&self, name: &str) -> Result<&User, Error> {
+    pub(crate) fn user(&self, name: &str) -> Result<&User, Error> {
         self.users.get(name).ok_or(Error::UserNotFound)
     }
 
@@ -126,7 +126,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// [`Error::RoleNotFound`].
-    pub fn permissions_of_role(&self, name: &str) -> Result<Vec<Permission>, Error> {
+    pub(crate) fn permissions_of_role(&self, name: &str) -> Result<Vec<Permission>, Error> {
         let role = self.role(name)?;
         if name == ROOT {
             let (key, range_end) = (Bytes::new(), Bytes::from_static(b"\0"));
@@ -148,7 +148,7 @@ impl AuthStore {
     ///
     /// # Errors
     /// etcd's errors for users and roles. Then nothing was changed.
-    pub fn apply(&mut self, change: Change) -> Result<Vec<ChangedRow>, Error> {
+    pub(crate) fn apply(&mut self, change: Change) -> Result<Vec<ChangedRow>, Error> {
         let mut changed = Vec::new();
         // An arm that returns early leaves the auth revision unchanged.
         match change {

@@ -1,8 +1,8 @@
 //! The lease of a call's key: the client's own, or one that is granted for the call.
 
-use crate::engine::Engine;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use kvorum_member::engine::Engine;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 
 /// TTL of the lease for a call whose client has none; etcd's value. This lease is not renewed.
 const GRANTED_TTL_SECS: i64 = 60;

@@ -1,9 +1,8 @@
 //! The errors of the Lock and Election services.
 
+use kvorum_member::error::Error;
+use kvorum_member::error::status::lock_status;
 use tonic::Status;
-
-use crate::api::status::lock_status;
-use crate::error::Error;
 
 /// An error of a Lock or Election call. The texts are the same as in etcd's client library.
 #[derive(Debug, thiserror::Error)]

@@ -11,16 +11,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::engine::Engine;
+use kvorum_member::error::Error;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader};
+use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::time::Instant;
 
 use super::failure::Failure;
 use super::requests::{created_at, delete_when, first_kv, get, modified_at, results};
 use crate::api::services::call::Disconnect;
-use crate::engine::Engine;
-use crate::error::Error;
-use crate::os::task;
-use crate::pb::etcdserverpb::{DeleteRangeRequest, RangeRequest, ResponseHeader};
-use crate::pb::mvccpb::KeyValue;
 
 /// A delete that has missed is retried only within this time after the arrival of its call.
 const RETRY_WINDOW_MIN: Duration = Duration::from_millis(500);

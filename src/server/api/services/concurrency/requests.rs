@@ -1,20 +1,20 @@
 //! The requests that read and change a queue, and the parts of their responses.
 
 use bytes::Bytes;
-use prost::Message as _;
-
-use super::failure::Failure;
-use crate::invariant::Must as _;
-use crate::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::pb::etcdserverpb::request_op::Request as OpRequest;
-use crate::pb::etcdserverpb::response_op::Response as OpResponse;
-use crate::pb::etcdserverpb::watch_create_request::FilterType;
-use crate::pb::etcdserverpb::{
+use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use kvorum_member::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
+use kvorum_member::pb::etcdserverpb::request_op::Request as OpRequest;
+use kvorum_member::pb::etcdserverpb::response_op::Response as OpResponse;
+use kvorum_member::pb::etcdserverpb::watch_create_request::FilterType;
+use kvorum_member::pb::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     TxnResponse, WatchCreateRequest,
 };
-use crate::pb::mvccpb::KeyValue;
+use kvorum_member::pb::mvccpb::KeyValue;
+use prost::Message as _;
+
+use super::failure::Failure;
 
 /// The queue of keys under a name.
 #[derive(Debug, Clone, PartialEq, Eq)]

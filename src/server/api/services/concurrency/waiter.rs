@@ -16,6 +16,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::engine::Engine;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{
+    Compare, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
+};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -26,11 +33,6 @@ use super::requests::{
     txn_revision, without_value,
 };
 use super::watcher::Watcher;
-use crate::engine::Engine;
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::os::task;
-use crate::pb::etcdserverpb::{Compare, RequestOp, ResponseHeader, TxnRequest, TxnResponse};
 
 /// How long a member without a leader retries the delete of an abandoned key. After that, the key ends with its lease.
 const DELETE_RETRY_TIME_MAX: Duration = Duration::from_secs(3600);

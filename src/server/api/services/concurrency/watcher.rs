@@ -1,10 +1,11 @@
 //! The watches of the Lock and Election services.
 
+use kvorum_member::engine::{Engine, WatchStream};
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+
 use super::failure::Failure;
-use crate::engine::{Engine, WatchStream};
-use crate::error::Error;
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
 /// A watch of one range with its own stream. Dropping it ends the watch.
 pub(crate) struct Watcher {

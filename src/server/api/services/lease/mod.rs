@@ -13,6 +13,9 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use futures_util::{FutureExt as _, stream};
+use kvorum_member::engine::Engine;
+use kvorum_member::error::status::status;
+use kvorum_member::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
@@ -21,9 +24,6 @@ use self::round::{Answer, Renewal, Round};
 use super::call::{Call, Method, answer, forward};
 use super::pieces::{self, InPieces};
 use super::until_stopped::UntilStopped;
-use crate::api::status::status;
-use crate::engine::Engine;
-use crate::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 /// Maximum number of renewals that are read from a stream before the first of them is answered.
 const READ_AHEAD_MAX: usize = 4096;

@@ -5,13 +5,12 @@
 use std::collections::HashMap;
 
 use futures_util::future::BoxFuture;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::LeaseKeepAliveResponse;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
-
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::os::task;
-use crate::pb::etcdserverpb::LeaseKeepAliveResponse;
 
 /// Maximum number of leases that one stream renews concurrently.
 const LEASES_MAX: usize = 256;

@@ -16,6 +16,11 @@ mod spans;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use kvorum_member::engine::{self, WatchStream};
+use kvorum_member::error::Error;
+use kvorum_member::error::status::status;
+use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::{WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_stream::{Stream, StreamExt as _};
@@ -25,11 +30,6 @@ use tonic::body::Body;
 use self::spans::Spans;
 use super::call::{Call, Method, answer};
 use super::pieces;
-use crate::api::status::status;
-use crate::engine::{self, WatchStream};
-use crate::error::Error;
-use crate::os::task;
-use crate::pb::etcdserverpb::{WatchRequest, WatchResponse};
 
 pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {
@@ -146,14 +146,14 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use kvorum_member::mvcc::watch::{Compacted, History, Page, Watched};
+    use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+    use kvorum_member::pb::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchCreateRequest};
+    use kvorum_member::runtime::watch_hub::{Feed, HubHandle, WatchConfig, WatchHub};
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
-    use crate::mvcc::watch::{Compacted, History, Page, Watched};
-    use crate::pb::etcdserverpb::watch_request::RequestUnion;
-    use crate::pb::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchCreateRequest};
-    use crate::runtime::watch_hub::{Feed, HubHandle, WatchConfig, WatchHub};
 
     /// A store without any changes.
     struct Empty;

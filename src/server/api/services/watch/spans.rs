@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kvorum_member::trace::{KeyValue, Span, Trace, text};
 use parking_lot::Mutex;
-
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use crate::trace::{KeyValue, Span, Trace, text};
 
 /// Both directions of a stream use it.
 #[derive(Clone)]

@@ -27,6 +27,8 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 pub use self::queue::WatchEnd;
@@ -34,8 +36,6 @@ use self::queue::{Budget, Item};
 use self::table::{Command, Key, Watch};
 pub use self::table::{OnLeaderLoss, UNREAD_TOO_LONG};
 use super::calls::Calls;
-use crate::error::Error;
-use crate::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 
 /// The handle of the task.
 #[derive(Debug)]

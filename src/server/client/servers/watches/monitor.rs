@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvorum_member::error::Error;
+use kvorum_member::os::paused_clock;
+use kvorum_member::pb::etcdserverpb::{MemberListResponse, StatusResponse};
 use prost::Message;
 use tokio::time::sleep;
 use tonic::Status;
@@ -15,9 +18,6 @@ use tonic::Status;
 use crate::client::remote::{
     Endpoint, Endpoints, MEMBER_LIST, Need, Remote, STATUS, Unusable, error_of,
 };
-use crate::error::Error;
-use crate::os::paused_clock;
-use crate::pb::etcdserverpb::{MemberListResponse, StatusResponse};
 
 /// A stream is first examined after this time. Most of those for locks and commands end before.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);

@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::pb::etcdserverpb::WatchResponse;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tonic::Status;
 
 use crate::client::remote::{Failed, error_of};
 use crate::client::servers::calls::error_of_failed;
-use crate::error::Error;
-use crate::pb::etcdserverpb::WatchResponse;
 
 /// The budget for the unread responses of all watches of a client, in bytes. A paused watch can lose its place to a
 /// compaction, so ordinary programs must not reach it.

@@ -15,6 +15,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use bytes::Bytes;
+use kvorum_member::error::Error;
+use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
+};
+use kvorum_member::pb::mvccpb::Event;
 use prost::Message as _;
 use tonic::Status;
 
@@ -22,13 +29,6 @@ use super::queue::{self, Item, WatchEnd};
 use crate::client::remote::Repeats;
 use crate::client::revision;
 use crate::client::servers::calls::invalid_response;
-use crate::error::Error;
-use crate::invariant::Must as _;
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse,
-};
-use crate::pb::mvccpb::Event;
 
 /// The ID in a response that is for all watches, and in a refusal.
 const NO_ID: i64 = -1;

@@ -9,6 +9,12 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use kvorum_member::error::Error;
+use kvorum_member::os::{paused_clock, task};
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{
+    RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
+};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -22,12 +28,6 @@ use crate::client::remote::{
 };
 use crate::client::servers::calls::{Calls, Effect, next};
 use crate::client::{ZERO, revision};
-use crate::error::Error;
-use crate::os::{paused_clock, task};
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
-};
 
 /// Time between two looks at the state of the endpoint.
 const TICK: Duration = Duration::from_millis(500);

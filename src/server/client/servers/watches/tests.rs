@@ -2,13 +2,13 @@
 
 use std::task::{Context, Poll, Waker};
 
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum_member::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
+use kvorum_member::pb::mvccpb::{Event, KeyValue};
 use prost::Message as _;
 
 use super::queue::{self, Budget, Item, OWN_UNREAD_BYTES};
 use super::table::{Command, Key, Next, OnLeaderLoss, Table, UNREAD_TOO_LONG, Watch};
-use crate::pb::etcdserverpb::watch_request::RequestUnion;
-use crate::pb::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
-use crate::pb::mvccpb::{Event, KeyValue};
 
 const CLIENT_BYTES_MAX: usize = 8 * OWN_UNREAD_BYTES;
 

@@ -1,8 +1,10 @@
 //! Damaged connections: `tests/fuzz/main.rs` explains how.
 
+use kvorum_member::random::Rng;
+use test_support::{damage, fuzz};
+
 use super::super::super::hpack::tests::coded;
 use super::*;
-use crate::random::{damage, seeds};
 
 /// More than a case sends, except for a few.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -34,20 +36,21 @@ fn whole() -> Vec<Vec<u8>> {
 fn damaged_frames_pass_and_are_not_kept() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let whole = whole();
-    seeds::run("--lib", "damaged_frames_pass_and_are_not_kept", 300, |rng| {
+    fuzz::run("-p kvorum-server", "damaged_frames_pass_and_are_not_kept", 300, |seed| {
+        let rng = &mut Rng::new(seed);
         let mut frames = whole.clone();
         let at = rng.below(frames.len());
         if rng.chance(70) {
             // The length is correct, so that the frames after this one are found.
             let (kind, flags) = (frames[at][3], frames[at][4]);
             let mut payload = frames[at].split_off(HEADER_BYTES);
-            damage::bytes(&mut payload, rng);
+            damage::bytes(&mut payload, rng.next());
             let flags = if rng.chance(20) { rng.next() as u8 } else { flags };
             frames[at] = frame(kind, flags, &payload);
         }
         let mut sent = [&HTTP2_PREFACE[..], &frames.concat()].concat();
         if rng.chance(50) {
-            damage::bytes(&mut sent, rng);
+            damage::bytes(&mut sent, rng.next());
         }
         let counts = rng.chance(30);
         let (piece, read) = (1 + rng.below(sent.len().max(1)), 1 + rng.below(BUFFER_BYTES));

@@ -1,10 +1,10 @@
 mod fuzz_tests;
 
+use kvorum_member::os::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::super::hpack::tests::plain;
 use super::*;
-use crate::os::task;
 
 const URL: &str = "http://127.0.0.1:2379";
 
