@@ -14,6 +14,7 @@ use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::response_op::Response;
 use kvorum::pb::etcdserverpb::{Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse};
 use kvorum_member::os::input::{DATA_BYTES_MAX, read_line};
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 
 use super::json::Json;
@@ -53,32 +54,44 @@ pub(super) fn txn(call: &Call, is_interactive: bool) -> Result<(), Failure> {
         return Err(invalid(format!("the text continues after the transaction. {FORM}")));
     }
     let request = TxnRequest { compare, success, failure };
-    let response: TxnResponse = client.call("/etcdserverpb.KV/Txn", request)?;
+    let response = client.call(rpc::TXN, request)?;
     call.print(&response)
 }
 
 /// Reads lines up to an empty one. With `may_end`, the input can end instead.
 fn lines<T>(parse: fn(&str) -> Result<T, Failure>, may_end: bool) -> Result<Vec<T>, Failure> {
-    let mut parsed = Vec::new();
+    let is_typed = io::stdin().is_terminal();
+    let mut lines = Vec::new();
     let mut bytes = 0;
-    loop {
+    // Parsing takes far longer than reading, so it waits until the size is known to be within the limits.
+    let is_complete = loop {
         let line = read_line(io::stdin().lock(), DATA_BYTES_MAX).map_err(invalid)?;
         bytes += line.len() as u64;
-        if parsed.len() > PART_LINES_MAX || bytes > DATA_BYTES_MAX {
+        if lines.len() > PART_LINES_MAX || bytes > DATA_BYTES_MAX {
             return Err(invalid(format!(
                 "a part of the transaction has more than {PART_LINES_MAX} lines or {DATA_BYTES_MAX} \
                  bytes; split the transaction"
             )));
         }
-        // An input that was cut off must not run in part.
-        if !(line.ends_with('\n') || (may_end && line.is_empty())) {
-            return Err(invalid(format!("EOF: the transaction is incomplete. {FORM}")));
+        if !line.ends_with('\n') {
+            break may_end && line.is_empty();
         }
-        match line.trim_start_matches('\u{feff}').trim() {
-            "" => return Ok(parsed),
-            line => parsed.push(parse(line)?),
+        let line = line.trim_start_matches('\u{feff}').trim();
+        if line.is_empty() {
+            break true;
         }
+        // A person learns of a mistake at once.
+        if is_typed {
+            parse(line)?;
+        }
+        lines.push(line.to_owned());
+    };
+    let parsed = lines.iter().map(|line| parse(line)).collect::<Result<_, _>>()?;
+    // An input that was cut off must not run in part.
+    if !is_complete {
+        return Err(invalid(format!("EOF: the transaction is incomplete. {FORM}")));
     }
+    Ok(parsed)
 }
 
 /// Whether more than empty lines follow. A program may keep the pipe open until it has the result.
