@@ -1,11 +1,15 @@
 use std::fs;
+use std::path::PathBuf;
 
 use prost::Message as _;
 
 use super::super::join::JoinError;
 use super::*;
-use crate::log::{BOOTSTRAP, Entry, Options, SEGMENT_BYTES_DEFAULT};
-use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
+use crate::log::{BOOTSTRAP, Entry, HardState, LogId, Options, SEGMENT_BYTES_DEFAULT};
+use crate::pb::kvorumpb::{CheckpointHead, MemberRecord, MembersResponse};
+use crate::raft::Configuration;
+use crate::snapshot::records;
+use crate::startup::error::Lost;
 use crate::storage::{Batch, Table};
 
 const VERSION: &str = "3.7.0";
