@@ -34,7 +34,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::error::Failure;
 use crate::load::workload::Kind;
-use crate::servers::{empty, in_process};
+use crate::servers::empty;
 
 fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -79,9 +79,8 @@ async fn run() -> Result<(), Failure> {
             "update" => return running::run(Kind::TxnUpdate, flags).await,
             "keep-alive" => return running::run(Kind::KeepAlive, flags).await,
             "load" => return running::run(Kind::Load, flags).await,
-            // Scenarios start these two as child processes.
+            // A scenario starts this as a child process.
             empty::COMMAND => return empty::run().await,
-            in_process::COMMAND => return in_process::run().await,
             _ => {}
         }
     }

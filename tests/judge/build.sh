@@ -6,8 +6,7 @@
 #
 # After the directory, the minors of etcd that are wanted as well, each of which
 # has a go.mod of its own here: `build.sh target/judge v3.5 v3.6` builds these
-# into target/judge/v3.5 and target/judge/v3.6. With `clusters`, the program that
-# starts etcd with the packages etcd has for tests is built into target/judge/clusters.
+# into target/judge/v3.5 and target/judge/v3.6.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -47,10 +46,5 @@ if ! { [ -x "$out/client" ] && cat client/*.go | cmp -s - "$out/client.go"; }; t
 fi
 for wanted in "$@"; do
     cd "$here/$wanted"
-    if [ "$wanted" != clusters ]; then
-        build "$out/$wanted"
-    elif ! { [ -x "$out/clusters" ] && inputs go.sum main.go | cmp -s - "$out/clusters.built"; }; then
-        go build -mod=readonly -trimpath -o "$out/clusters" .
-        inputs go.sum main.go >"$out/clusters.built"
-    fi
+    build "$out/$wanted"
 done

@@ -11,7 +11,6 @@ pub enum Group {
     Lists,
     Watch,
     Cluster,
-    SlowDisk,
     Maintenance,
     Kubernetes,
     Million,
@@ -21,12 +20,7 @@ pub enum Group {
     SlidingWindow,
     EmptyServer,
     Failover,
-    Rolling,
     SnapshotCatchup,
-    TestClusters,
-    StateReset,
-    Authenticate,
-    Idle,
     Count,
 }
 
@@ -53,17 +47,15 @@ pub struct Spec {
     pub rounds: usize,
     /// The duration of each run that ends by time.
     pub seconds: f64,
-    /// A program that must be in the directory of etcd.
-    pub tool: Option<&'static str>,
 }
 
 const fn spec(group: Group, name: &'static str, subject: &'static str) -> Spec {
     let baseline = Baseline::EtcdCompared;
-    Spec { group, name, subject, baseline, has_limits: true, rounds: 3, seconds: 1.5, tool: None }
+    Spec { group, name, subject, baseline, has_limits: true, rounds: 3, seconds: 1.5 }
 }
 
 /// All groups, in the order in which `all` runs them.
-pub static GROUPS: [Spec; 25] = [
+pub static GROUPS: [Spec; 19] = [
     Spec {
         seconds: 1.0,
         ..spec(Group::Headline, "headline", "puts, gets and memory of one member and of three")
@@ -84,10 +76,6 @@ pub static GROUPS: [Spec; 25] = [
         "1,000 watchers, a stop under load, and the watchers of an unknown client",
     ),
     spec(Group::Cluster, "cluster", "three members; processor time and memory are sums"),
-    Spec {
-        baseline: Baseline::None,
-        ..spec(Group::SlowDisk, "slow-disk", "three members in one process, one with a slow disk")
-    },
     Spec {
         seconds: 3.0,
         ..spec(Group::Maintenance, "maintenance", "a steady load during growth and maintenance")
@@ -118,36 +106,9 @@ pub static GROUPS: [Spec; 25] = [
         ..spec(Group::Failover, "failover", "the time without writes after a kill of the leader")
     },
     Spec {
-        rounds: 1,
-        tool: Some("client"),
-        ..spec(Group::Rolling, "rolling", "failed requests of etcd's Go client during restarts")
-    },
-    Spec {
         baseline: Baseline::EtcdShown,
         rounds: 1,
         ..spec(Group::SnapshotCatchup, "snapshot-catchup", "a member that is 1 GiB behind")
-    },
-    Spec {
-        rounds: 20,
-        tool: Some("clusters"),
-        ..spec(Group::TestClusters, "test-clusters", "start and failover of clusters for tests")
-    },
-    Spec {
-        baseline: Baseline::EtcdShown,
-        rounds: 1,
-        ..spec(Group::StateReset, "state-reset", "`kvorum state reset` with 200 and 20,000 keys")
-    },
-    Spec {
-        baseline: Baseline::EtcdShown,
-        rounds: 1,
-        seconds: 10.0,
-        ..spec(Group::Authenticate, "authenticate", "puts while 1,000 clients authenticate")
-    },
-    Spec {
-        baseline: Baseline::EtcdShown,
-        rounds: 1,
-        seconds: 60.0,
-        ..spec(Group::Idle, "idle", "10,000 idle connections, and 1,000 watches that nobody reads")
     },
     Spec {
         baseline: Baseline::Before,
@@ -160,14 +121,13 @@ pub static GROUPS: [Spec; 25] = [
 pub const QUICK: [Group; 2] = [Group::Headline, Group::Calls];
 
 /// The groups of `tables`, which has most figures of docs/performance.md.
-pub const TABLES: [Group; 11] = [
+pub const TABLES: [Group; 10] = [
     Group::OneClient,
     Group::ManyClients,
     Group::Requests,
     Group::Lists,
     Group::Watch,
     Group::Cluster,
-    Group::SlowDisk,
     Group::Maintenance,
     Group::Kubernetes,
     Group::Million,

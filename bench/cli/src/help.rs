@@ -20,8 +20,7 @@ Measures kvorum, in turns with etcd if there is one. Without a group, it takes a
 
   --before PATH    count: the kvorum to compare with
   --only A,B       count: the rows, by parts of their names
-  --users N        authenticate: the number of users (10)
-  --seed N         failover, test-clusters: decides when the leaders are killed
+  --seed N         failover: decides when the leaders are killed
 
 With cargo bench, relative paths begin at the root of the repository.";
 

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DefragmentRequest, DefragmentResponse, PutRequest,
-    SnapshotRequest, StatusRequest, StatusResponse,
+    CompactionRequest, DefragmentRequest, PutRequest, SnapshotRequest, StatusRequest,
+    StatusResponse,
 };
+use kvorum_member::pb::rpc::{self, Rpc};
 use prost::Message;
 
 use crate::error::Failure;
@@ -19,7 +20,7 @@ pub const WORK_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The status of the member at `endpoint`.
 pub async fn status(endpoint: &str) -> Result<StatusResponse, Failure> {
-    call(endpoint, "etcdserverpb.Maintenance/Status", &StatusRequest {}, RESPONSE_TIMEOUT).await
+    call(endpoint, rpc::STATUS, &StatusRequest {}, RESPONSE_TIMEOUT).await
 }
 
 /// Compacts to `behind` revisions before the current one, and waits for the end.
@@ -28,35 +29,34 @@ pub async fn compact(endpoint: &str, behind: i64) -> Result<(), Failure> {
         status(endpoint).await?.header.ok_or("a status without a header")?.revision - behind;
     if revision > 0 {
         let compact = CompactionRequest { revision, physical: true };
-        let method = "etcdserverpb.KV/Compact";
-        let _: CompactionResponse = call(endpoint, method, &compact, WORK_TIMEOUT).await?;
+        call(endpoint, rpc::COMPACT, &compact, WORK_TIMEOUT).await?;
     }
     Ok(())
 }
 
 /// Defragments, and waits for the end.
 pub async fn defragment(endpoint: &str) -> Result<(), Failure> {
-    let method = "etcdserverpb.Maintenance/Defragment";
-    let _: DefragmentResponse = call(endpoint, method, &DefragmentRequest {}, WORK_TIMEOUT).await?;
+    call(endpoint, rpc::DEFRAGMENT, &DefragmentRequest {}, WORK_TIMEOUT).await?;
     Ok(())
 }
 
 /// Reads a snapshot as `etcdctl snapshot save` does, and discards it.
 pub async fn snapshot(endpoint: &str) -> Result<(), Failure> {
     let mut connection = Connection::open(endpoint).await?;
-    let path = connection.path("etcdserverpb.Maintenance/Snapshot")?;
+    let path = connection.path(rpc::SNAPSHOT.path)?;
     let read = connection.discard(&path, frame(&SnapshotRequest {}));
     let read = tokio::time::timeout(WORK_TIMEOUT, read).await;
     read.map_err(|_| format!("the snapshot of {endpoint} has not ended after {WORK_TIMEOUT:?}"))?
 }
 
 /// One call on a connection of its own.
-pub async fn call<T: Message + Default>(
+pub async fn call<Q: Message, T: Message + Default>(
     endpoint: &str,
-    method: &str,
-    request: &impl Message,
+    method: Rpc<Q, T>,
+    request: &Q,
     timeout: Duration,
 ) -> Result<T, Failure> {
+    let method = method.path;
     let answer = tokio::time::timeout(timeout, async {
         let mut connection = Connection::open(endpoint).await?;
         let path = connection.path(method)?;
@@ -70,7 +70,7 @@ pub async fn call<T: Message + Default>(
 /// Puts the first key.
 pub async fn first_put(endpoint: &str) -> Result<(), Failure> {
     let mut connection = Connection::open(endpoint).await?;
-    let path = connection.path("etcdserverpb.KV/Put")?;
+    let path = connection.path(rpc::PUT.path)?;
     let put = PutRequest { key: Bytes::from_static(b"first"), ..Default::default() };
     connection.unary(&path, frame(&put)).await.map(drop)
 }

@@ -12,8 +12,6 @@ use crate::error::Failure;
 
 /// The flow control window. It is larger than any response, so that it does not limit the server.
 const WINDOW_BYTES: u32 = 256 << 20;
-/// HTTP/2's default window.
-const USUAL_WINDOW_BYTES: u32 = (64 << 10) - 1;
 /// The header gRPC puts before a message: not compressed, and its length.
 pub const FRAME_HEADER_BYTES: usize = 5;
 
@@ -45,21 +43,11 @@ pub fn frame(message: &impl prost::Message) -> Bytes {
 impl Connection {
     /// Connects to `endpoint` (`host:port`).
     pub async fn open(endpoint: &str) -> Result<Connection, Failure> {
-        Connection::open_with(endpoint, WINDOW_BYTES).await
-    }
-
-    /// Connects with HTTP/2's default windows. The server soon has to wait if the client does not
-    /// read.
-    pub async fn open_usual(endpoint: &str) -> Result<Connection, Failure> {
-        Connection::open_with(endpoint, USUAL_WINDOW_BYTES).await
-    }
-
-    async fn open_with(endpoint: &str, window_bytes: u32) -> Result<Connection, Failure> {
         let stream = tokio::net::TcpStream::connect(endpoint).await?;
         stream.set_nodelay(true)?;
         let (requests, connection) = h2::client::Builder::new()
-            .initial_window_size(window_bytes)
-            .initial_connection_window_size(window_bytes)
+            .initial_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
             .enable_push(false)
             .handshake::<_, Bytes>(stream)
             .await?;
@@ -82,7 +70,7 @@ impl Connection {
 
     /// The URL of `method`, such as `etcdserverpb.KV/Put`, on this server.
     pub fn path(&self, method: &str) -> Result<Path, Failure> {
-        Ok(Path(format!("http://{}/{method}", self.authority).parse()?))
+        Ok(Path(format!("http://{}{method}", self.authority).parse()?))
     }
 
     /// Calls `path` with one framed message; the answer is one message, without

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use kvorum::pb::etcdserverpb::{
     PutRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request,
 };
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 use tokio::task::JoinSet;
 
@@ -55,7 +56,7 @@ pub async fn with(
 ) -> Result<(), Failure> {
     let puts = (TXN_BYTES / value_bytes.max(1)).clamp(1, TXN_PUTS);
     let connection = Connection::open(endpoint).await?;
-    let path = connection.path("etcdserverpb.KV/Txn")?;
+    let path = connection.path(rpc::TXN.path)?;
     let (mut left, mut in_flight) = (numbers, JoinSet::new());
     loop {
         while !left.is_empty() && in_flight.len() < IN_FLIGHT {

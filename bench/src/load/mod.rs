@@ -6,13 +6,11 @@
 
 pub mod calls;
 pub mod client;
-pub mod client_thread;
 pub mod fill;
 pub mod histogram;
 pub mod meter;
 pub mod objects;
 pub mod paced;
-pub mod probe;
 pub mod requests;
 pub mod usage;
 pub mod values;

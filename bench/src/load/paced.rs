@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::pb::rpc;
 use tokio::task::JoinSet;
 
 use crate::error::Failure;
@@ -20,8 +21,8 @@ pub const RATE: usize = 500;
 const VALUE_BYTES: usize = 256;
 /// The numbers of the keys that the usual puts and gets use. No other load has them.
 const USUAL_KEYS: Range<u64> = 1_000_000_000..1_000_001_000;
-const PUT: &str = "etcdserverpb.KV/Put";
-const RANGE: &str = "etcdserverpb.KV/Range";
+const PUT: &str = rpc::PUT.path;
+const RANGE: &str = rpc::RANGE.path;
 /// Connections that share the requests.
 const CONNECTIONS: usize = 4;
 /// The precision of the timers of this process. This delay does not count as latency.
@@ -31,8 +32,6 @@ pub const TIMER: Duration = Duration::from_millis(1);
 #[derive(Clone, Default)]
 pub struct Latencies {
     pub all: Histogram,
-    /// The same latencies, in the order in which the calls ended.
-    pub in_order: Vec<Duration>,
     pub failed: u64,
     pub first_error: Option<String>,
 }
@@ -49,7 +48,6 @@ impl Latencies {
     /// Counts a call that took `latency`.
     pub fn record(&mut self, latency: Duration) {
         self.all.record(latency);
-        self.in_order.push(latency);
     }
 
     /// Describes the failures, if there were any.

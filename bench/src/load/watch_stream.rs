@@ -4,13 +4,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kvorum::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, watch_request::RequestUnion};
+use kvorum_member::pb::rpc;
 use tokio::task::JoinSet;
 
 use crate::error::Failure;
 use crate::load::client::{Connection, Stream, frame};
 use crate::load::requests::scan_watch;
 
-pub const METHOD: &str = "etcdserverpb.Watch/Watch";
+pub const METHOD: &str = rpc::WATCH.path;
 /// Watchers that share a stream, as the watches of one client do.
 pub const WATCHERS_PER_STREAM: usize = 10;
 /// Time limit for an event to reach a watcher.

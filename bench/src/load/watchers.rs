@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::{PutRequest, WatchCreateRequest, WatchResponse};
 use kvorum::pb::mvccpb::Event;
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 use tokio::task::JoinSet;
 
@@ -76,7 +77,7 @@ impl Watchers {
         let rate = (EVENTS_PER_SECOND / self.count as f64).min(PUTS_PER_SECOND_MAX);
         let puts = ((rate * duration.as_secs_f64()) as u32).max(PUTS_MIN);
         let connection = Connection::open(&self.endpoint).await?;
-        let path = connection.path("etcdserverpb.KV/Put")?;
+        let path = connection.path(rpc::PUT.path)?;
         let (meter, begun) = (Meter::start(&[self.pid]), Instant::now());
         for number in 1..=puts {
             let due = begun + Duration::from_secs_f64(f64::from(number) / rate);

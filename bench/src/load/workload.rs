@@ -14,6 +14,7 @@ use kvorum::pb::etcdserverpb::{
 };
 use kvorum::pb::health::HealthCheckRequest;
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::pb::rpc;
 use kvorum_member::random::Rng;
 use prost::Message as _;
 use tokio::sync::{Barrier, Notify};
@@ -249,13 +250,13 @@ impl Client {
             lease: None,
             watchers: Rc::clone(watchers),
             paths: Paths {
-                put: connection.path("etcdserverpb.KV/Put")?,
-                range: connection.path("etcdserverpb.KV/Range")?,
-                delete: connection.path("etcdserverpb.KV/DeleteRange")?,
-                txn: connection.path("etcdserverpb.KV/Txn")?,
-                grant: connection.path("etcdserverpb.Lease/LeaseGrant")?,
-                keep_alive: connection.path("etcdserverpb.Lease/LeaseKeepAlive")?,
-                health: connection.path("grpc.health.v1.Health/Check")?,
+                put: connection.path(rpc::PUT.path)?,
+                range: connection.path(rpc::RANGE.path)?,
+                delete: connection.path(rpc::DELETE_RANGE.path)?,
+                txn: connection.path(rpc::TXN.path)?,
+                grant: connection.path(rpc::LEASE_GRANT.path)?,
+                keep_alive: connection.path(rpc::LEASE_KEEP_ALIVE.path)?,
+                health: connection.path(rpc::HEALTH_CHECK.path)?,
             },
             connection,
         })

@@ -3,7 +3,6 @@
 pub mod figures;
 pub mod numbers;
 pub mod outcome;
-pub mod slowdown;
 pub mod tables;
 
 /// The positions of the two programs in every pair. The baseline is etcd, or another build of kvorum.

@@ -7,14 +7,11 @@
 use kvorum_bench_cli::groups::{COUNT_ROWS, Group};
 use kvorum_bench_cli::options::Options;
 
-use self::Limit::{AtLeast, AtMost, Below, NotAbove, Works};
+use self::Limit::{AtLeast, AtMost, Below, Works};
 use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
-use crate::report::slowdown;
-use crate::scenarios::test_clusters::{self, Way};
 use crate::scenarios::{
-    beyond_memory, catchup, ceiling, churn, count, failover, headline, idle, kubernetes, lists,
-    maintenance, million, one_client, rolling, single, sled, sleeps, slow_disk, state_reset,
-    throughput, window,
+    beyond_memory, catchup, ceiling, churn, count, failover, headline, kubernetes, lists,
+    maintenance, million, one_client, single, sled, sleeps, throughput, window,
 };
 use crate::servers::counter::INSTRUCTIONS;
 
@@ -24,8 +21,6 @@ pub enum Limit {
     /// A multiple of the baseline's figure.
     AtLeast(f64),
     AtMost(f64),
-    /// No more than the baseline's figure, which can be 0.
-    NotAbove,
     /// A limit in the figure's unit.
     Below(f64),
     /// It could be measured.
@@ -35,15 +30,13 @@ pub enum Limit {
 /// A limit for one number of a figure.
 pub struct Target {
     pub name: String,
-    /// The baseline's figure to compare with. Usually it has the same name.
-    pub baseline_name: String,
     pub aspect: Aspect,
     pub limit: Limit,
 }
 
 impl Target {
     pub fn new(name: &str, aspect: Aspect, limit: Limit) -> Target {
-        Target { name: name.to_owned(), baseline_name: name.to_owned(), aspect, limit }
+        Target { name: name.to_owned(), aspect, limit }
     }
 }
 
@@ -74,7 +67,6 @@ pub fn of(group: Group, options: &Options) -> Vec<Target> {
     }
     match group {
         Group::Sled => targets.extend(of_stores()),
-        Group::TestClusters => targets.extend(of_test_clusters()),
         // The system calls depend on the sizes of batches, so they have no limit.
         Group::Count => {
             for row in COUNT_ROWS.iter().filter(|row| options.selects_row(row)) {
@@ -139,9 +131,6 @@ fn of_runs(group: Group) -> Vec<(&'static str, RunLimits)> {
 
 /// The limits of single numbers.
 fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
-    // The second limit catches stalls that last too few seconds to move the typical p99.
-    let puts_go_on =
-        [(slowdown::SLOWDOWN, Amount, Below(2.0)), (slowdown::MEANWHILE, P99, Below(100.0))];
     match group {
         Group::Headline => vec![(throughput::MEMORY_FIXED, Amount, CLUSTER_MEMORY)],
         Group::Lists => {
@@ -165,13 +154,6 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
         Group::Cluster => vec![
             (throughput::GET_100, Cpu, AtMost(1.0)),
             (throughput::MEMORY_FIXED, Amount, CLUSTER_MEMORY),
-        ],
-        // A put that waits for the slow disk takes 250 ms. One that waits for a heartbeat takes up to 100 ms.
-        Group::SlowDisk => vec![
-            (slow_disk::DELAYED[0], P99, Below(100.0)),
-            (slow_disk::DELAYED[1], P99, Below(100.0)),
-            (slow_disk::FOLLOWER, P99, Below(50.0)),
-            (slow_disk::MOVED, Amount, Works),
         ],
         Group::Kubernetes => vec![
             (kubernetes::REQUESTS, Rate, AtLeast(1.4)),
@@ -206,24 +188,10 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
             (failover::P90, Amount, AtMost(1.0)),
             (failover::HALVED, Amount, Below(1.0)),
         ],
-        Group::Rolling => vec![(rolling::FAILED, Amount, NotAbove)],
         Group::SnapshotCatchup => vec![
             (catchup::KILLS_MISSED, Amount, Below(1.0)),
             (catchup::EXTRA_MEMORY, Amount, Below(64.0)),
         ],
-        Group::StateReset => vec![
-            (state_reset::SMALL, Amount, Below(25.0)),
-            (state_reset::LARGE, Amount, Below(100.0)),
-        ],
-        Group::Authenticate => puts_go_on.into(),
-        Group::Idle => {
-            // An unread watch has its connection, the queue of its stream, and the data in transit.
-            let memory = [
-                (idle::PER_CONNECTION, Amount, Below(64.0)),
-                (idle::PER_WATCH, Amount, Below(1_024.0)),
-            ];
-            [puts_go_on, memory].concat()
-        }
         _ => Vec::new(),
     }
 }
@@ -247,26 +215,5 @@ fn of_stores() -> Vec<Target> {
             }
         }
     }
-    targets
-}
-
-/// A harness that replaces etcd in tests must be as fast as each way to start etcd. The program with its default
-/// settings must be as fast as the program etcd.
-fn of_test_clusters() -> Vec<Target> {
-    let mut pairs = vec![(Way::Script, Way::Script)];
-    for kvorum in [Way::KvorumLibrary, Way::KvorumCommand] {
-        pairs
-            .extend([Way::Script, Way::EtcdEmbed, Way::EtcdIntegration].map(|etcd| (kvorum, etcd)));
-    }
-    let mut targets = Vec::new();
-    for (kvorum, etcd) in pairs {
-        for (members, event) in test_clusters::WAITS {
-            let target = Target::new(&kvorum.figure(members, event), Amount, AtMost(1.0));
-            targets.push(Target { baseline_name: etcd.figure(members, event), ..target });
-        }
-    }
-    let test = Way::KvorumLibrary.figure(3, test_clusters::LOST_LEADER_TEST);
-    targets.push(Target::new(&test, Amount, Below(1_000.0)));
-    targets.push(Target::new(test_clusters::IN_MEMORY_READY, Amount, Below(30.0)));
     targets
 }

@@ -18,6 +18,7 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use kvorum_member::pb::rpc;
 use tokio::task::JoinSet;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -224,7 +225,7 @@ impl Shared {
     ) -> Result<Infallible, Failure> {
         let put = Template::put(VALUE_BYTES);
         let mut connection = Connection::open(endpoint).await?;
-        let path = connection.path("etcdserverpb.KV/Put")?;
+        let path = connection.path(rpc::PUT.path)?;
         loop {
             tick.tick().await;
             let key = FIRST_CHANGING_KEY + self.writes.get() % CHANGING_KEYS;

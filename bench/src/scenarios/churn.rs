@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use kvorum::pb::etcdserverpb::TxnResponse;
+use kvorum_member::pb::rpc;
 use kvorum_member::random::Rng;
 use prost::Message as _;
 
@@ -71,7 +72,7 @@ struct Pods {
 impl Pods {
     async fn connect(endpoint: &str) -> Result<Pods, Failure> {
         let connection = Connection::open(endpoint).await?;
-        let txn = connection.path("etcdserverpb.KV/Txn")?;
+        let txn = connection.path(rpc::TXN.path)?;
         let mut pattern = Resource::Pod.pattern();
         pattern.truncate(OBJECT_BYTES);
         Ok(Pods { connection, txn, pattern, revisions: vec![0; OBJECTS], writes: 0 })

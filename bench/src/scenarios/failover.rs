@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvorum_member::pb::rpc;
 use kvorum_member::random::Rng;
 use tokio::task::JoinSet;
 
@@ -205,7 +206,7 @@ async fn attempt(
         Some(open) => open,
         None => {
             let open = Connection::open(endpoint).await?;
-            let path = open.path("etcdserverpb.KV/Put")?;
+            let path = open.path(rpc::PUT.path)?;
             connection.insert((open, path))
         }
     };

@@ -13,11 +13,13 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RangeRequest,
-    RangeResponse, TxnResponse, WatchCreateRequest, request_op::Request,
+    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RangeResponse, TxnResponse,
+    WatchCreateRequest,
 };
 use kvorum::pb::mvccpb::KeyValue;
+use kvorum_member::pb::rpc;
 use kvorum_member::random::Rng;
 use prost::Message as _;
 use rustix::process::Signal;
@@ -105,9 +107,7 @@ impl State {
         let mut leases = Vec::new();
         for _ in 0..(counts[Resource::Event as usize] + more_events).div_ceil(EVENTS_PER_LEASE) {
             let grant = LeaseGrantRequest { ttl: EVENT_TTL_SECS, id: 0 };
-            let granted: LeaseGrantResponse =
-                calls::call(endpoint, "etcdserverpb.Lease/LeaseGrant", &grant, WAIT_TIMEOUT)
-                    .await?;
+            let granted = calls::call(endpoint, rpc::LEASE_GRANT, &grant, WAIT_TIMEOUT).await?;
             leases.push(granted.id);
         }
         let state = State {
@@ -159,8 +159,8 @@ impl Replay {
             connections.push(Connection::open(endpoint).await?);
         }
         Ok(Replay {
-            txn: connections[0].path("etcdserverpb.KV/Txn")?,
-            range: connections[0].path("etcdserverpb.KV/Range")?,
+            txn: connections[0].path(rpc::TXN.path)?,
+            range: connections[0].path(rpc::RANGE.path)?,
             next_event: Cell::new(state.revisions[Resource::Event as usize].len()),
             state,
             connections,

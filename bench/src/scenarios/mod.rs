@@ -3,7 +3,6 @@
 //! A scenario starts its own servers with empty directories. It has no rounds, tables or limits: those are in
 //! [`runner`](crate::runner).
 
-pub mod authenticate;
 pub mod beyond_memory;
 pub mod calls;
 pub mod catchup;
@@ -12,7 +11,6 @@ pub mod churn;
 pub mod count;
 pub mod failover;
 pub mod headline;
-pub mod idle;
 pub mod kubernetes;
 pub mod lists;
 pub mod maintenance;
@@ -20,13 +18,9 @@ pub mod million;
 pub mod one_client;
 pub mod physical;
 pub mod plan;
-pub mod rolling;
 pub mod single;
 pub mod sled;
 pub mod sleeps;
-pub mod slow_disk;
-pub mod state_reset;
-pub mod test_clusters;
 pub mod throughput;
 pub mod window;
 
@@ -48,16 +42,6 @@ pub async fn prepare(plan: &Plan) -> Result<Option<String>, Failure> {
         Group::Count => Ok(Some(count::tools().await?)),
         Group::Failover => Ok(Some(format!("--seed {}", plan.seed))),
         Group::Million => Ok(Some("Only the first round compacts.".to_owned())),
-        Group::Rolling => {
-            plan.tool()?;
-            Ok(None)
-        }
-        Group::TestClusters => match plan.tool() {
-            Ok(_) => Ok(Some(format!("--seed {}", plan.seed))),
-            Err(why) => {
-                Ok(Some(format!("--seed {}. Without etcd's own harnesses: {why}.", plan.seed)))
-            }
-        },
         _ => Ok(None),
     }
 }
@@ -78,7 +62,6 @@ pub async fn measure(
         Group::Lists => lists::measure(plan, side, figures).await,
         Group::Watch => single::watch(plan, side, figures).await,
         Group::Cluster => throughput::measure(plan, side, figures).await,
-        Group::SlowDisk => slow_disk::measure(plan, figures).await,
         Group::Maintenance => maintenance::measure(plan, side, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
         // The compaction takes long, and no limit depends on it.
@@ -89,12 +72,7 @@ pub async fn measure(
         Group::SlidingWindow => window::measure(plan, side, figures).await,
         Group::EmptyServer => physical::measure(plan, figures).await,
         Group::Failover => failover::measure(plan, side, figures).await,
-        Group::Rolling => rolling::measure(plan, side, figures).await,
         Group::SnapshotCatchup => catchup::measure(plan, side, figures).await,
-        Group::TestClusters => test_clusters::measure(plan, side, figures).await,
-        Group::StateReset => state_reset::measure(plan, side, figures).await,
-        Group::Authenticate => authenticate::measure(plan, side, figures).await,
-        Group::Idle => idle::measure(plan, side, figures).await,
         Group::Count => {
             count::measure(plan, side, figures).await?;
             sleeps::measure(plan, side, figures).await

@@ -71,11 +71,6 @@ impl Plan {
         &self.options.baseline(self.spec).expect("only a baseline that exists is measured").path
     }
 
-    /// The path of the group's tool, or how to get it.
-    pub fn tool(&self) -> Result<PathBuf, String> {
-        self.options.tool(self.spec)
-    }
-
     /// Starts an empty server.
     pub async fn server(&self, side: usize) -> Result<Server, Failure> {
         self.server_with(side, &[]).await

@@ -12,9 +12,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kvorum::pb::etcdserverpb::{
-    HashKvRequest, HashKvResponse, RangeRequest, RangeResponse, StatusResponse,
-};
+use kvorum::pb::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, StatusResponse};
+use kvorum_member::pb::rpc;
 use rustix::process::Signal;
 
 use crate::error::Failure;
@@ -95,9 +94,7 @@ impl Cluster {
             let leader = cluster.leader().await?;
             for member in cluster.members.iter().filter(|member| member.is_up) {
                 let get = RangeRequest { key: Bytes::from_static(b"any"), ..Default::default() };
-                let method = "etcdserverpb.KV/Range";
-                let _: RangeResponse =
-                    calls::call(member.endpoint(), method, &get, calls::RESPONSE_TIMEOUT).await?;
+                calls::call(member.endpoint(), rpc::RANGE, &get, calls::RESPONSE_TIMEOUT).await?;
             }
             Ok(leader)
         })
@@ -138,9 +135,9 @@ impl Cluster {
 
     /// The hash of what member `index` holds as of `revision`.
     pub async fn hash(&self, index: usize, revision: i64) -> Result<HashKvResponse, Failure> {
-        let method = "etcdserverpb.Maintenance/HashKV";
         let request = HashKvRequest { revision };
-        calls::call(self.members[index].endpoint(), method, &request, calls::WORK_TIMEOUT).await
+        calls::call(self.members[index].endpoint(), rpc::HASH_KV, &request, calls::WORK_TIMEOUT)
+            .await
     }
 
     /// Repeats `condition` until it succeeds. Fails if a member ends by itself, or after

@@ -1,10 +1,10 @@
-//! A child process that reads commands and prints responses, one per line.
+//! A child process whose output is read by lines.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use test_support::process::Process;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 
 use crate::error::Failure;
@@ -13,7 +13,6 @@ use crate::servers::cluster::WAIT_TIMEOUT;
 /// A process that is killed when it is dropped.
 pub struct Lines {
     pub process: Process,
-    input: pipe::Sender,
     output: BufReader<pipe::Receiver>,
 }
 
@@ -23,14 +22,8 @@ impl Lines {
         let mut command = Command::new(program);
         let mut process =
             Process::of(command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()))?;
-        let input = pipe::Sender::from_owned_fd(process.take_input().into())?;
         let output = BufReader::new(pipe::Receiver::from_owned_fd(process.take_output().into())?);
-        Ok(Lines { process, input, output })
-    }
-
-    /// Writes a line.
-    pub async fn write(&mut self, line: &str) -> Result<(), Failure> {
-        Ok(self.input.write_all(format!("{line}\n").as_bytes()).await?)
+        Ok(Lines { process, output })
     }
 
     /// The next line.
@@ -57,20 +50,5 @@ impl Lines {
                     .into())
             }
         }
-    }
-
-    /// Writes a line, and returns what follows `word` in the answer.
-    pub async fn ask(&mut self, line: &str, word: &str) -> Result<String, Failure> {
-        self.write(line).await?;
-        self.expect(word).await
-    }
-
-    /// Closes its input, and returns all that it prints until its end.
-    pub async fn finish(mut self) -> Result<String, Failure> {
-        drop(self.input);
-        let mut text = String::new();
-        let read = tokio::time::timeout(WAIT_TIMEOUT, self.output.read_to_string(&mut text)).await;
-        read.map_err(|_| format!("it does not end:\n{}", self.process.log_tail()))??;
-        Ok(text)
     }
 }

@@ -37,7 +37,6 @@ pub struct Options {
     pub scale: f64,
     pub before: Option<Program>,
     pub only: Vec<String>,
-    pub users: Option<usize>,
     pub seed: Option<usize>,
 }
 
@@ -75,7 +74,6 @@ impl Request {
             scale: args.positive("scale", SCALE_MAX)?.unwrap_or(1.0),
             before: kvorum(&mut args, "before")?,
             only: args.list("only"),
-            users: args.count("users")?,
             seed: args.number("seed")?,
         };
         args.finish()?;
@@ -116,30 +114,16 @@ impl Options {
         }
     }
 
-    /// The path of a group's tool, or how to get it.
-    pub fn tool(&self, spec: &Spec) -> Result<PathBuf, String> {
-        let name = spec.tool.ok_or_else(|| format!("{} has no tool", spec.name))?;
-        match self.etcd.as_ref().map(|etcd| etcd.path.with_file_name(name)) {
-            Some(path) if path.is_file() => Ok(path),
-            _ => Err(format!(
-                "{} needs etcd, and the program `{name}` beside it; build both with \
-                 `tests/judge/build.sh target/judge clusters`, which needs Go",
-                spec.name
-            )),
-        }
-    }
-
     /// Whether `--only` selects this row of [`Group::Count`].
     pub fn selects_row(&self, row: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| row.contains(part))
     }
 
     fn check_flags_of_groups(&self) -> Result<(), String> {
-        let flags: [(&str, bool, &[Group]); 4] = [
+        let flags: [(&str, bool, &[Group]); 3] = [
             ("before", self.before.is_some(), &[Group::Count]),
             ("only", !self.only.is_empty(), &[Group::Count]),
-            ("users", self.users.is_some(), &[Group::Authenticate]),
-            ("seed", self.seed.is_some(), &[Group::Failover, Group::TestClusters]),
+            ("seed", self.seed.is_some(), &[Group::Failover]),
         ];
         for (flag, is_given, readers) in flags {
             if is_given && !self.groups.iter().any(|spec| readers.contains(&spec.group)) {
@@ -183,9 +167,6 @@ impl Options {
                     ));
                 }
                 _ => {}
-            }
-            if spec.tool.is_some() {
-                self.tool(spec)?;
             }
         }
         Ok(())

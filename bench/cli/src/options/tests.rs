@@ -27,9 +27,9 @@ fn names_select_each_group_once() {
     let selected = |line| groups::names(parse(line, None).unwrap().groups);
     assert_eq!(selected(""), "headline, calls");
     assert_eq!(selected("sled quick calls"), "sled, headline, calls");
-    assert_eq!(selected("Cluster,sled, idle"), "cluster, sled, idle");
+    assert_eq!(selected("Cluster,sled, churn"), "cluster, sled, churn");
     assert_eq!(selected("--skip calls"), "headline");
-    assert_eq!(selected("tables sled --skip tables,idle"), "sled");
+    assert_eq!(selected("tables sled --skip tables,churn"), "sled");
     assert_eq!(selected("all"), groups::names(&groups::GROUPS));
 }
 
@@ -49,7 +49,7 @@ fn wrong_arguments_are_refused_with_their_cause() {
         ("--seconds -1", "above 0"),
         ("--seconds NaN", "above 0"),
         ("--scale 6", "at most 5"),
-        ("--users 5", "applies only to authenticate"),
+        ("--seed 5", "applies only to failover"),
         ("count --only nothing", "choose from put, 1 client;"),
         ("--etcd /nonexistent/etcd", "cannot run /nonexistent/etcd"),
     ] {
@@ -64,9 +64,8 @@ fn assert_is_refused_if_a_limit_cannot_be_checked() {
     assert_refused("--assert", Some("3.4.23"), "not with etcd 3.4.23");
     assert_refused("calls --assert", Some("3.7.5"), "no limits");
     assert_refused("count --assert", Some("3.7.5"), "give --before");
-    assert_refused("rolling --assert", Some("3.7.5"), "`client` beside it");
     assert!(parse("--assert", Some("3.7.5")).is_ok());
-    assert!(parse("idle --assert", None).is_ok(), "its limits are absolute");
+    assert!(parse("sliding-window --assert", None).is_ok(), "its limits are absolute");
 }
 
 #[test]

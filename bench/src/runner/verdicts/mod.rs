@@ -122,7 +122,7 @@ impl Row {
     }
 
     fn title(&self) -> String {
-        let Target { name, baseline_name, aspect, .. } = &self.target;
+        let Target { name, aspect, .. } = &self.target;
         let aspect = match aspect {
             Aspect::Amount => "",
             Aspect::Rate => ": rate",
@@ -131,17 +131,13 @@ impl Row {
             Aspect::Max => ": max",
             Aspect::Cpu => ": CPU per operation",
         };
-        if name == baseline_name {
-            return format!("{name}{aspect}");
-        }
-        format!("{name}{aspect}, against {baseline_name}")
+        format!("{name}{aspect}")
     }
 
     fn limit(&self) -> String {
         match self.target.limit {
             Limit::AtLeast(times) => format!("≥ {times}x"),
             Limit::AtMost(times) => format!("≤ {times}x"),
-            Limit::NotAbove => "≤ 1x".to_owned(),
             Limit::Below(limit) => format!("< {limit}"),
             Limit::Works => "works".to_owned(),
         }
@@ -163,14 +159,13 @@ impl Check {
         }
         match (limit, &self.kvorum) {
             (Limit::AtLeast(_) | Limit::AtMost(_), Ok(_)) => format!("{}x", self.ratio()),
-            (Limit::NotAbove, Ok(kvorum)) => format!("{kvorum} against {}", cell(&self.baseline)),
             _ => cell(&self.kvorum),
         }
     }
 }
 
 fn check(group: Group, target: &Target, series: &Series) -> Check {
-    let baseline = median_of(&series[BASELINE], &target.baseline_name, target.aspect);
+    let baseline = median_of(&series[BASELINE], &target.name, target.aspect);
     let kvorum = median_of(&series[KVORUM], &target.name, target.aspect);
     let verdict = match (&baseline, &kvorum) {
         (_, Err(_)) => Verdict::Missed,
@@ -195,7 +190,6 @@ fn judge(limit: Limit, baseline: Option<f64>, kvorum: f64) -> Verdict {
     let is_met = match (limit, baseline) {
         (Limit::Works, _) => true,
         (Limit::Below(limit), _) => kvorum < limit,
-        (Limit::NotAbove, Some(baseline)) => kvorum <= baseline,
         (Limit::AtLeast(times), Some(baseline)) if baseline > 0.0 => kvorum / baseline >= times,
         (Limit::AtMost(times), Some(baseline)) if baseline > 0.0 => kvorum / baseline <= times,
         _ => return Verdict::NotCompared,

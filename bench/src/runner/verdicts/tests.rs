@@ -1,14 +1,10 @@
 //! Noise must not fail `--assert`. A regression, a failure and a missing comparison must.
 
-use std::time::{Duration, Instant};
-
 use kvorum_bench_cli::groups::{Baseline, GROUPS};
 use kvorum_bench_cli::options::{Options, Request};
 
 use super::*;
 use crate::error::Disturbed;
-use crate::load::paced::{Latencies, RATE};
-use crate::report::slowdown;
 use crate::runner::targets;
 
 /// A round with these figures, which are named "0", "1" and so on.
@@ -59,7 +55,7 @@ fn a_series_with_a_disturbed_round_is_repeated_and_never_passes() {
         figures.fail(&Disturbed("leadership moved").into());
         [vec![round(&[100.0])], vec![figures]]
     };
-    let new = || verdicts(Group::SlowDisk, &[Limit::Below(2.0)]);
+    let new = || verdicts(Group::SlidingWindow, &[Limit::Below(2.0)]);
     let once = |number| if number == 0 { disturbed() } else { series(&[1.0]) };
     assert_eq!(run(new(), once), (2, Vec::new()));
     let (count, problems) = run(new(), |_| disturbed());
@@ -71,7 +67,6 @@ fn the_median_meets_a_limit_up_to_its_bound() {
     for (limit, met, missed) in [
         (Limit::AtLeast(3.0), 300.0, 299.0),
         (Limit::AtMost(0.5), 50.0, 51.0),
-        (Limit::NotAbove, 100.0, 101.0),
         (Limit::Below(16.0), 15.0, 16.0),
     ] {
         let of = |value| {
@@ -82,7 +77,6 @@ fn the_median_meets_a_limit_up_to_its_bound() {
         assert_eq!([of(met), of(missed)], [Verdict::Met, Verdict::Missed]);
         assert_eq!(judge(limit, Some(100.0), f64::NAN), Verdict::Missed);
     }
-    assert_eq!(judge(Limit::NotAbove, Some(0.0), 0.0), Verdict::Met);
 }
 
 #[test]
@@ -153,43 +147,6 @@ fn a_failure_of_etcd_meets_a_limit_only_if_it_ran_out_of_memory() {
     assert!(!passes("the disk is full"));
 }
 
-/// Ten seconds of puts. The latency in milliseconds depends on the second, and on the put within it.
-fn puts(latency_ms: impl Fn(usize, usize) -> u64) -> Latencies {
-    let mut puts = Latencies::default();
-    for put in 0..10 * RATE {
-        puts.record(Duration::from_millis(latency_ms(put / RATE, put % RATE)));
-    }
-    puts
-}
-
-/// Whether `authenticate` passes if each series has these puts, after puts of 1 ms.
-fn authenticate_passes(meanwhile: &Latencies) -> bool {
-    let series = |_| {
-        let mut figures = Figures::default();
-        slowdown::record(&mut figures, puts(|_, _| 1), meanwhile.clone());
-        [vec![], vec![figures]]
-    };
-    let targets = targets::of(Group::Authenticate, &options());
-    run(Verdicts::new(Group::Authenticate, targets), series).1.is_empty()
-}
-
-#[test]
-fn short_stalls_do_not_fail_the_latency_of_puts() {
-    let stalled = puts(|second, put| if second % 4 == 0 && put < 30 { 60 } else { 1 });
-    assert!(stalled.all.percentile(99.0) > Duration::from_millis(50), "they decide the plain p99");
-    assert!(authenticate_passes(&stalled));
-}
-
-#[test]
-fn a_lasting_slowdown_or_a_long_stall_or_an_error_fails_the_puts() {
-    assert!(!authenticate_passes(&puts(|_, put| if put < 10 { 3 } else { 1 })));
-    assert!(!authenticate_passes(&puts(|second, _| if second == 0 { 500 } else { 1 })));
-    assert!(!authenticate_passes(&Latencies::default()));
-    let mut failing = puts(|_, _| 1);
-    failing.count(Instant::now(), Err("no leader".into()));
-    assert!(!authenticate_passes(&failing));
-}
-
 /// The command line refuses `--assert` early, by what [`GROUPS`] says about the limits.
 #[test]
 fn the_command_line_knows_which_groups_have_limits_and_need_a_baseline() {
@@ -214,7 +171,7 @@ fn no_limit_accepts_a_result_that_is_worse_than_that_of_etcd() {
             let accepts_worse = match target.limit {
                 Limit::AtLeast(times) => times < 1.0,
                 Limit::AtMost(times) => times > 1.0,
-                Limit::NotAbove | Limit::Below(_) | Limit::Works => false,
+                Limit::Below(_) | Limit::Works => false,
             };
             assert!(!accepts_worse, "{}: {}", spec.name, target.name);
         }
