@@ -114,8 +114,6 @@ impl Engine {
             server_version: self.parts.versions.server.to_owned(),
             cluster_version: state.cluster_version.clone(),
             downgrade_target: state.downgrade_target.clone().unwrap_or_default(),
-            // A leader of 0.1.0 compares this and the next field with its own, while a cluster is upgraded.
-            versions_set_at: state.versions_set_at,
             applied_index: state.applied.index,
             // `level` is the newest protocol version that this member supports.
             level: ProtocolVersion::OWN.0,

@@ -582,9 +582,6 @@ pub struct MembersResponse {
     /// Empty unless a downgrade is enabled.
     #[prost(string, tag = "5")]
     pub downgrade_target: ::prost::alloc::string::String,
-    /// The index of the entry that set the cluster version and the downgrade. 0 if none did.
-    #[prost(uint64, tag = "6")]
-    pub versions_set_at: u64,
     /// The last entry that the receiver has applied.
     #[prost(uint64, tag = "7")]
     pub applied_index: u64,

@@ -5,7 +5,7 @@
 //! sent at once, and names the last entry that has arrived. That entry never counts for a commit, so a receipt
 //! need not wait until the term is on disk either.
 //!
-//! A receipt is an acknowledgement of index 0, which has no effect on a leader that does not know receipts.
+//! A receipt is an acknowledgement of index 0, which raft-rs itself ignores.
 //! `reject_hint` has the last entry that has arrived. `commit` has [`Node::logged`], the last entry that is both
 //! committed and on the follower's disk.
 

@@ -136,7 +136,7 @@ pub(crate) fn announce_download<T>(
     download: impl FnOnce() -> Result<T, String>,
 ) -> Result<T, String> {
     let Some(run) = OuterRun::from_environment() else { return download() };
-    // An older kvorum refuses these requests. The download works without them.
+    // The download works without these requests.
     let _ = tell(&run.control, "download/started");
     let result = download();
     let _ = tell(&run.control, if result.is_ok() { "download/done" } else { "download/failed" });

@@ -29,11 +29,6 @@ impl StateMachine {
         Some(self.versions.downgrade_target.as_str()).filter(|target| !target.is_empty())
     }
 
-    /// The index of the entry that set the cluster version and the downgrade; 0 if none did.
-    pub(crate) fn versions_set_at(&self) -> u64 {
-        self.versions.set_at
-    }
-
     /// The protocol version in use, which a member must support to apply the log.
     pub(crate) fn protocol(&self) -> ProtocolVersion {
         if self.store.last_jump().is_compacted {

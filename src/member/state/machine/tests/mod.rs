@@ -418,7 +418,7 @@ fn the_cluster_version_and_a_downgrade_are_kept_in_the_checkpoint() {
     member.state = StateMachine::restore(restored);
     assert_eq!(member.state.cluster_version(), "3.6.0");
     assert_eq!(member.state.downgrade_target(), Some("3.6.0"));
-    assert_eq!(member.state.versions_set_at(), set_at);
+    assert_eq!(member.state.versions.set_at, set_at);
     assert_ne!(member.state.hash(), hash);
 
     member.done(versions("3.6.0", "", member.index));
