@@ -1,6 +1,6 @@
 //! The library's locks and elections together with those of etcd's Go client and of etcdctl.
 //!
-//! `KVORUM_LOCK_SEED=7` repeats the faults of a run. `KVORUM_LOCK_HAND_OVERS` sets its length; the default
+//! `KVORUM_SEEDS=7` repeats the faults of a run. `KVORUM_LOCK_HAND_OVERS` sets its length; the default
 //! has each kind of fault once.
 
 use std::io::{BufRead as _, BufReader, Lines};
@@ -124,10 +124,8 @@ async fn hold(
 async fn embedded_and_go_contenders_never_hold_one_lock_together() {
     let judges = judge::find();
     let number = |name| std::env::var(name).ok().map(|number| number.parse::<u64>().unwrap());
-    let seed = number("KVORUM_LOCK_SEED").unwrap_or_else(|| getrandom::u64().unwrap() % 1_000_000);
     let hand_overs = number("KVORUM_LOCK_HAND_OVERS").unwrap_or(400) as usize;
-    eprintln!("KVORUM_LOCK_SEED={seed}");
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng::new(test_support::seeds::single());
 
     let cluster = Arc::new(Cluster::builder().kvorum_errors().start().await.unwrap());
     let record = Arc::new(Mutex::new(Record::default()));

@@ -5,7 +5,7 @@
 //! Data that moves from etcd to kvorum and back, or the other way round, is the same after each
 //! step. `KVORUM_ROUND_TRIP_KEYS=1000000` adds that many keys of 1 KiB.
 //!
-//! The seed is printed. `KVORUM_SNAPSHOT_SEED=7` repeats a run.
+//! The seed is printed. `KVORUM_SEEDS=7` repeats a run.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -160,13 +160,6 @@ fn succeeds(program: &Path, arguments: &[&str]) -> String {
     stdout.into_owned()
 }
 
-fn seed() -> u64 {
-    let given = std::env::var("KVORUM_SNAPSHOT_SEED").ok().and_then(|seed| seed.parse().ok());
-    let seed = given.unwrap_or_else(|| getrandom::u64().unwrap());
-    eprintln!("KVORUM_SNAPSHOT_SEED={seed}");
-    seed
-}
-
 /// An etcd that was restored from a file by its etcdutl.
 fn restored(judges: &Judges, file: &Path) -> TestServer {
     restored_by(&judges.etcdutl, &judges.etcd, file)
@@ -201,7 +194,7 @@ fn restored_by(restorer: &Path, program: &Path, file: &Path) -> TestServer {
 #[ignore = "needs etcd: just test-etcd"]
 async fn every_etcd_serves_what_kvorum_saved() {
     let all = judge::find_minors(&["v3.5", "v3.6"]);
-    let mut rng = Rng::new(seed());
+    let mut rng = Rng::new(test_support::seeds::single());
     let server = TestServer::start(&server::kvorum(), &[]);
     let compacted = traffic(server.channel(), &mut rng, 300).await;
     let ours = shown(server.channel(), compacted).await;
@@ -283,7 +276,7 @@ async fn blobs_are_as_etcd_sends_them() {
 async fn kvorum_saves_as_etcdctl_does_from_either_server() {
     let judges = judge::find();
     let directory = tempfile::tempdir().unwrap();
-    let mut rng = Rng::new(seed());
+    let mut rng = Rng::new(test_support::seeds::single());
     for program in [&server::kvorum(), &judges.etcd] {
         let server = TestServer::start(program, &[]);
         traffic(server.channel(), &mut rng, 100).await;
@@ -405,7 +398,7 @@ fn users_and_roles(judges: &Judges, etcd: &TestServer) -> Vec<String> {
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_round_trip_changes_nothing() {
     let all = judge::find_minors(&["v3.5", "v3.6"]);
-    let mut rng = Rng::new(seed());
+    let mut rng = Rng::new(test_support::seeds::single());
     let (kvorum, keys) = (server::kvorum(), keys_added());
     let quota = ["--quota-backend-bytes", "8589934592"];
     for (minor, judges) in &all {

@@ -10,8 +10,8 @@
 //!
 //! ```text
 //! cargo test --test fuzz                                    a few seconds
-//! KVORUM_FUZZ_SEEDS=0..100000 cargo test --test fuzz        a long run
-//! KVORUM_FUZZ_SEEDS=7..8 cargo test --test fuzz log_seg     a failed case again
+//! KVORUM_SEEDS=0..100000 cargo test --test fuzz        a long run
+//! KVORUM_SEEDS=7 cargo test --test fuzz log_seg     a failed case again
 //! ```
 //!
 //! If the process is killed by a signal, for example because a stack is exhausted, halve the range

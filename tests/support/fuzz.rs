@@ -32,19 +32,19 @@ pub fn run(target: &str, test: &str, short: u64, mut case: impl FnMut(u64)) {
     let watched = again.clone();
     thread::spawn(move || watch(&begun, &watched));
     let mut failed = Vec::new();
-    for seed in seeds::from_env("KVORUM_FUZZ_SEEDS").unwrap_or(0..short) {
+    for seed in seeds::chosen().unwrap_or(0..short) {
         begin.send(seed).expect("the thread that watches the time runs");
         let before = PANICS.get();
         let ended = catch_unwind(AssertUnwindSafe(|| case(seed)));
         if ended.is_err() || PANICS.get() != before {
-            eprintln!("failed: KVORUM_FUZZ_SEEDS={seed}..{} {again}", seed + 1);
+            eprintln!("failed: KVORUM_SEEDS={seed} {again}");
             failed.push(seed);
         }
         if failed.len() == FAILED_MAX {
             break;
         }
     }
-    assert!(failed.is_empty(), "KVORUM_FUZZ_SEEDS=<seed>..<seed + 1> {again}: seeds {failed:?}");
+    assert!(failed.is_empty(), "KVORUM_SEEDS=<seed> {again}: seeds {failed:?}");
 }
 
 fn count_panics() {
@@ -69,8 +69,7 @@ fn watch(begun: &Receiver<u64>, again: &str) {
                 // The test's own output would be lost.
                 let _ = writeln!(
                     std::io::stderr(),
-                    "no end after {CASE_TIME_MAX:?}: KVORUM_FUZZ_SEEDS={seed}..{} {again}",
-                    seed + 1
+                    "no end after {CASE_TIME_MAX:?}: KVORUM_SEEDS={seed} {again}"
                 );
                 std::process::exit(1);
             }

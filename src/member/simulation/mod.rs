@@ -24,7 +24,7 @@
 //! members have the same state, and every watcher has received all events. The clients and faults are random,
 //! or aimed at leases or at progress during a lasting fault ([`Focus`]).
 //!
-//! A failed seed is printed and can be replayed exactly: `KVORUM_SIM_SEEDS=17..18 cargo test
+//! A failed seed is printed and can be replayed exactly: `KVORUM_SEEDS=17 cargo test
 //! --release --lib simulation`. For a longer campaign use a wider range, or
 //! `KVORUM_SIM_SECONDS=3600`. Deliberate bugs ([`Planted`]) show that the judge finds what it
 //! should ([`planted_tests`]).
@@ -55,7 +55,7 @@ use crate::snapshot::records::HEAD_APART;
 use crate::state::TRUSTS_STALE_LEADERS;
 use crate::storage::{APPENDS_TO_LEFTOVERS, COUNTS_LEFTOVERS, FORGETS_READERS};
 
-/// The defaults for `KVORUM_SIM_SEEDS`: with each [`Focus`], and for the operator.
+/// The defaults for `KVORUM_SEEDS`: with each [`Focus`], and for the operator.
 const SEEDS: Range<u64> = 0..120;
 const LEASE_SEEDS: Range<u64> = 0..12;
 const PROGRESS_SEEDS: Range<u64> = 0..2 * LASTING_FAULT_COUNT;
@@ -174,7 +174,7 @@ fn live_with(
     }
 }
 
-/// The seeds to run and the time limit: `KVORUM_SIM_SEEDS` and `KVORUM_SIM_SECONDS`. Panics on
+/// The seeds to run and the time limit: `KVORUM_SEEDS` and `KVORUM_SIM_SECONDS`. Panics on
 /// invalid values, because a default would turn a campaign of hours into one of seconds.
 fn campaign(default: Range<u64>) -> (Range<u64>, Option<Duration>) {
     let read = |name: &str| match std::env::var(name) {
@@ -182,7 +182,7 @@ fn campaign(default: Range<u64>) -> (Range<u64>, Option<Duration>) {
         Err(std::env::VarError::NotPresent) => None,
         Err(error) => panic!("{name}: {error}"),
     };
-    campaign_of(default, read("KVORUM_SIM_SEEDS"), read("KVORUM_SIM_SECONDS"))
+    campaign_of(default, read("KVORUM_SEEDS"), read("KVORUM_SIM_SECONDS"))
 }
 
 fn campaign_of(
@@ -194,7 +194,7 @@ fn campaign_of(
         let seconds = text.trim().parse().ok();
         seconds.unwrap_or_else(|| panic!("KVORUM_SIM_SECONDS is {text:?}, not a number like 3600"))
     });
-    let seeds = seeds.map(|text| test_support::seeds::parse("KVORUM_SIM_SEEDS", &text));
+    let seeds = seeds.map(|text| test_support::seeds::parse(&text));
     let endless = if seconds.is_some() { 0..u64::MAX } else { default };
     (seeds.unwrap_or(endless), seconds.map(Duration::from_secs))
 }
@@ -204,9 +204,9 @@ fn a_campaign_that_cannot_be_read_is_none() {
     let text = |text: &str| Some(text.to_owned());
     assert_eq!(campaign_of(SEEDS, None, None), (SEEDS, None));
     assert_eq!(campaign_of(SEEDS, text("7..9"), None), (7..9, None));
+    assert_eq!(campaign_of(SEEDS, text("7"), None), (7..8, None));
     assert_eq!(campaign_of(SEEDS, None, text("60")), (0..u64::MAX, Some(Duration::from_secs(60))));
     for (seeds, seconds) in [
-        (text("7"), None),
         (text("0-100"), None),
         (text("0..many"), None),
         (text("9..7"), None),
@@ -216,7 +216,7 @@ fn a_campaign_that_cannot_be_read_is_none() {
         let told =
             catch_unwind(|| campaign_of(SEEDS, seeds.clone(), seconds.clone())).expect_err("read");
         let told = told.downcast_ref::<String>().expect("a text");
-        assert!(told.contains("KVORUM_SIM_SE") && told.contains(" like "), "{told}");
+        assert!(told.contains("KVORUM_S") && told.contains(" like "), "{told}");
     }
 }
 
@@ -301,7 +301,7 @@ fn check_seeds(seeds: Range<u64>, focus: Focus, limit: Option<Duration>) -> (u64
         }
     }
     eprintln!("{lived} seeds in {:?}: {all:?}", began.elapsed());
-    assert!(failures.is_empty(), "replay with KVORUM_SIM_SEEDS=<seed>..<seed + 1>: {failures:?}");
+    assert!(failures.is_empty(), "replay with KVORUM_SEEDS=<seed>: {failures:?}");
     (lived, all)
 }
 
@@ -361,7 +361,7 @@ fn the_cluster_works_again_after_the_operators_of_more_seeds() {
 fn operate(seeds: Range<u64>, limit: Option<Duration>) {
     let began = Instant::now();
     for seed in seeds.take_while(|_| limit.is_none_or(|limit| began.elapsed() < limit)) {
-        eprintln!("KVORUM_SIM_SEEDS={seed}..{}", seed + 1);
+        eprintln!("KVORUM_SEEDS={seed}");
         for live in [operator::live, operator::live_with_auto] {
             live(seed, Planted::Nothing).unwrap_or_else(|failure| panic!("{failure}"));
         }

@@ -4,7 +4,7 @@
 //! - Nobody waits behind a client that has left.
 //!
 //! Clients lock, campaign, give up, and retry on other members, alone or with several calls for one lease. Members are
-//! partitioned meanwhile. `KVORUM_HOLDER_SEEDS=7..8` repeats the steps of a seed, but not their timing.
+//! partitioned meanwhile. `KVORUM_SEEDS=7` repeats the steps of a seed, but not their timing.
 
 mod calls;
 mod round;
@@ -17,13 +17,13 @@ use test_common::cluster::steady_three;
 use self::round::Round;
 
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    test_support::seeds::from_env("KVORUM_HOLDER_SEEDS").unwrap_or(usual)
+    test_support::seeds::chosen().unwrap_or(usual)
 }
 
 async fn run(cluster: &Cluster, seeds: Range<u64>) {
     let mut holders = 0;
     for seed in seeds.clone() {
-        println!("KVORUM_HOLDER_SEEDS={seed}..{}", seed + 1);
+        println!("KVORUM_SEEDS={seed}");
         holders += Round::run(cluster, seed).await;
     }
     assert!(holders > seeds.count(), "the locks have hardly changed hands");

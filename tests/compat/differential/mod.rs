@@ -9,8 +9,8 @@
 //!
 //! ```text
 //! just test-etcd differential                                    20 seeds
-//! KVORUM_DIFF_SEEDS=0..200 KVORUM_DIFF_OPS=500 just test-etcd differential::random
-//! KVORUM_DIFF_SEEDS=0..100 just test-etcd differential::auth      with users and roles: [`auth`]
+//! KVORUM_SEEDS=0..200 KVORUM_DIFF_OPS=500 just test-etcd differential::random
+//! KVORUM_SEEDS=0..100 just test-etcd differential::auth      with users and roles: [`auth`]
 //! KVORUM_TEST_BINARY=/usr/bin/etcd just test-etcd differential   another program than kvorum
 //! ```
 
@@ -47,9 +47,9 @@ const OPS: usize = 300;
 /// Mismatches shown; beyond, they are counted.
 const MISMATCHES_SHOWN: usize = 10;
 
-/// `KVORUM_DIFF_SEEDS=start..end`, or `usual`.
+/// `KVORUM_SEEDS=start..end`, or `usual`.
 fn seeds(usual: Range<u64>) -> Range<u64> {
-    test_support::seeds::from_env("KVORUM_DIFF_SEEDS").unwrap_or(usual)
+    test_support::seeds::chosen().unwrap_or(usual)
 }
 
 /// `KVORUM_DIFF_OPS`.

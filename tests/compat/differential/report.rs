@@ -41,7 +41,7 @@ impl Report {
         let before: Vec<String> = recent.iter().map(|op| format!("    {op}\n")).collect();
         format!(
             "seed {seed}, operation {done}: {}\n  first difference: {}\n  left:  {}\n  right: {}\n  before:\n{}  again:  \
-             KVORUM_DIFF_SEEDS={seed}..{} KVORUM_DIFF_OPS={ops} just test-etcd {test}",
+             KVORUM_SEEDS={seed}..{} KVORUM_DIFF_OPS={ops} just test-etcd {test}",
             mismatch.operation,
             first_difference(&mismatch.left, &mismatch.right, ""),
             readable(mismatch.left),

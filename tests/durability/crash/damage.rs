@@ -236,7 +236,7 @@ fn open_log(dir: &Path) -> Result<Recovered, LogError> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_tail_torn_at_any_byte_is_repaired() {
-    let mut rng = seeded("torn");
+    let mut rng = seeded();
     let remains = Remains::of_a_server(true, Mix::Fill(40), Layout::Sled, &mut rng).await;
     let copy = remains.copy();
     let segment = last_segment(&copy.wal());
@@ -287,7 +287,7 @@ async fn a_tail_torn_at_any_byte_is_repaired() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_byte_in_the_log_is_refused() {
-    let mut rng = seeded("flipped");
+    let mut rng = seeded();
     for killed in [true, false] {
         let remains = Remains::of_a_server(killed, Mix::Everything, Layout::Sled, &mut rng).await;
         let wal = remains.directory.path().join("data/member/wal");
@@ -341,40 +341,9 @@ async fn a_flipped_byte_of_the_last_write_before_a_kill_is_refused() {
     copy.assert_refused(&[], &["raft log", "is damaged at byte", "later ones prove"]);
 }
 
-in_each_layout!(a_damaged_checkpoint_is_refused_or_does_no_harm);
-async fn a_damaged_checkpoint_is_refused_or_does_no_harm(layout: Layout) {
-    let mut rng = seeded("checkpoint");
-    let remains = Remains::of_a_server(false, Mix::Everything, layout, &mut rng).await;
-    let (mut refused, mut served) = (0, 0);
-    for _ in 0..2 * setting("KVORUM_CRASH_SAMPLES", SAMPLES) {
-        let copy = remains.copy();
-        let db = copy.checkpoint().join("db");
-        let size = fs::metadata(&db).unwrap().len();
-        let offset = rng.next() % size;
-        match rng.below(4) {
-            0 => zero(&db, offset, rng.below(5000).min((size - offset) as usize)),
-            1 => OpenOptions::new().write(true).open(&db).unwrap().set_len(offset).unwrap(),
-            _ => flip(&db, offset, 1 << rng.below(8)),
-        }
-        match copy.start(&[]) {
-            Ok(node) => {
-                remains.history.verify_copy(node.channel(), &mut rng).await;
-                served += 1;
-            }
-            Err(said) => {
-                let dir = copy.checkpoint();
-                assert!(said.contains(dir.to_str().unwrap()), "{said}");
-                assert!(said.contains("is damaged"), "{said}");
-                refused += 1;
-            }
-        }
-    }
-    println!("{refused} refused, {served} served");
-}
-
 in_each_layout!(a_missing_file_is_missed);
 async fn a_missing_file_is_missed(layout: Layout) {
-    let mut rng = seeded("missing");
+    let mut rng = seeded();
     let remains = Remains::of_a_server(false, Mix::Everything, layout, &mut rng).await;
 
     // What the only checkpoint is called can be told without a file that says it.
@@ -435,7 +404,7 @@ async fn a_missing_file_is_missed(layout: Layout) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_members_log_is_refused() {
-    let mut rng = seeded("another");
+    let mut rng = seeded();
     let remains = Remains::of_a_server(false, Mix::Everything, Layout::Sled, &mut rng).await;
     let copy = remains.copy();
     let other = tempfile::tempdir().unwrap();

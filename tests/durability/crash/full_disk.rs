@@ -73,8 +73,8 @@ struct Rig {
 }
 
 impl Rig {
-    fn new(test: &str, disk: Disk, layout: Layout) -> Rig {
-        let rng = seeded(test);
+    fn new(disk: Disk, layout: Layout) -> Rig {
+        let rng = seeded();
         let directory = tempfile::tempdir().unwrap();
         let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=10", &cache_flag(layout)];
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);
@@ -218,7 +218,7 @@ fn grow(disk: &Path, mut file: File, leave_bytes: u64) {
 
 in_each_layout!(what_takes_space_is_refused_until_there_is_some, as root);
 async fn what_takes_space_is_refused_until_there_is_some(layout: Layout) {
-    let mut rig = Rig::new("outside", Disk::ext4(DISK_BYTES), layout);
+    let mut rig = Rig::new(Disk::ext4(DISK_BYTES), layout);
     rig.node.serve();
     rig.load_for(Duration::from_millis(500), Mix::Everything).await;
     for leave_bytes in [4 << 20, 3 << 20] {
@@ -257,7 +257,7 @@ async fn what_takes_space_is_refused_until_there_is_some(layout: Layout) {
 
 in_each_layout!(a_disk_filled_by_writing_is_emptied_by_defragmenting, as root);
 async fn a_disk_filled_by_writing_is_emptied_by_defragmenting(layout: Layout) {
-    let mut rig = Rig::new("inside", Disk::ext4(FILLED_DISK_BYTES), layout);
+    let mut rig = Rig::new(Disk::ext4(FILLED_DISK_BYTES), layout);
     rig.node.serve();
     let mix = Mix::Fill(FILL_VALUE_BYTES);
     let load = Load::start(&rig.node.channel(), &rig.history, mix, &mut rig.rng);
@@ -279,7 +279,7 @@ in_each_layout!(a_disk_filled_during_defragmentation_loses_nothing, as root);
 /// Another program takes all there is while the checkpoint is written anew: the one before
 /// goes on counting, whoever asked is told, and nobody has to restart anything.
 async fn a_disk_filled_during_defragmentation_loses_nothing(layout: Layout) {
-    let mut rig = Rig::new("defragmenting", Disk::ext4(FILLED_DISK_BYTES), layout);
+    let mut rig = Rig::new(Disk::ext4(FILLED_DISK_BYTES), layout);
     rig.node.serve();
     // So much that writing it takes a while, and so little that it would fit twice.
     let load = Load::start(&rig.node.channel(), &rig.history, Mix::Fill(64 << 10), &mut rig.rng);
@@ -323,7 +323,7 @@ async fn a_disk_filled_during_defragmentation_loses_nothing(layout: Layout) {
 in_each_layout!(a_file_system_that_does_not_say_its_size_is_not_full, as root);
 /// ramfs reports zero blocks, of which zero are free, as many file systems in user space do.
 async fn a_file_system_that_does_not_say_its_size_is_not_full(layout: Layout) {
-    let mut rig = Rig::new("without a size", Disk::ramfs(), layout);
+    let mut rig = Rig::new(Disk::ramfs(), layout);
     let stat = rustix::fs::statvfs(rig.disk.path()).unwrap();
     assert_eq!((stat.f_blocks, stat.f_bavail), (0, 0));
     rig.node.serve();
@@ -456,19 +456,19 @@ async fn full_at_once(mut rig: Rig) {
 
 in_each_layout!(a_disk_full_at_once_loses_nothing, as root);
 async fn a_disk_full_at_once_loses_nothing(layout: Layout) {
-    let rig = Rig::new("at once", Disk::ext4(DISK_BYTES), layout);
+    let rig = Rig::new(Disk::ext4(DISK_BYTES), layout);
     full_at_once(rig).await;
 }
 
 in_each_layout!(a_memory_disk_full_at_once_loses_nothing, as root);
 async fn a_memory_disk_full_at_once_loses_nothing(layout: Layout) {
-    let rig = Rig::new("at once in memory", Disk::tmpfs(DISK_BYTES), layout);
+    let rig = Rig::new(Disk::tmpfs(DISK_BYTES), layout);
     full_at_once(rig).await;
 }
 
 in_each_layout!(a_server_started_on_a_full_disk_says_so_or_serves, as root);
 async fn a_server_started_on_a_full_disk_says_so_or_serves(layout: Layout) {
-    let mut rig = Rig::new("started full", Disk::ext4(DISK_BYTES), layout);
+    let mut rig = Rig::new(Disk::ext4(DISK_BYTES), layout);
     rig.node.serve();
     rig.load_for(Duration::from_millis(1500), Mix::Everything).await;
     rig.node.kill();

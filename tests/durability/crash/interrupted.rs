@@ -408,7 +408,7 @@ impl Rig {
 }
 
 async fn sweep(job: Job, layouts: &[Layouts], faults: &[Fault]) {
-    let mut rng = seeded(&format!("{job:?}"));
+    let mut rng = seeded();
     for &layouts in layouts {
         println!("layouts: {layouts:?}");
         sweep_with(job, layouts, faults, &mut rng).await;

@@ -61,7 +61,7 @@ async fn a_killed_process_loses_nothing_while_the_versions_move() {
 
 async fn kill_repeatedly(plan: Plan, rounds: u64) {
     let rounds = setting("KVORUM_CRASH_ROUNDS", rounds);
-    let mut rng = seeded("killed");
+    let mut rng = seeded();
     let directory = tempfile::tempdir().unwrap();
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
     let history = Arc::new(History::new());

@@ -11,8 +11,7 @@
 //! KVORUM_CRASH_ROUNDS_SNAPSHOT=100     during saves and restores
 //! KVORUM_CRASH_ROUNDS_POWER=50         power failures
 //! KVORUM_CRASH_POINTS=1000             interrupted file operations of each job
-//! KVORUM_CRASH_DAMAGE_SEEDS=0..5000    damaged files
-//! KVORUM_CRASH_SEED=…                  the same random decisions again
+//! KVORUM_SEEDS=7                       the same random decisions again
 //! ```
 //!
 //! * [`killed`]: SIGKILL under load, during the start, and during checkpoints. It shows nothing about syncs.
@@ -24,14 +23,12 @@
 //! * [`syncs`]: the order of writes, renames and syncs, which a kill does not show.
 //! * [`power_cut`]: only the current content of the block device remains.
 //! * [`damage`]: torn, changed, swapped and missing files.
-//! * [`every_file`]: a member that starts despite damage in any file also starts the next time.
 //! * [`full_disk`]: no space left, slowly or at once.
 //! * [`neighbours`]: a disk that hangs or is full, and the other servers of the process.
 //! * [`layouts`]: runs a test with the versions in sled, and in the version file.
 //! * [`history`]: the answers and events that clients got, and the comparison with them.
 
 mod damage;
-mod every_file;
 mod full_disk;
 mod history;
 mod interrupted;
@@ -58,9 +55,6 @@ fn setting<T: FromStr>(name: &str, default: T) -> T {
     }
 }
 
-/// Random numbers; says how to have them again.
-fn seeded(test: &str) -> Rng {
-    let seed = setting("KVORUM_CRASH_SEED", getrandom::u64().expect("random numbers"));
-    println!("{test}: KVORUM_CRASH_SEED={seed}");
-    Rng::new(seed)
+fn seeded() -> Rng {
+    Rng::new(test_support::seeds::single())
 }

@@ -23,7 +23,7 @@ const ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(50);
 in_each_layout!(sigterm_under_load_ends_all_calls_and_loses_nothing);
 /// The benchmarks limit the time, as "SIGTERM under load to exit".
 async fn sigterm_under_load_ends_all_calls_and_loses_nothing(layout: Layout) {
-    let mut rng = seeded("sigterm");
+    let mut rng = seeded();
     let directory = tempfile::tempdir().unwrap();
     let flags = ["--snapshot-count=100", "--snapshot-catchup-entries=10", &cache_flag(layout)];
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &flags);

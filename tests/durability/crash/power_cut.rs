@@ -47,7 +47,7 @@ async fn a_power_cut_loses_nothing_while_the_versions_move() {
 #[ignore = "needs root: just test-root"]
 async fn a_power_cut_of_all_members_loses_nothing_acknowledged() {
     let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", CLUSTER_ROUNDS);
-    let mut rng = seeded("power of a cluster");
+    let mut rng = seeded();
     let directory = tempfile::tempdir().unwrap();
     let mut disks = [(); 3].map(|()| Disk::ext4(DISK_BYTES));
     let mut members =
@@ -92,7 +92,7 @@ async fn serve_and_verify(members: &mut [TestServer], history: &History, rng: &m
 
 async fn cut_repeatedly(plan: Plan, rounds: u64) {
     let rounds = setting("KVORUM_CRASH_ROUNDS_POWER", rounds);
-    let mut rng = seeded("power");
+    let mut rng = seeded();
     let directory = tempfile::tempdir().unwrap();
     let mut disk = Disk::ext4(DISK_BYTES);
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);

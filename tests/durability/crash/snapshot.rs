@@ -150,7 +150,7 @@ struct Rig {
 
 impl Rig {
     async fn new(judges: Option<Judges>, layout: Layout) -> Rig {
-        let mut rng = seeded("snapshot");
+        let mut rng = seeded();
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
         let mut source =
             TestServer::new(&kvorum(), directory.path(), "source", &[&cache_flag(layout)]);

@@ -54,7 +54,7 @@ async fn nothing_is_lost_while_space_is_given_back_and_the_versions_move() {
 
 async fn kill_repeatedly(plan: Plan, rounds: u64) {
     let rounds = setting("KVORUM_CRASH_ROUNDS_SPACE", rounds);
-    let mut rng = seeded("space");
+    let mut rng = seeded();
     let directory = tempfile::tempdir().unwrap();
     let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[]);
     let history = Arc::new(History::new());

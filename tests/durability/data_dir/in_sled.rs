@@ -266,9 +266,7 @@ async fn a_rescue_without_the_compact_revision_serves_no_earlier_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_wrong_bit_costs_at_most_one_key() {
-    let seed = getrandom::u64().unwrap();
-    let seed = std::env::var("KVORUM_CRASH_SEED").map_or(seed, |text| text.parse().unwrap());
-    println!("KVORUM_CRASH_SEED={seed}");
+    let seed = test_support::seeds::single();
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::new(seed));
     let source = dir.path().join("source");
     let expected = stopped_member(&source).await;

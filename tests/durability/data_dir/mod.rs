@@ -2,9 +2,7 @@
 //! version, or with missing files.
 //!
 //! * [`repair`]: a member of a cluster whose checkpoint is damaged gets the state from a peer.
-//! * [`mutated`]: random damage to the directory of a single member. It is refused
-//!   with an error that names the file, or no data is lost. `KVORUM_MUTATION_SEEDS=7..8` repeats
-//!   one. `just test` keeps the versions in sled, so a seed with the version file needs `just test-long`.
+//! * [`damaged`]: random damage to the directory of a single member is refused, or loses nothing.
 //! * [`current`]: `CURRENT`, which names the checkpoint in use, is written again, or the start is
 //!   refused.
 //! * [`etcds`]: an etcd that is started there by mistake exits and changes nothing.
@@ -17,13 +15,13 @@
 //! * [`sorted`]: a rewrite sorts the version file by key, and changes no result.
 
 mod current;
+mod damaged;
 mod etcds;
 mod first_start;
 mod formats;
 mod in_sled;
 mod long_log;
 mod lost_files;
-mod mutated;
 mod parts;
 mod repair;
 pub(crate) mod rig;

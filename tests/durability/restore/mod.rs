@@ -7,7 +7,7 @@
 //! * kvorum opens the directory of an etcd that was stopped or killed, and one that etcdutl
 //!   restored.
 //! * Random damage to files and directories is refused with their name and the reason, and leaves
-//!   nothing behind. `KVORUM_RESTORE_SEED=7` repeats a run.
+//!   nothing behind. `KVORUM_SEEDS=7` repeats a run.
 //!
 //! A separate thread serves the connections while the tests wait for processes: when an etcd or
 //! kvorum is stopped, it waits some seconds for clients that do not respond.
@@ -200,11 +200,9 @@ struct Stage {
 }
 
 impl Stage {
-    fn new(test: &str) -> Stage {
+    fn new() -> Stage {
         let judges = judge::find();
-        let seed = std::env::var("KVORUM_RESTORE_SEED").ok().and_then(|seed| seed.parse().ok());
-        let seed = seed.unwrap_or_else(|| getrandom::u64().unwrap() % 1_000_000);
-        eprintln!("{test}: KVORUM_RESTORE_SEED={seed}");
+        let seed = test_support::seeds::single();
         let directory = tempfile::Builder::new().prefix("kvorum-test-").tempdir().unwrap();
         Stage { directory, judges, rng: Rng::new(seed) }
     }
@@ -261,7 +259,7 @@ impl Stage {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn what_etcd_saved_is_served_with_every_revision_and_lease() {
-    let mut stage = Stage::new("restore");
+    let mut stage = Stage::new();
     let mut etcd = stage.etcd("etcd", &[]);
     fill(&etcd, &mut stage.rng).await;
     let etcdctl = stage.judges.etcdctl.clone();
@@ -334,7 +332,7 @@ fn in_common(data_dir: &Path) -> (u64, LogId, u64, u32) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn three_members_are_restored_from_one_file_whoever_restores_them() {
-    let mut stage = Stage::new("three members");
+    let mut stage = Stage::new();
     let minors = judge::find_minors(&["v3.5"]);
     let (_, last, _) = stage.saved("saved").await;
     let keys = stage.etcd("etcd-saved", &[]).history(last, last).await;
@@ -381,7 +379,7 @@ async fn three_members_are_restored_from_one_file_whoever_restores_them() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn the_corrupt_alarm_is_not_restored() {
-    let stage = Stage::new("alarms");
+    let stage = Stage::new();
     let etcd = stage.etcd("etcd", &[]);
     let mut maintenance = MaintenanceClient::new(etcd.channel());
     for alarm in [AlarmType::Nospace, AlarmType::Corrupt] {
@@ -405,7 +403,7 @@ async fn the_corrupt_alarm_is_not_restored() {
 #[ignore = "needs etcd: just test-etcd"]
 async fn revisions_are_bumped_and_marked_compacted_as_by_etcdutl() {
     for flags in [&[][..], &["--bump-revision", "1000000", "--mark-compacted"]] {
-        let mut stage = Stage::new("bump");
+        let mut stage = Stage::new();
         let (_, last, _) = stage.saved("saved").await;
         stage.restore(&[&["saved", "--data-dir", "ours"], flags].concat());
         let kvorum = stage.kvorum("ours", &[]);
@@ -457,7 +455,7 @@ fn member_id(stage: &Stage, node: &Node) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_stopped_etcds_directory_is_opened() {
-    let mut stage = Stage::new("import");
+    let mut stage = Stage::new();
     let mut etcd = stage.etcd("data", &[]);
     fill(&etcd, &mut stage.rng).await;
     let hash = etcd.hash_kv(0).await;
@@ -491,7 +489,7 @@ async fn a_stopped_etcds_directory_is_opened() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() {
-    let mut stage = Stage::new("import of restored");
+    let mut stage = Stage::new();
     let minors = judge::find_minors(&["v3.6", "v3.5"]);
     let hash = stage.saved("saved").await;
     let restored = ["snapshot", "restore", "saved", "--data-dir"];
@@ -514,7 +512,7 @@ async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
-    let mut stage = Stage::new("log within member");
+    let mut stage = Stage::new();
     let hash = stage.saved("saved").await;
     let (etcdutl, kvorum) = (stage.judges.etcdutl.clone(), server::kvorum());
     for (data, program, wal) in [
@@ -536,7 +534,7 @@ async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone() {
-    let stage = Stage::new("one of two members");
+    let stage = Stage::new();
     let urls = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let cluster = format!("a={},b={}", urls[0], urls[1]);
     let flags = |name, url| {
@@ -571,7 +569,7 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_database_that_is_older_than_the_log_is_refused() {
-    let mut stage = Stage::new("old database");
+    let mut stage = Stage::new();
     let snapshots = ["--snapshot-count=100"];
     let mut etcd = stage.etcd("data", &snapshots);
     etcd.started.terminate();
@@ -592,7 +590,7 @@ async fn a_database_that_is_older_than_the_log_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn what_a_killed_etcd_had_yet_to_apply_is_applied() {
-    let mut stage = Stage::new("killed");
+    let mut stage = Stage::new();
     let minors = judge::find_minors(&["v3.6", "v3.5"]);
     // Its database is written at a compaction, when it is stopped, and not before.
     let lazy = ["--backend-batch-interval=1h", "--backend-batch-limit=1000000"];
@@ -652,7 +650,7 @@ async fn what_a_killed_etcd_had_yet_to_apply_is_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn what_an_etcd_left_whose_first_start_failed_is_no_data() {
-    let stage = Stage::new("failed");
+    let stage = Stage::new();
     let minors = judge::find_minors(&["v3.6", "v3.5"]);
     for (minor, judges) in minors {
         let fails = ["--initial-cluster-state=existing"];
@@ -672,7 +670,7 @@ async fn what_an_etcd_left_whose_first_start_failed_is_no_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn what_cannot_be_restored_is_refused_as_by_etcdutl() {
-    let mut stage = Stage::new("refusals");
+    let mut stage = Stage::new();
     stage.saved("saved").await;
     fs::create_dir(stage.path("full")).unwrap();
     fs::write(stage.path("full/file"), "").unwrap();
@@ -765,7 +763,7 @@ pub(crate) fn as_default(file: &Path, data_dir: &Path, skip_hash_check: bool) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_start_and_a_restore_exclude_each_other() {
-    let mut stage = Stage::new("start and restore");
+    let mut stage = Stage::new();
     stage.saved("saved").await;
     let (file, data_dir) = (stage.path("saved"), stage.path("data"));
     let alone = Bootstrap {
@@ -916,7 +914,7 @@ fn mutate(bytes: &mut Vec<u8>, number: u64, rng: &mut Rng) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn mutated_files_are_refused_or_can_be_served() {
-    let mut stage = Stage::new("mutated files");
+    let mut stage = Stage::new();
     stage.saved("saved").await;
     let original = fs::read(stage.path("saved")).unwrap();
     let (file, data_dir) = (stage.path("mutated"), stage.path("data"));
@@ -963,7 +961,7 @@ async fn mutated_files_are_refused_or_can_be_served() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn mutated_directories_are_refused_and_stay_as_they_were() {
-    let mut stage = Stage::new("mutated directories");
+    let mut stage = Stage::new();
     stage.saved("saved").await;
     let restored = ["snapshot", "restore", "saved", "--data-dir", "one"];
     stage.succeeds(&stage.judges.etcdutl, &restored);

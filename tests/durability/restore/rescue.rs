@@ -87,7 +87,7 @@ impl Stage {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_stopped_member_is_saved_completely_and_is_not_changed() {
-    let mut stage = Stage::new("rescue");
+    let mut stage = Stage::new();
     let mut node = stage.kvorum("data", &["--wal-dir=wal"]);
     fill(&node, &mut stage.rng).await;
     let (hash, leases) = (node.hash_kv(0).await, node.leases().await);
@@ -137,7 +137,7 @@ async fn a_stopped_member_is_saved_completely_and_is_not_changed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn lost_values_and_writes_are_named() {
-    let mut stage = Stage::new("rescue");
+    let mut stage = Stage::new();
     let mut node = stage.kvorum("first", &[]);
     let mut value = |text: &str| [text.as_bytes(), &stage.rng.noise(3000)].concat();
     put(&node, "changed", value("EARLIER")).await;
@@ -180,7 +180,7 @@ async fn lost_values_and_writes_are_named() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_lease_in_the_checkpoint_is_kept_if_the_log_has_lost_it() {
-    let stage = Stage::new("rescue");
+    let stage = Stage::new();
     let mut node = stage.kvorum("data", &[]);
     put(&node, "key", b"value".to_vec()).await;
     let ttl = 0x0001_2345;
@@ -234,7 +234,7 @@ async fn after_any_damage_nothing_is_wrong_and_all_that_is_absent_is_reported() 
 
 /// With this flag, the values are in the file with that name.
 async fn damage_each_file(cache: &str, values: &str) {
-    let mut stage = Stage::new("rescue");
+    let mut stage = Stage::new();
     let mut node = stage.kvorum("first", &[]);
     fill(&node, &mut stage.rng).await;
     assert!(node.started.terminate().success());

@@ -28,9 +28,9 @@ fn damage(random: &mut Rng, data: &mut Vec<u8>) {
     }
 }
 
-/// The seeds; `KVORUM_TLS_SEEDS=7..8` repeats one.
+/// The seeds; `KVORUM_SEEDS=7` repeats one.
 fn seeds() -> std::ops::Range<u64> {
-    test_support::seeds::from_env("KVORUM_TLS_SEEDS").unwrap_or(0..4)
+    test_support::seeds::chosen().unwrap_or(0..4)
 }
 
 /// A CA with every extension that is read, and a certificate that it signed.
@@ -81,7 +81,7 @@ fn damaged_certificates_are_refused_or_verified_but_never_panic() {
     let roots = Roots(vec![parse(&ca)]);
     roots.verify(&parse(&leaf), &[], Usage::Client, now()).expect("the undamaged certificate");
     for seed in seeds() {
-        println!("KVORUM_TLS_SEEDS={seed}..{}", seed + 1);
+        println!("KVORUM_SEEDS={seed}");
         let mut random = Rng::new(seed);
         for _ in 0..ROUNDS {
             let [mut bad_ca, mut bad_leaf] = [ca.clone(), leaf.clone()];
@@ -109,7 +109,7 @@ fn damaged_files_are_refused_or_read_but_never_panic() {
     let crl = "-----BEGIN X509 CRL-----\nMAAwAA==\n-----END X509 CRL-----\n";
     let file = format!("{key}text\n{crl}{key}").into_bytes();
     for seed in seeds() {
-        println!("KVORUM_TLS_SEEDS={seed}..{}", seed + 1);
+        println!("KVORUM_SEEDS={seed}");
         let mut random = Rng::new(seed);
         for _ in 0..ROUNDS {
             let mut damaged = file.clone();

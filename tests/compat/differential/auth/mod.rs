@@ -5,7 +5,7 @@
 //! seeds use simple tokens, which remain valid until the user's password changes.
 //!
 //! ```text
-//! KVORUM_DIFF_SEEDS=0..100 just test-etcd differential::auth
+//! KVORUM_SEEDS=0..100 just test-etcd differential::auth
 //! ```
 
 mod steps;

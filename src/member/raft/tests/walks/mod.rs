@@ -9,7 +9,7 @@
 //! | `safety` | The checks during a walk. The node and raft-rs also check themselves, and panic |
 //! | `progress` | The checks after the faults have ended |
 //!
-//! `KVORUM_RAFT_SEEDS=0..1000` runs other seeds than [`SEEDS`]. A single seed, such as `7..8`, prints its steps.
+//! `KVORUM_SEEDS=0..1000` runs other seeds than [`SEEDS`]. A single seed, such as `7..8`, prints its steps.
 
 mod disk;
 mod faults;
@@ -30,7 +30,7 @@ use test_support::seeds;
 
 use walk::{Situation, Walk};
 
-/// The seeds to run if `KVORUM_RAFT_SEEDS` is not set.
+/// The seeds to run if `KVORUM_SEEDS` is not set.
 const SEEDS: Range<u64> = 0..200;
 /// The seeds that `just test-long` adds.
 const MORE_SEEDS: Range<u64> = SEEDS.end..2000;
@@ -39,7 +39,7 @@ const TURNS: usize = 1200;
 
 #[test]
 fn raft_is_safe_under_faults_and_makes_progress_after_them() {
-    if let Some(seeds) = seeds::from_env("KVORUM_RAFT_SEEDS") {
+    if let Some(seeds) = seeds::chosen() {
         check_seeds(seeds);
         return;
     }
@@ -69,7 +69,7 @@ fn check_seeds(seeds: Range<u64>) -> BTreeSet<Situation> {
             }
         }
     }
-    assert!(failed.is_empty(), "replay with KVORUM_RAFT_SEEDS=<seed>..<seed + 1>: {failed:?}");
+    assert!(failed.is_empty(), "replay with KVORUM_SEEDS=<seed>: {failed:?}");
     reached
 }
 
