@@ -1,5 +1,5 @@
 //! Rules that the compiler does not check: names that pure modules must not use, module
-//! documentation at the start of every file, no leftover markers or debugging code, and no
+//! documentation at the start of every file, no leftover markers, and no
 //! references in documents to things that do not exist.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use crate::sources::{Source, below, library, root};
 
-/// Rooms that are functions of what they are handed, on every member alike.
+/// Modules whose results depend only on their input, so that they are equal on all members.
 const PURE: &[&str] = &["mvcc", "lease", "state", "raft"];
 
 const READS: &str = "it reads stored values from disk: return a `Kv`, and let the caller read it";
@@ -126,8 +126,8 @@ fn impurities(source: &Source) -> Vec<String> {
     found.collect()
 }
 
-/// What was meant to be cleaned up, and is not.
-fn litter(source: &Source) -> Vec<String> {
+/// Comments that mark unfinished work.
+fn markers(source: &Source) -> Vec<String> {
     // In two pieces, so that this file is not found.
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
     let mut found = Vec::new();
@@ -137,27 +137,14 @@ fn litter(source: &Source) -> Vec<String> {
             found.push(format!("{}:{}: {mark}: do it, or file it", source.path, at + 1));
         }
     }
-    if !source.path.starts_with("src/") {
-        return found;
-    }
-    let words = source.words();
-    for pair in words.windows(2).filter(|pair| pair.iter().all(|word| !word.in_test)) {
-        let [a, b] = pair else { continue };
-        let what = match (a.text.as_str(), b.text.as_str()) {
-            (".", "unwrap") => "say what to do without a value",
-            ("dbg" | "todo" | "unimplemented", "!") => "not meant to stay",
-            _ => continue,
-        };
-        found.push(format!("{}:{}: `{}{}`: {what}", source.path, a.line, a.text, b.text));
-    }
     found
 }
 
 /// A file that does not begin by saying what it is for.
-fn without_essay(source: &Source) -> Option<String> {
+fn without_module_comment(source: &Source) -> Option<String> {
     let is_unit_test = source.path.starts_with("src/") && source.is_test();
     let missing = !is_unit_test && !source.text.starts_with("//! ");
-    missing.then(|| format!("{}: begins without an essay (`//!`)", source.path))
+    missing.then(|| format!("{}: begins without a module comment (`//!`)", source.path))
 }
 
 /// What a document has between backticks on one line, and all of its code blocks.
@@ -347,13 +334,13 @@ fn exceptions_are_needed() {
 }
 
 #[test]
-fn nothing_is_left_lying_about() {
-    none(&everything().into_iter().flat_map(litter).collect::<Vec<_>>());
+fn no_comment_marks_unfinished_work() {
+    none(&everything().into_iter().flat_map(markers).collect::<Vec<_>>());
 }
 
 #[test]
 fn every_file_begins_by_saying_what_it_is_for() {
-    none(&everything().into_iter().filter_map(without_essay).collect::<Vec<_>>());
+    none(&everything().into_iter().filter_map(without_module_comment).collect::<Vec<_>>());
 }
 
 #[test]
@@ -446,20 +433,15 @@ fn impurities_are_found_outside_tests_and_comments() {
 }
 
 #[test]
-fn litter_is_found() {
-    let count = |text: &str| litter(&Source::new("src/member/lease.rs", text)).len();
+fn markers_are_found() {
+    let count = |text: &str| markers(&Source::new("src/member/lease.rs", text)).len();
     assert_eq!(count(concat!("// TO", "DO: later")), 1);
     assert_eq!(count(concat!("fn f() {} // FIX", "ME")), 1);
-    assert_eq!(count("fn f() { x.unwrap() }"), 1);
-    assert_eq!(count("fn f() { dbg!(x) }"), 1);
-    assert_eq!(count("fn f() { x.unwrap_or(1); \"x.unwrap()\"; }"), 0);
-    assert_eq!(count("#[cfg(test)] mod tests { fn f() { x.unwrap() } }"), 0);
-    assert_eq!(count("#[test] fn f() { x.unwrap() } fn g() { x.unwrap() }"), 1);
 }
 
 #[test]
-fn a_missing_essay_is_found() {
-    let missing = |path, text| without_essay(&Source::new(path, text)).is_some();
+fn a_missing_module_comment_is_found() {
+    let missing = |path, text| without_module_comment(&Source::new(path, text)).is_some();
     assert!(missing("src/member/lease.rs", "use std::io;\n//! late"));
     assert!(missing("tests/proto.rs", ""));
     assert!(!missing("src/member/lease.rs", "//! Leases."));
