@@ -34,9 +34,10 @@ lint-operator:
 
 # Compile the library without its features and with each one alone, and the benchmarks as `cargo bench` does.
 features:
-    cargo check --package kvorum-bench --example kvorum-bench --no-default-features
-    cargo clippy --package kvorum --lib --no-default-features -- -D warnings
-    for feature in discovery distributed-tracing gateway testing tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
+    cargo check --package kvorum-bench --example kvorum-bench
+    @# These three share their build of kvorum-member.
+    for feature in "" testing gateway; do cargo clippy --package kvorum --lib --no-default-features --features "$feature" -- -D warnings || exit 1; done
+    for feature in discovery distributed-tracing tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
 # Compile the program for Apple silicon, without linking it. Needs micromamba.
 check-macos:
@@ -132,6 +133,7 @@ fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
     KVORUM_REGENERATE=1 cargo test --test project proto
     cargo update --workspace --manifest-path tests/third-party/Cargo.toml
+    cargo update --workspace --manifest-path tests/chaos/Cargo.toml
     cargo fmt --manifest-path tests/chaos/Cargo.toml
     cargo fmt {{rust_client}}
     cargo fmt {{operator}}

@@ -11,18 +11,11 @@ runs=yes
 [ $# != 0 ] || set -- 846a94b5
 out=$PWD/target/upgrade
 
-# Begins with a copy of the dependencies that this checkout has compiled. cargo uses those that match.
-copy_dependencies() {
-    mkdir -p "$out/build/debug/deps"
-    cp -Rp target/debug/.fingerprint target/debug/build "$out/build/debug"
-    find target/debug/deps -name 'lib*' ! -name 'libkvorum*' -exec cp -p {} "$out/build/debug/deps" ';'
-}
-
 for commit; do
     commit=$(git rev-parse --short=12 "$commit^{commit}")
     program=$out/kvorum-$commit
     if [ ! -x "$program" ]; then
-        [ -d "$out/build" ] || [ ! -d target/debug/deps ] || copy_dependencies
+        tests/copy-dependencies.sh "$out/build"
         rm -rf "$out/source"
         mkdir -p "$out/source"
         # With the current time on all files, cargo does not take them for those of the last build.
