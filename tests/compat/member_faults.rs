@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use kvorum::pb::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, RangeResponse,
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    PutRequest, RangeRequest, RangeResponse,
 };
 use kvorum::testing::{Builder, Cluster};
-use kvorum_server::client::remote::{Credentials, RANGE, Remote};
+use kvorum_member::pb::rpc;
+use kvorum_server::client::remote::{Credentials, Remote};
 use prost::Message;
 use test_common::judge;
 use test_support::wait::until;
@@ -159,20 +160,15 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
     let get = |key: String| RangeRequest { key: key.into(), ..Default::default() };
     let (first, old) = (connect(0), connect(0));
     let grant = LeaseGrantRequest { ttl: TTL_SECS, id: 0 };
-    let grant = async || {
-        first.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", grant).await.unwrap().id
-    };
+    let grant = async || first.call(rpc::LEASE_GRANT, grant).await.unwrap().id;
     let (renewed, idle, token) = (grant().await, grant().await, old.log_in().await.unwrap());
     let remotes: Vec<_> =
         fault.requests.iter().map(|(member, _)| (*member, connect(*member))).collect();
     for (_, remote) in &remotes {
-        remote.call::<()>(RANGE, get("a".into())).await.unwrap();
+        remote.call(rpc::RANGE, get("a".into())).await.unwrap();
     }
     // After a kill, etcd repeats the logins that no write has followed.
-    first
-        .call::<()>("/etcdserverpb.KV/Put", PutRequest { key: "a".into(), ..Default::default() })
-        .await
-        .unwrap();
+    first.call(rpc::PUT, PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
     sleep(USED).await;
     choose_leader().await;
 
@@ -187,14 +183,12 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
         let put = PutRequest { key: format!("{member}").into(), ..Default::default() };
         let renew = async {
             let request = vec![LeaseKeepAliveRequest { id: renewed }];
-            let (_requests, mut responses) = session
-                .open::<_, LeaseKeepAliveResponse>("/etcdserverpb.Lease/LeaseKeepAlive", request)
-                .await?;
+            let (_requests, mut responses) = session.open(rpc::LEASE_KEEP_ALIVE, request).await?;
             responses.message().await
         };
         let (put, get, renew) = tokio::join!(
-            result(session.call("/etcdserverpb.KV/Put", put.encode_to_vec().into())),
-            result(session.call(RANGE, get("a".into()).encode_to_vec().into())),
+            result(session.call(rpc::PUT.path, put.encode_to_vec().into())),
+            result(session.call(rpc::RANGE.path, get("a".into()).encode_to_vec().into())),
             result(renew),
         );
         // Which of both ends a renewal depends on when the member notices the loss of its leader.
@@ -213,7 +207,7 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
     for (member, _) in fault.requests {
         // On a busy machine, another election can end this read.
         let read = || async {
-            match last.call(RANGE, get(format!("{member}"))).await {
+            match last.call(rpc::RANGE, get(format!("{member}"))).await {
                 Err(status) if status.message() == "etcdserver: leader changed" => None,
                 found => Some(found.unwrap()),
             }
@@ -229,10 +223,9 @@ async fn wrong_results(builder: Builder, is_etcd: bool, fault: &Fault) -> Vec<St
     }
     // A member that has just been connected again may still learn of its leader.
     let serializable = RangeRequest { serializable: true, ..get("a".into()) }.encode_to_vec();
-    let old_token = result(token.call(RANGE, serializable.into())).await;
+    let old_token = result(token.call(rpc::RANGE.path, serializable.into())).await;
     let request = LeaseTimeToLiveRequest { id: idle, keys: false };
-    let left: LeaseTimeToLiveResponse =
-        last.call("/etcdserverpb.Lease/LeaseTimeToLive", request).await.unwrap();
+    let left: LeaseTimeToLiveResponse = last.call(rpc::LEASE_TIME_TO_LIVE, request).await.unwrap();
     let report = cluster.report();
     let elections = elections();
     let since_leader = (report.length() - report.leaders().last().unwrap().at).as_secs() as i64;

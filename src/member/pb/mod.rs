@@ -48,6 +48,7 @@ pub mod health {
     include!("grpc.health.v1.rs");
 }
 
+pub mod rpc;
 pub(crate) mod txn;
 
 /// All messages and services of `proto/` as an encoded `FileDescriptorSet`, for the JSON gateway.

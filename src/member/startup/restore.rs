@@ -24,19 +24,19 @@ pub struct Restore {
     /// `--data-dir`.
     pub data_dir: PathBuf,
     /// `--wal-dir`; if not set, the log is in the data directory.
-    pub(crate) wal_dir: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
     /// `--name`.
-    pub(crate) name: String,
+    pub name: String,
     /// `--initial-cluster`: the name and peer URLs of each member, already validated.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// `--initial-cluster-token`.
-    pub(crate) cluster_token: String,
+    pub cluster_token: String,
     /// `--skip-hash-check`.
-    pub(crate) skip_hash_check: bool,
+    pub skip_hash_check: bool,
     /// `--bump-revision`. A number above 0 implies `--mark-compacted`.
-    pub(crate) bump_revision: Option<u64>,
+    pub bump_revision: Option<u64>,
     /// `--disable-auth`.
-    pub(crate) disable_auth: bool,
+    pub disable_auth: bool,
 }
 
 /// Why the restore failed. Each text says what to do.
@@ -70,15 +70,15 @@ pub enum RestoreError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restored {
     /// The member's id.
-    pub(crate) member_id: u64,
+    pub member_id: u64,
     /// The cluster's id.
-    pub(crate) cluster_id: u64,
+    pub cluster_id: u64,
     /// The revision of the snapshot.
     pub revision: i64,
     /// What becomes of it at the first start.
-    pub(crate) revisions: Revisions,
+    pub revisions: Revisions,
     /// The number of key versions.
-    pub(crate) records: u64,
+    pub records: u64,
 }
 
 /// Creates a data directory from a snapshot file. Blocks. `progress` receives the number of

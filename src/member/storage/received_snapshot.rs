@@ -439,7 +439,7 @@ mod tests {
             let received_snapshots = ReceivedSnapshots::open(dir).expect("opened");
             let mut received_snapshot =
                 received_snapshots.begin().expect("the disk works").expect("there is room");
-            assert!(received_snapshot.is_empty() && received_snapshot.verify().is_err());
+            assert!(received_snapshot.len == 0 && received_snapshot.verify().is_err());
             let snapshot = snapshot();
             for piece in snapshot.chunks(100) {
                 assert!(received_snapshot.verify().is_err());

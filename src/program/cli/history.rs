@@ -8,11 +8,11 @@ use bytes::Bytes;
 use clap::Args;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
 use kvorum::saved_state::Change;
-use kvorum_server::client::remote::RANGE;
+use kvorum_member::pb::rpc;
 use serde_json::Value;
 
 use super::Failure;
@@ -79,7 +79,7 @@ async fn list(
 ) -> Result<(), Failure> {
     let (key, range_end) = range.clone();
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let now: RangeResponse = client.send(RANGE, count).await?;
+    let now = client.send(rpc::RANGE, count).await?;
     let from = |start_revision| {
         let (key, range_end) = range.clone();
         let request = WatchCreateRequest {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum::pb::mvccpb::{Event, KeyValue};
-use kvorum_server::client::remote::{Paging, RANGE};
+use kvorum_member::pb::rpc;
+use kvorum_server::client::remote::Paging;
 use kvorum_server::client::servers::{OnLeaderLoss, Subscription};
 use prost::Message as _;
 
@@ -43,7 +44,7 @@ impl Pages {
         let Some(mut request) = self.paging.next.clone() else { return Ok(None) };
         request.serializable = !client.settings.needs_leader;
         let read = |request: &RangeRequest, bytes_max| {
-            client.send_encoded(RANGE, true, request.encode_to_vec().into(), bytes_max)
+            client.send_encoded(rpc::RANGE.path, true, request.encode_to_vec().into(), bytes_max)
         };
         let response = match read(&request, 4 * PAGE_BYTES).await {
             // These keys are much larger than those before.

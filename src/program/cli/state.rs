@@ -13,7 +13,7 @@ use kvorum::pb::etcdserverpb::{
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use kvorum::saved_state::{Change, SavedState, Selection, Store};
-use kvorum_server::client::remote::RANGE;
+use kvorum_member::pb::rpc;
 use kvorum_server::config::parse_duration;
 use serde_json::{Value, json};
 
@@ -139,8 +139,8 @@ impl Call<'_> {
         // `None` if the user may not read these keys.
         let exists = |prefix: &str| {
             let (key, range_end) = prefix_range(prefix.to_owned().into());
-            match self.client.call::<_, RangeResponse>(
-                RANGE,
+            match self.client.call(
+                rpc::RANGE,
                 RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() },
             ) {
                 Ok(found) => Ok(Some(
@@ -282,22 +282,22 @@ fn diff(call: &Call<'_>, secrets: &Secrets) -> Result<String, Failure> {
 
 impl Store for Client {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        self.send(RANGE, request).await.map_err(error_of)
+        self.send(rpc::RANGE, request).await.map_err(error_of)
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.send("/etcdserverpb.KV/Txn", request).await.map_err(error_of)
+        self.send(rpc::TXN, request).await.map_err(error_of)
     }
 
     async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
-        self.send("/etcdserverpb.Lease/LeaseGrant", request).await.map_err(error_of)
+        self.send(rpc::LEASE_GRANT, request).await.map_err(error_of)
     }
 
     async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        self.send("/etcdserverpb.Lease/LeaseTimeToLive", request).await.map_err(error_of)
+        self.send(rpc::LEASE_TIME_TO_LIVE, request).await.map_err(error_of)
     }
 }
 

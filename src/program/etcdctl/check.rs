@@ -12,12 +12,9 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
-use kvorum::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse,
-};
+use kvorum::pb::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use kvorum_member::pb::rpc;
 use kvorum_member::random::Rng;
-use kvorum_server::client::remote::RANGE;
 use tokio::time::{Instant, sleep_until};
 
 use super::endpoint::Targets;
@@ -158,7 +155,7 @@ fn run<T>(
     let delete =
         DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    if client.call::<_, RangeResponse>(RANGE, count)?.count > 0 {
+    if client.call(rpc::RANGE, count)?.count > 0 {
         let message =
             format!("prefix {prefix:?} has keys. Delete them first, or set another --prefix");
         return Err(Failure::with_code(message, EXIT_INVALID_INPUT));
@@ -175,7 +172,7 @@ fn run<T>(
     })?;
     let measured = measure(&client);
     client.settings.command_timeout = client.settings.command_timeout.max(CLEANUP_TIMEOUT);
-    let deleted = client.call::<_, DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", delete);
+    let deleted = client.call(rpc::DELETE_RANGE, delete);
     let deleted = deleted.map_err(|Failure { message, .. }| {
         Failure::new(format!(
             "cannot delete the keys of the test: {message}; run `etcdctl del --prefix {prefix}`"
@@ -187,7 +184,7 @@ fn run<T>(
     if flags.auto_compact {
         let revision = deleted.header.unwrap_or_default().revision;
         let request = CompactionRequest { revision, physical: true };
-        client.call::<_, CompactionResponse>("/etcdserverpb.KV/Compact", request)?;
+        client.call(rpc::COMPACT, request)?;
         write(format!("Compacted with revision {revision}\n"))?;
     }
     if flags.auto_defrag {
@@ -209,7 +206,7 @@ async fn put_all(client: &Client, prefix: &str, load: &Load, is_stopped: &Cell<b
             let key = format!("{prefix}{:0<1$x}", Rng::new(number).next(), load.key_bytes);
             let put = PutRequest { key: key.into(), value: value.clone(), ..PutRequest::default() };
             let sent = Instant::now();
-            let answer = client.send::<_, PutResponse>("/etcdserverpb.KV/Put", put).await;
+            let answer = client.send(rpc::PUT, put).await;
             outcome.borrow_mut().add(answer.map(|_| sent.elapsed().as_secs_f64()));
             progress.set(number, load.keys);
         }

@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use kvorum::config::parse_int;
 use kvorum::pb::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, MemberListRequest,
-    MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    MemberListResponse, RangeRequest, StatusRequest, StatusResponse,
 };
-use kvorum_server::client::remote::{MEMBER_LIST, RANGE, STATUS};
+use kvorum_member::pb::rpc::{self, Rpc};
 use prost::Message;
 
 use super::json::{self, Json};
@@ -68,7 +68,7 @@ pub(super) fn each(
         false => client.settings.endpoints.clone(),
         true => {
             let request = MemberListRequest { linearizable: true };
-            let listed = client.call(MEMBER_LIST, request);
+            let listed = client.call(rpc::MEMBER_LIST, request);
             let MemberListResponse { members, .. } = listed.map_err(|failure| Failure {
                 message: format!(
                     "failed to fetch endpoints from etcd cluster member list: {}",
@@ -95,7 +95,7 @@ fn ask<Q, A>(
     call: &Call,
     targets: Targets,
     what: &str,
-    method: &'static str,
+    method: Rpc<Q, A>,
     request: Q,
 ) -> Result<Answers<A>, Failure>
 where
@@ -104,7 +104,7 @@ where
 {
     let client = call.connect()?;
     let clients = each(call, &client, targets)?;
-    let answers = clients.iter().map(|(_, client)| client.send::<Q, A>(method, request));
+    let answers = clients.iter().map(|(_, client)| client.send(method, request));
     let answers = client.block_on(join_all(answers));
     let (mut found, mut problem) = (Vec::new(), None);
     for ((endpoint, _), answer) in clients.iter().zip(answers) {
@@ -197,7 +197,7 @@ fn health(call: &Call, targets: Targets) -> Result<(), Failure> {
 async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health {
     let start = Instant::now();
     let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
-    let read = client.send::<_, RangeResponse>(RANGE, request).await;
+    let read = client.send(rpc::RANGE, request).await;
     let mut took = took(start);
     let error = match read {
         // A certificate without a common name is no user, and only users get the alarms through gRPC.
@@ -223,8 +223,7 @@ async fn check(endpoint: &str, client: &Client, has_certificate: bool) -> Health
         }
         _ => {
             let request = AlarmRequest::default();
-            match client.send::<_, AlarmResponse>("/etcdserverpb.Maintenance/Alarm", request).await
-            {
+            match client.send(rpc::ALARM, request).await {
                 Err(_) => Some("Unable to fetch the alarm list".to_owned()),
                 Ok(AlarmResponse { alarms, .. }) if alarms.is_empty() => None,
                 Ok(AlarmResponse { alarms, .. }) => {
@@ -291,7 +290,7 @@ impl Reply for HealthList {
 struct Statuses(Vec<(String, StatusResponse)>);
 
 fn status(call: &Call, targets: Targets) -> Result<(), Failure> {
-    let (statuses, problem) = ask(call, targets, "status", STATUS, StatusRequest {})?;
+    let (statuses, problem) = ask(call, targets, "status", rpc::STATUS, StatusRequest {})?;
     call.print(&Statuses(statuses))?;
     // The reason was already reported.
     if problem.is_some() { Err(Failure::new("")) } else { Ok(()) }
@@ -390,8 +389,7 @@ struct Hashes(Vec<(String, HashKvResponse)>);
 
 fn hashkv(call: &Call, targets: Targets, revision: i64) -> Result<(), Failure> {
     let request = HashKvRequest { revision };
-    let (hashes, problem) =
-        ask(call, targets, "hash", "/etcdserverpb.Maintenance/HashKV", request)?;
+    let (hashes, problem) = ask(call, targets, "hash", rpc::HASH_KV, request)?;
     call.print(&Hashes(hashes))?;
     problem.map_or(Ok(()), |problem| Err(Failure::new(problem)))
 }

@@ -12,12 +12,12 @@ use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
 use kvorum::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum::pb::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse,
 };
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum_member::os::input::{DATA_BYTES_MAX, read_all};
-use kvorum_server::client::remote::RANGE;
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 
 use super::json::Json;
@@ -181,7 +181,7 @@ pub(super) fn get(call: &Call, flags: &Get) -> Result<(), Failure> {
     let client = flags.consistency.connect(call)?;
     let response = match flags.stream {
         true => client.block_on(get_stream(&client, request))?,
-        false => client.call(RANGE, request)?,
+        false => client.call(rpc::RANGE, request)?,
     };
     if flags.count_only && call.output.format != Format::Fields {
         return Err(bad_arguments("--count-only is only for `--write-out=fields`"));
@@ -194,8 +194,7 @@ pub(super) fn get(call: &Call, flags: &Get) -> Result<(), Failure> {
 
 /// Collects the parts of a response.
 async fn get_stream(client: &Client, request: RangeRequest) -> Result<RangeResponse, Failure> {
-    let method = "/etcdserverpb.KV/RangeStream";
-    let mut parts = client.download::<_, RangeStreamResponse>(method, request).await?;
+    let mut parts = client.download::<_, RangeStreamResponse>(rpc::RANGE_STREAM, request).await?;
     let mut whole = RangeResponse::default();
     let failed = |status| super::client::failure("the server", &status);
     while let Some(part) = parts.message().await.map_err(failed)? {
@@ -304,7 +303,7 @@ pub(super) fn put(call: &Call, flags: &Put) -> Result<(), Failure> {
             bad_arguments(format!("cannot read the value from stdin: {error}; check the input"))
         })
     })?;
-    let response: PutResponse = call.connect()?.call("/etcdserverpb.KV/Put", request)?;
+    let response = call.connect()?.call(rpc::PUT, request)?;
     call.print(&response)
 }
 
@@ -348,7 +347,7 @@ pub(super) fn put_request(
 pub(super) fn del(call: &Call, flags: &Del) -> Result<(), Failure> {
     let request = del_request(flags, &call.arguments)?;
     let client = call.connect()?;
-    let response: DeleteRangeResponse = client.call("/etcdserverpb.KV/DeleteRange", request)?;
+    let response = client.call(rpc::DELETE_RANGE, request)?;
     call.print(&response)
 }
 
@@ -386,7 +385,7 @@ pub(super) fn compaction(call: &Call, physical: bool) -> Result<(), Failure> {
     };
     let revision = int(&revision.to_string_lossy(), 10).map_err(Failure::new)?;
     let request = CompactionRequest { revision, physical };
-    let _: CompactionResponse = call.connect()?.call("/etcdserverpb.KV/Compact", request)?;
+    call.connect()?.call(rpc::COMPACT, request)?;
     write(format!("compacted revision {revision}\n"))
 }
 

@@ -11,6 +11,7 @@ use kvorum::pb::etcdserverpb::{
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, ResponseHeader,
 };
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
@@ -87,7 +88,7 @@ fn grant(call: &Call) -> Result<(), Failure> {
 
 /// Creates a lease.
 pub(super) fn grant_lease(client: &Client, ttl: i64) -> Result<LeaseGrantResponse, Failure> {
-    client.call("/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl, id: 0 })
+    client.call(rpc::LEASE_GRANT, LeaseGrantRequest { ttl, id: 0 })
 }
 
 fn revoke(call: &Call) -> Result<(), Failure> {
@@ -106,20 +107,20 @@ fn revoke(call: &Call) -> Result<(), Failure> {
 
 /// Ends a lease. The server deletes its keys.
 pub(super) async fn revoke_lease(client: &Client, id: i64) -> Result<LeaseRevokeResponse, Failure> {
-    client.send("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await
+    client.send(rpc::LEASE_REVOKE, LeaseRevokeRequest { id }).await
 }
 
 fn time_to_live(call: &Call, keys: bool) -> Result<(), Failure> {
     let [id] = call.exactly("lease timetolive command needs lease ID as argument")?;
     let request = LeaseTimeToLiveRequest { id: lease_id(id)?, keys };
-    let response = call.connect()?.call("/etcdserverpb.Lease/LeaseTimeToLive", request);
+    let response = call.connect()?.call(rpc::LEASE_TIME_TO_LIVE, request);
     call.print(&TimeToLive { response: response.map_err(no_connection)?, keys })
 }
 
 fn list(call: &Call) -> Result<(), Failure> {
     call.no_arguments()?;
     let request = LeaseLeasesRequest {};
-    let response = call.connect()?.call("/etcdserverpb.Lease/LeaseLeases", request);
+    let response = call.connect()?.call(rpc::LEASE_LEASES, request);
     let response: LeaseLeasesResponse = response.map_err(no_connection)?;
     call.print(&response)
 }

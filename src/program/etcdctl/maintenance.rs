@@ -9,10 +9,10 @@ use futures_util::stream::FuturesUnordered;
 use kvorum::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use kvorum::pb::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest,
-    DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse,
+    AlarmRequest, AlarmResponse, DefragmentRequest, DowngradeRequest, MoveLeaderRequest,
+    StatusRequest, StatusResponse,
 };
-use kvorum_server::client::remote::STATUS;
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 
 use super::endpoint::{Targets, each, took};
@@ -23,8 +23,6 @@ use super::text::Text;
 use super::{Call, Client, Failure, bad_arguments, fields, with_etcdctls_code};
 use crate::program::cli::progress::Progress;
 use crate::program::cli::{EXIT_ERROR, restore, save, status};
-
-const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 
 #[derive(Subcommand)]
 pub(super) enum Alarm {
@@ -90,7 +88,10 @@ impl Snapshot {
 }
 
 fn alarms(client: &Client) -> Result<AlarmResponse, Failure> {
-    client.call(ALARM, AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() })
+    client.call(
+        rpc::ALARM,
+        AlarmRequest { action: AlarmAction::Get.into(), ..AlarmRequest::default() },
+    )
 }
 
 fn alarm_list(call: &Call) -> Result<(), Failure> {
@@ -106,7 +107,7 @@ fn alarm_disarm(call: &Call) -> Result<(), Failure> {
     for alarm in alarms(&client)?.alarms {
         let (action, member_id) = (AlarmAction::Deactivate.into(), alarm.member_id);
         let request = AlarmRequest { action, member_id, alarm: alarm.alarm };
-        let response: AlarmResponse = client.call(ALARM, request)?;
+        let response = client.call(rpc::ALARM, request)?;
         disarmed.alarms.extend(response.alarms);
     }
     call.print(&disarmed)
@@ -157,9 +158,8 @@ pub(super) fn defragment_each(
     let mut has_failed = false;
     for (endpoint, client) in each(call, client, targets)? {
         let start = Instant::now();
-        let method = "/etcdserverpb.Maintenance/Defragment";
         let progress = Progress::begin("defragmenting");
-        let answer = client.call::<_, DefragmentResponse>(method, DefragmentRequest {});
+        let answer = client.call(rpc::DEFRAGMENT, DefragmentRequest {});
         drop(progress);
         match answer {
             Ok(_) => {
@@ -214,8 +214,7 @@ fn downgrade(call: &Call, action: DowngradeAction) -> Result<(), Failure> {
         _ => return Err(bad_arguments("too many arguments")),
     };
     let request = DowngradeRequest { action: action.into(), version: version.trim().to_owned() };
-    let response: DowngradeResponse =
-        call.connect()?.call("/etcdserverpb.Maintenance/Downgrade", request)?;
+    let response = call.connect()?.call(rpc::DOWNGRADE, request)?;
     call.print(&WithoutFields(Done {
         name: "DowngradeResponse",
         response: &response,
@@ -233,7 +232,7 @@ pub(super) fn move_leader(call: &Call) -> Result<(), Failure> {
         endpoints.iter().map(|endpoint| client.only(endpoint)).collect::<Result<_, _>>()?;
     // All are asked at once, so that one that is down does not hide the leader.
     let ask = async |client| {
-        (client, Client::send::<_, StatusResponse>(client, STATUS, StatusRequest {}).await)
+        (client, Client::send::<_, StatusResponse>(client, rpc::STATUS, StatusRequest {}).await)
     };
     let mut statuses: FuturesUnordered<_> = clients.iter().map(ask).collect();
     let mut failed = None;
@@ -244,8 +243,7 @@ pub(super) fn move_leader(call: &Call) -> Result<(), Failure> {
             continue;
         }
         let request = MoveLeaderRequest { target_id };
-        let response: MoveLeaderResponse =
-            client.call("/etcdserverpb.Maintenance/MoveLeader", request)?;
+        let response = client.call(rpc::MOVE_LEADER, request)?;
         return call.print(&WithoutFields(Done {
             name: "MoveLeaderResponse",
             response: &response,

@@ -3,11 +3,10 @@
 use clap::{Args, Subcommand};
 use kvorum::config::Url;
 use kvorum::pb::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    MemberUpdateRequest, ResponseHeader,
 };
-use kvorum_server::client::remote::MEMBER_LIST;
+use kvorum_member::pb::rpc;
 use kvorum_server::config::without_users;
 use prost::Message;
 
@@ -80,8 +79,7 @@ fn add(call: &Call, peer: &Peer, is_learner: bool) -> Result<(), Failure> {
     };
     let peer_ur_ls = peer_urls(peer)?;
     let request = MemberAddRequest { peer_ur_ls, is_learner };
-    let response: MemberAddResponse =
-        call.connect()?.call("/etcdserverpb.Cluster/MemberAdd", request)?;
+    let response = call.connect()?.call(rpc::MEMBER_ADD, request)?;
     let added = response.member.clone().unwrap_or_default();
     let members = response.members.iter().flat_map(|member| {
         let name = if member.id == added.id { name } else { &member.name };
@@ -128,7 +126,7 @@ fn cluster(header: Option<ResponseHeader>) -> u64 {
 fn list(call: &Call, consistency: &Consistency) -> Result<(), Failure> {
     call.no_arguments()?;
     let request = MemberListRequest { linearizable: consistency.is_linearizable() };
-    let response: MemberListResponse = consistency.connect(call)?.call(MEMBER_LIST, request)?;
+    let response = consistency.connect(call)?.call(rpc::MEMBER_LIST, request)?;
     call.print(&Members {
         message: "MemberListResponse",
         response: &response,
@@ -142,8 +140,7 @@ fn list(call: &Call, consistency: &Consistency) -> Result<(), Failure> {
 fn promote(call: &Call) -> Result<(), Failure> {
     let [id] = call.exactly(NO_ID)?;
     let request = MemberPromoteRequest { id: member_id(id)? };
-    let response: MemberPromoteResponse =
-        call.connect()?.call("/etcdserverpb.Cluster/MemberPromote", request)?;
+    let response = call.connect()?.call(rpc::MEMBER_PROMOTE, request)?;
     let cluster = cluster(response.header);
     call.print(&Members {
         message: "MemberPromoteResponse",
@@ -158,8 +155,7 @@ fn promote(call: &Call) -> Result<(), Failure> {
 fn remove(call: &Call) -> Result<(), Failure> {
     let [id] = call.exactly(NO_ID)?;
     let request = MemberRemoveRequest { id: member_id(id)? };
-    let response: MemberRemoveResponse =
-        call.connect()?.call("/etcdserverpb.Cluster/MemberRemove", request)?;
+    let response = call.connect()?.call(rpc::MEMBER_REMOVE, request)?;
     let cluster = cluster(response.header);
     call.print(&Members {
         message: "MemberRemoveResponse",
@@ -175,8 +171,7 @@ fn update(call: &Call, peer: &Peer) -> Result<(), Failure> {
     let [id] = call.exactly(NO_ID)?;
     let id = member_id(id)?;
     let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls(peer)? };
-    let response: MemberUpdateResponse =
-        call.connect()?.call("/etcdserverpb.Cluster/MemberUpdate", request)?;
+    let response = call.connect()?.call(rpc::MEMBER_UPDATE, request)?;
     let cluster = cluster(response.header);
     call.print(&Members {
         message: "MemberUpdateResponse",

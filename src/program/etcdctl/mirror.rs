@@ -9,10 +9,11 @@ use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
 use kvorum::pb::etcdserverpb::request_op::Request;
 use kvorum::pb::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+    DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use kvorum::pb::mvccpb::KeyValue;
 use kvorum::pb::mvccpb::event::EventType;
+use kvorum_member::pb::rpc;
 
 use super::output::write;
 use super::{Call, Client, Connection, Failure, bad_arguments, with_etcdctls_code};
@@ -191,7 +192,7 @@ impl Mirror<'_> {
         let count = success.len();
         if count > 0 {
             let txn = TxnRequest { success, ..TxnRequest::default() };
-            self.destination.send::<_, TxnResponse>("/etcdserverpb.KV/Txn", txn).await?;
+            self.destination.send(rpc::TXN, txn).await?;
             self.copied.set(self.copied.get() + count);
         }
         Ok(())

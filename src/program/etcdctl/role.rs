@@ -8,11 +8,11 @@ use kvorum::client::prefix_range;
 use kvorum::pb::authpb::Permission;
 use kvorum::pb::authpb::permission::Type;
 use kvorum::pb::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthRoleDeleteRequest, AuthRoleDeleteResponse,
-    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
-    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse,
-    AuthRoleRevokePermissionRequest, AuthRoleRevokePermissionResponse,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
+    AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse,
+    AuthRoleRevokePermissionRequest,
 };
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 
 use super::json::Json;
@@ -78,8 +78,7 @@ impl Command {
 fn add(call: &Call) -> Result<(), Failure> {
     let [role] = call.exactly("role add command requires role name as its argument")?;
     let request = AuthRoleAddRequest { name: role.to_owned() };
-    let response: AuthRoleAddResponse =
-        call.connect()?.call("/etcdserverpb.Auth/RoleAdd", request)?;
+    let response = call.connect()?.call(rpc::ROLE_ADD, request)?;
     call.print(&Done {
         name: "AuthRoleAddResponse",
         response: &response,
@@ -91,8 +90,7 @@ fn add(call: &Call) -> Result<(), Failure> {
 fn delete(call: &Call) -> Result<(), Failure> {
     let [role] = call.exactly("role delete command requires role name as its argument")?;
     let request = AuthRoleDeleteRequest { role: role.to_owned() };
-    let response: AuthRoleDeleteResponse =
-        call.connect()?.call("/etcdserverpb.Auth/RoleDelete", request)?;
+    let response = call.connect()?.call(rpc::ROLE_DELETE, request)?;
     call.print(&Done {
         name: "AuthRoleDeleteResponse",
         response: &response,
@@ -109,8 +107,7 @@ fn get(call: &Call) -> Result<(), Failure> {
 fn list(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("role list command requires no arguments")?;
     let request = AuthRoleListRequest {};
-    let response: AuthRoleListResponse =
-        call.connect()?.call("/etcdserverpb.Auth/RoleList", request)?;
+    let response = call.connect()?.call(rpc::ROLE_LIST, request)?;
     call.print(&response)
 }
 
@@ -125,8 +122,7 @@ fn grant_permission(call: &Call, flags: Range) -> Result<(), Failure> {
     let (key, range_end) = selected(flags, key, range_end)?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let request = AuthRoleGrantPermissionRequest { name: role.to_owned(), perm };
-    let response: AuthRoleGrantPermissionResponse =
-        call.connect()?.call("/etcdserverpb.Auth/RoleGrantPermission", request)?;
+    let response = call.connect()?.call(rpc::ROLE_GRANT_PERMISSION, request)?;
     call.print(&Done {
         name: "AuthRoleGrantPermissionResponse",
         response: &response,
@@ -150,8 +146,7 @@ fn revoke_permission(call: &Call, flags: Range) -> Result<(), Failure> {
         end => format!("range [{written}, {})", String::from_utf8_lossy(end)),
     };
     let request = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-    let response: AuthRoleRevokePermissionResponse =
-        call.connect()?.call("/etcdserverpb.Auth/RoleRevokePermission", request)?;
+    let response = call.connect()?.call(rpc::ROLE_REVOKE_PERMISSION, request)?;
     call.print(&Done {
         name: "AuthRoleRevokePermissionResponse",
         response: &response,
@@ -197,7 +192,7 @@ impl Role {
     pub(super) fn get(client: &Client, role: &str) -> Result<Role, Failure> {
         let name = role.to_owned();
         let request = AuthRoleGetRequest { role: name.clone() };
-        Ok(Role { name, response: client.call("/etcdserverpb.Auth/RoleGet", request)? })
+        Ok(Role { name, response: client.call(rpc::ROLE_GET, request)? })
     }
 }
 

@@ -3,14 +3,12 @@
 use clap::{Args, Subcommand};
 use kvorum::pb::authpb::UserAddOptions;
 use kvorum::pb::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
-    AuthRoleAddRequest, AuthRoleAddResponse, AuthStatusRequest, AuthStatusResponse,
-    AuthUserAddRequest, AuthUserAddResponse, AuthUserChangePasswordRequest,
-    AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse,
-    AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse,
+    AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
+    AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
+    AuthUserDeleteRequest, AuthUserGetRequest, AuthUserGetResponse, AuthUserGrantRoleRequest,
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
-    AuthUserRevokeRoleResponse,
 };
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 
 use super::json::Json;
@@ -19,8 +17,6 @@ use super::role::Role;
 use super::text::Text;
 use super::{Call, Failure, bad_arguments, with_etcdctls_code};
 use crate::program::cli::password;
-
-const GRANT_ROLE: &str = "/etcdserverpb.Auth/UserGrantRole";
 
 #[derive(Args)]
 pub(super) struct Prompt {
@@ -119,8 +115,7 @@ fn add(call: &Call, Add { prompt, new_user_password, no_password }: Add) -> Resu
         options: Some(UserAddOptions { no_password }),
         hashed_password: String::new(),
     };
-    let response: AuthUserAddResponse =
-        call.connect()?.call("/etcdserverpb.Auth/UserAdd", request)?;
+    let response = call.connect()?.call(rpc::USER_ADD, request)?;
     call.print(&Done {
         name: "AuthUserAddResponse",
         response: &response,
@@ -139,8 +134,7 @@ fn new_password(prompt: Prompt, user: &str) -> Result<String, Failure> {
 fn delete(call: &Call) -> Result<(), Failure> {
     let [user] = call.exactly("user delete command requires user name as its argument")?;
     let request = AuthUserDeleteRequest { name: user.to_owned() };
-    let response: AuthUserDeleteResponse =
-        call.connect()?.call("/etcdserverpb.Auth/UserDelete", request)?;
+    let response = call.connect()?.call(rpc::USER_DELETE, request)?;
     call.print(&Done {
         name: "AuthUserDeleteResponse",
         response: &response,
@@ -159,7 +153,7 @@ fn get(call: &Call, detail: bool) -> Result<(), Failure> {
     let [name] = call.exactly("user get command requires user name as its argument")?;
     let client = call.connect()?;
     let request = AuthUserGetRequest { name: name.to_owned() };
-    let response: AuthUserGetResponse = client.call("/etcdserverpb.Auth/UserGet", request)?;
+    let response = client.call(rpc::USER_GET, request)?;
     if !detail {
         return call.print(&User { name, response });
     }
@@ -195,7 +189,7 @@ fn grant_role(call: &Call) -> Result<(), Failure> {
     let [user, role] =
         call.exactly("user grant command requires user name and role name as its argument")?;
     let request = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
-    let response: AuthUserGrantRoleResponse = call.connect()?.call(GRANT_ROLE, request)?;
+    let response = call.connect()?.call(rpc::USER_GRANT_ROLE, request)?;
     call.print(&Done {
         name: "AuthUserGrantRoleResponse",
         response: &response,
@@ -207,8 +201,7 @@ fn grant_role(call: &Call) -> Result<(), Failure> {
 fn list(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("user list command requires no arguments")?;
     let request = AuthUserListRequest {};
-    let response: AuthUserListResponse =
-        call.connect()?.call("/etcdserverpb.Auth/UserList", request)?;
+    let response = call.connect()?.call(rpc::USER_LIST, request)?;
     call.print(&response)
 }
 
@@ -237,8 +230,7 @@ fn passwd(call: &Call, prompt: Prompt) -> Result<(), Failure> {
         password: new_password(prompt, user)?,
         hashed_password: String::new(),
     };
-    let response: AuthUserChangePasswordResponse =
-        call.connect()?.call("/etcdserverpb.Auth/UserChangePassword", request)?;
+    let response = call.connect()?.call(rpc::USER_CHANGE_PASSWORD, request)?;
     call.print(&Done {
         name: "AuthUserChangePasswordResponse",
         response: &response,
@@ -251,8 +243,7 @@ fn revoke_role(call: &Call) -> Result<(), Failure> {
     let [user, role] =
         call.exactly("user revoke-role requires user name and role name as its argument")?;
     let request = AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.to_owned() };
-    let response: AuthUserRevokeRoleResponse =
-        call.connect()?.call("/etcdserverpb.Auth/UserRevokeRole", request)?;
+    let response = call.connect()?.call(rpc::USER_REVOKE_ROLE, request)?;
     call.print(&Done {
         name: "AuthUserRevokeRoleResponse",
         response: &response,
@@ -266,12 +257,12 @@ fn auth_enable(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("auth enable command does not accept any arguments")?;
     let client = call.connect()?;
     let enable = || -> Result<AuthEnableResponse, Failure> {
-        client.call("/etcdserverpb.Auth/AuthEnable", AuthEnableRequest {})
+        client.call(rpc::AUTH_ENABLE, AuthEnableRequest {})
     };
     match enable() {
         Err(failure) if failure.is(&kvorum::Error::RootRoleNotExist) => {
             let request = AuthRoleAddRequest { name: "root".to_owned() };
-            match client.call::<_, AuthRoleAddResponse>("/etcdserverpb.Auth/RoleAdd", request) {
+            match client.call(rpc::ROLE_ADD, request) {
                 Err(failure) if !failure.is(&kvorum::Error::RoleAlreadyExists) => {
                     return Err(failure);
                 }
@@ -279,7 +270,7 @@ fn auth_enable(call: &Call) -> Result<(), Failure> {
             }
             let (user, role) = ("root".to_owned(), "root".to_owned());
             let request = AuthUserGrantRoleRequest { user, role };
-            let _: AuthUserGrantRoleResponse = client.call(GRANT_ROLE, request)?;
+            client.call(rpc::USER_GRANT_ROLE, request)?;
             enable()?;
         }
         enabled => drop(enabled?),
@@ -290,15 +281,14 @@ fn auth_enable(call: &Call) -> Result<(), Failure> {
 fn auth_disable(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("auth disable command does not accept any arguments")?;
     let request = AuthDisableRequest {};
-    let _: AuthDisableResponse = call.connect()?.call("/etcdserverpb.Auth/AuthDisable", request)?;
+    call.connect()?.call(rpc::AUTH_DISABLE, request)?;
     write(b"Authentication Disabled\n")
 }
 
 fn auth_status(call: &Call) -> Result<(), Failure> {
     let [] = call.exactly("auth status command does not accept any arguments")?;
     let request = AuthStatusRequest {};
-    let response: AuthStatusResponse =
-        call.connect()?.call("/etcdserverpb.Auth/AuthStatus", request)?;
+    let response = call.connect()?.call(rpc::AUTH_STATUS, request)?;
     call.print(&response)
 }
 

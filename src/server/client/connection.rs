@@ -20,16 +20,17 @@ use kvorum_member::pb::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, TxnRequest,
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use kvorum_member::pb::rpc;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::Stream as _;
 use tonic::{Status, Streaming};
 
-use super::remote::{KEEP_ALIVE, MEMBER_LIST, RANGE, Remote, STATUS, WATCH, error_of};
-use super::servers::{Effect, OnLeaderLoss, Servers, Subscription, error_of_failed};
+use super::remote::{Remote, error_of};
+use super::servers::{OnLeaderLoss, Servers, Subscription, error_of_failed};
+use crate::client::remote::Effect;
 
-const TXN: &str = "/etcdserverpb.KV/Txn";
 /// A call over a channel fails after this time. Servers answer earlier, if they run.
 const CALL_MAX: Duration = Duration::from_secs(10);
 
@@ -43,14 +44,14 @@ pub enum Connection {
 
 /// Defines calls that all have.
 macro_rules! calls {
-    ($($name:ident($request:ty) -> $response:ty, $method:expr, $effect:expr;)+) => {
+    ($($name:ident($request:ty) -> $response:ty, $method:expr $(, $effect_of_request:path)?;)+) => {
         impl Connection {$(
             pub async fn $name(&self, request: $request) -> Result<$response, Error> {
                 match self {
                     Connection::Engine(engine) => engine.$name(request).await,
                     Connection::Servers(servers) => {
-                        let effect: fn(&$request) -> Effect = $effect;
-                        servers.calls().call($method, effect(&request), request).await
+                        let effect = Effect::of_method($method.path)$(.min($effect_of_request(&request)))?;
+                        servers.calls().call($method, effect, request).await
                     }
                     Connection::Remote(remote) => answer(remote.call($method, request)).await,
                 }
@@ -60,16 +61,16 @@ macro_rules! calls {
 }
 
 calls! {
-    range(RangeRequest) -> RangeResponse, RANGE, Effect::of_range;
-    put(PutRequest) -> PutResponse, "/etcdserverpb.KV/Put", |_| Effect::Write;
-    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, "/etcdserverpb.KV/DeleteRange", |_| Effect::Write;
-    txn(TxnRequest) -> TxnResponse, TXN, Effect::of_txn;
-    compact(CompactionRequest) -> CompactionResponse, "/etcdserverpb.KV/Compact", |_| Effect::Write;
-    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, "/etcdserverpb.Lease/LeaseGrant", |_| Effect::Write;
-    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, "/etcdserverpb.Lease/LeaseRevoke", |_| Effect::Write;
-    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, "/etcdserverpb.Lease/LeaseTimeToLive", |_| Effect::Read;
-    member_list(MemberListRequest) -> MemberListResponse, MEMBER_LIST, |_| Effect::Read;
-    member_remove(MemberRemoveRequest) -> MemberRemoveResponse, "/etcdserverpb.Cluster/MemberRemove", |_| Effect::Write;
+    range(RangeRequest) -> RangeResponse, rpc::RANGE, Effect::of_range;
+    put(PutRequest) -> PutResponse, rpc::PUT;
+    delete_range(DeleteRangeRequest) -> DeleteRangeResponse, rpc::DELETE_RANGE;
+    txn(TxnRequest) -> TxnResponse, rpc::TXN, Effect::of_txn;
+    compact(CompactionRequest) -> CompactionResponse, rpc::COMPACT;
+    lease_grant(LeaseGrantRequest) -> LeaseGrantResponse, rpc::LEASE_GRANT;
+    lease_revoke(LeaseRevokeRequest) -> LeaseRevokeResponse, rpc::LEASE_REVOKE;
+    lease_time_to_live(LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse, rpc::LEASE_TIME_TO_LIVE;
+    member_list(MemberListRequest) -> MemberListResponse, rpc::MEMBER_LIST;
+    member_remove(MemberRemoveRequest) -> MemberRemoveResponse, rpc::MEMBER_REMOVE;
 }
 
 impl Connection {
@@ -77,7 +78,7 @@ impl Connection {
     pub(super) async fn idempotent_txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
         match self {
             Connection::Servers(servers) => {
-                servers.calls().call(TXN, Effect::IdempotentWrite, request).await
+                servers.calls().call(rpc::TXN, Effect::IdempotentWrite, request).await
             }
             Connection::Engine(_) | Connection::Remote(_) => self.txn(request).await,
         }
@@ -87,9 +88,9 @@ impl Connection {
         match self {
             Connection::Engine(engine) => engine.status().await,
             Connection::Servers(servers) => {
-                servers.calls().call(STATUS, Effect::LocalRead, StatusRequest {}).await
+                servers.calls().call(rpc::STATUS, Effect::LocalRead, StatusRequest {}).await
             }
-            Connection::Remote(remote) => answer(remote.call(STATUS, StatusRequest {})).await,
+            Connection::Remote(remote) => answer(remote.call(rpc::STATUS, StatusRequest {})).await,
         }
     }
 
@@ -102,7 +103,7 @@ impl Connection {
             }
             Connection::Remote(remote) => {
                 let (session, first) = (remote.anonymous(), vec![LeaseKeepAliveRequest { id }]);
-                let mut answers = answer(session.open(KEEP_ALIVE, first)).await?.1;
+                let mut answers = answer(session.open(rpc::LEASE_KEEP_ALIVE, first)).await?.1;
                 answer(answers.message()).await?.ok_or(Error::Stopped)
             }
         }
@@ -153,7 +154,7 @@ impl Connection {
             Connection::Remote(remote) => {
                 let session = remote.anonymous().needing_leader(requires_leader);
                 let (requests, responses) =
-                    answer(session.open(WATCH, vec![request(create)])).await?;
+                    answer(session.open(rpc::WATCH, vec![request(create)])).await?;
                 Responses::Remote { responses: Box::new(responses), _requests: requests }
             }
         };

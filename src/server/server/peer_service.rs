@@ -20,6 +20,7 @@ use kvorum_member::pb::kvorumpb::{
     self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder,
     RollingHash, RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
 };
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::directories::Directories;
 use kvorum_member::peer::identity::{Identity, Secret};
 use kvorum_member::peer::pull::{self, ImageChunks};
@@ -131,7 +132,7 @@ impl Receiver for PeerService {
         node: JoinRequest,
         remote: Option<SocketAddr>,
     ) -> Result<JoinResponse, Error> {
-        let method = Some(http::uri::PathAndQuery::from_static("/kvorumpb.Peer/Join"));
+        let method = Some(http::uri::PathAndQuery::from_static(rpc::PEER_JOIN.path));
         let caller = Credentials { remote, method, ..Credentials::default() };
         let is_meant = node.cluster_id == 0 || node.cluster_id == self.identity().cluster_id;
         let outcome = match node.existing {

@@ -247,6 +247,8 @@ mod tests {
     use kvorum_member::peer::BadUrl;
 
     use super::discovery::peers::tests::{answering, refusing};
+    use kvorum_member::pb::rpc;
+
     use super::*;
     use crate::config::Config;
     use crate::transport::in_process::in_process_channel;
@@ -319,7 +321,7 @@ mod tests {
         let members = vec![MemberRecord { id: 2, peer_urls, ..MemberRecord::default() }];
         let refuse = || async { refusal::removed().into_http::<axum::body::Body>() };
         let router = answering(Some(MembersResponse { cluster_id, members, ..Default::default() }))
-            .route("/kvorumpb.Peer/PullImage", post(refuse));
+            .route(rpc::PEER_PULL_IMAGE.path, post(refuse));
         let connector: Connector = Arc::new(move |_: &str| Ok(in_process_channel(router.clone())));
         let error = open(place, bootstrap, &connector).await.err().expect("it was removed");
         assert!(matches!(&error, StartError::Fatal(fatal) if fatal.is_removal()), "{error}");

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use kvorum_member::pb::rpc;
 use serde::{Deserialize, Serialize};
 
 /// A method of etcd's API with one request.
@@ -27,22 +28,22 @@ pub(crate) enum Method {
 
 /// The gRPC path of each method.
 pub(crate) const PATHS: [(&str, Method); 16] = [
-    ("/etcdserverpb.KV/Range", Method::Range),
-    ("/etcdserverpb.KV/RangeStream", Method::Range),
-    ("/etcdserverpb.KV/Put", Method::Put),
-    ("/etcdserverpb.KV/DeleteRange", Method::DeleteRange),
-    ("/etcdserverpb.KV/Txn", Method::Txn),
-    ("/etcdserverpb.KV/Compact", Method::Compact),
-    ("/etcdserverpb.Lease/LeaseGrant", Method::LeaseGrant),
-    ("/etcdserverpb.Lease/LeaseRevoke", Method::LeaseRevoke),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", Method::LeaseTimeToLive),
-    ("/etcdserverpb.Cluster/MemberList", Method::MemberList),
-    ("/etcdserverpb.Auth/Authenticate", Method::Authenticate),
-    ("/v3lockpb.Lock/Lock", Method::Lock),
-    ("/v3lockpb.Lock/Unlock", Method::Unlock),
-    ("/v3electionpb.Election/Campaign", Method::Campaign),
-    ("/v3electionpb.Election/Proclaim", Method::Proclaim),
-    ("/v3electionpb.Election/Resign", Method::Resign),
+    (rpc::RANGE.path, Method::Range),
+    (rpc::RANGE_STREAM.path, Method::Range),
+    (rpc::PUT.path, Method::Put),
+    (rpc::DELETE_RANGE.path, Method::DeleteRange),
+    (rpc::TXN.path, Method::Txn),
+    (rpc::COMPACT.path, Method::Compact),
+    (rpc::LEASE_GRANT.path, Method::LeaseGrant),
+    (rpc::LEASE_REVOKE.path, Method::LeaseRevoke),
+    (rpc::LEASE_TIME_TO_LIVE.path, Method::LeaseTimeToLive),
+    (rpc::MEMBER_LIST.path, Method::MemberList),
+    (rpc::AUTHENTICATE.path, Method::Authenticate),
+    (rpc::LOCK.path, Method::Lock),
+    (rpc::UNLOCK.path, Method::Unlock),
+    (rpc::CAMPAIGN.path, Method::Campaign),
+    (rpc::PROCLAIM.path, Method::Proclaim),
+    (rpc::RESIGN.path, Method::Resign),
 ];
 
 impl Method {

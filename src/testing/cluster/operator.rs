@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use kvorum_member::pb::etcdserverpb::{StatusRequest, StatusResponse};
+use kvorum_member::pb::etcdserverpb::StatusRequest;
+use kvorum_member::pb::rpc;
 
 use super::Cluster;
 use super::member_faults::simulated;
@@ -111,8 +112,7 @@ impl Cluster {
                 continue;
             };
             let step = async {
-                let path = "/etcdserverpb.Maintenance/Status";
-                let now: StatusResponse = leader.admin().call(path, StatusRequest {}).await.ok()?;
+                let now = leader.admin().call(rpc::STATUS, StatusRequest {}).await.ok()?;
                 size = now.db_size_in_use.min(size);
                 if now.db_size_in_use - size > HISTORY_BYTES {
                     if revision > 0 {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvorum_member::pb::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_member::pb::rpc;
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -181,18 +182,11 @@ impl Cluster {
         let (admin, key) =
             (self.admin().await?, Bytes::from_static(b"kvorum-test-cluster/revision"));
         let written = async {
+            admin.call(rpc::PUT, PutRequest { key: key.clone(), ..Default::default() }).await?;
             admin
-                .call::<()>(
-                    "/etcdserverpb.KV/Put",
-                    PutRequest { key: key.clone(), ..Default::default() },
-                )
-                .await?;
-            admin
-                .call(
-                    "/etcdserverpb.KV/DeleteRange",
-                    DeleteRangeRequest { key, ..Default::default() },
-                )
+                .call(rpc::DELETE_RANGE, DeleteRangeRequest { key, ..Default::default() })
                 .await
+                .map(drop)
         };
         written.await.map_err(|status| Error::request("advance the revision", &status))
     }

@@ -39,27 +39,27 @@ pub use crate::trace::InstanceExit;
 /// The settings of the scenarios.
 pub struct Failover {
     /// For a cluster of three members.
-    pub(crate) builder: Builder,
+    pub builder: Builder,
     /// What to try.
-    pub(crate) scenarios: Vec<Scenario>,
+    pub scenarios: Vec<Scenario>,
     /// The number of scenarios at a time.
-    pub(crate) parallel: usize,
+    pub parallel: usize,
     /// The time that the service has to recover.
-    pub(crate) within: Duration,
+    pub within: Duration,
     /// The time that it has to become ready without a fault.
-    pub(crate) start_max: Duration,
+    pub start_max: Duration,
     /// Whether it is started again after an exit.
     pub is_supervised: bool,
     /// A shell command that prepares the store for it.
-    pub(crate) setup: Option<String>,
+    pub setup: Option<String>,
     /// A shell command that succeeds when it is ready.
-    pub(crate) ready: Option<String>,
+    pub ready: Option<String>,
     /// A shell command that uses it.
-    pub(crate) probe: Option<String>,
+    pub probe: Option<String>,
     /// A shell command that must succeed at all times, also during the faults.
-    pub(crate) invariant: Option<String>,
+    pub invariant: Option<String>,
     /// Gets each line about the progress.
-    pub(crate) say: fn(Line),
+    pub say: fn(Line),
 }
 
 impl std::fmt::Debug for Failover {
@@ -98,7 +98,7 @@ pub trait Service {
 #[derive(Debug)]
 pub struct Exit {
     /// `None` if it has not ended.
-    pub(crate) code: Option<u8>,
+    pub code: Option<u8>,
     /// The end of its output.
     pub output: String,
 }

@@ -3,10 +3,11 @@
 
 use kvorum_member::pb::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    CompactionRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, RangeRequest, RangeResponse,
+    CompactionRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, RangeRequest,
+    RangeResponse,
 };
-use kvorum_server::client::remote::{Credentials, KEEP_ALIVE, RANGE, Remote};
+use kvorum_member::pb::rpc::{self, Rpc};
+use kvorum_server::client::remote::{Credentials, Remote};
 use prost::Message;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -31,16 +32,16 @@ impl Admin {
     }
 
     /// See [`Remote::call`].
-    pub(crate) async fn call<R: Message + Default>(
+    pub(crate) async fn call<Q: Message, A: Message + Default>(
         &self,
-        path: &'static str,
-        message: impl Message,
-    ) -> Result<R, Status> {
-        self.remote.call(path, message).await
+        method: Rpc<Q, A>,
+        request: Q,
+    ) -> Result<A, Status> {
+        self.remote.call(method, request).await
     }
 
     pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.call(RANGE, request).await
+        self.call(rpc::RANGE, request).await
     }
 
     pub(crate) async fn revision(&self) -> Result<i64, Status> {
@@ -51,7 +52,7 @@ impl Admin {
     /// Compacts up to this revision, unless that has happened before. Returns the revision.
     pub(crate) async fn compact(&self, revision: i64) -> Result<i64, Status> {
         let request = CompactionRequest { revision, physical: false };
-        unless(Code::OutOfRange, self.call("/etcdserverpb.KV/Compact", request).await)
+        unless(Code::OutOfRange, self.call(rpc::COMPACT, request).await.map(drop))
             .map(|()| revision)
     }
 
@@ -59,8 +60,7 @@ impl Admin {
     pub(crate) async fn renew(&self, ids: &[i64]) -> Result<(), Status> {
         let requests = ids.iter().map(|id| LeaseKeepAliveRequest { id: *id }).collect();
         let session = self.remote.log_in().await?;
-        let (_requests, mut responses) =
-            session.open::<_, LeaseKeepAliveResponse>(KEEP_ALIVE, requests).await?;
+        let (_requests, mut responses) = session.open(rpc::LEASE_KEEP_ALIVE, requests).await?;
         for _ in ids {
             responses.message().await?;
         }
@@ -69,14 +69,13 @@ impl Admin {
 
     /// The IDs of all leases.
     pub(crate) async fn leases(&self) -> Result<Vec<i64>, Status> {
-        let path = "/etcdserverpb.Lease/LeaseLeases";
-        let all: LeaseLeasesResponse = self.call(path, LeaseLeasesRequest {}).await?;
+        let all = self.call(rpc::LEASE_LEASES, LeaseLeasesRequest {}).await?;
         Ok(all.leases.iter().map(|lease| lease.id).collect())
     }
 
     /// Revokes a lease if it exists. The request is committed like a write in any case.
     pub(crate) async fn revoke(&self, id: i64) -> Result<(), Status> {
-        let revoked = self.call("/etcdserverpb.Lease/LeaseRevoke", LeaseRevokeRequest { id }).await;
+        let revoked = self.call(rpc::LEASE_REVOKE, LeaseRevokeRequest { id }).await.map(drop);
         unless(Code::NotFound, revoked)
     }
 
@@ -87,12 +86,12 @@ impl Admin {
         // They exist if the directory was kept.
         let exists = Code::FailedPrecondition;
         let user = AuthUserAddRequest { name: root(), password, ..Default::default() };
-        unless(exists, self.call("/etcdserverpb.Auth/UserAdd", user).await)?;
+        unless(exists, self.call(rpc::USER_ADD, user).await.map(drop))?;
         let role = AuthRoleAddRequest { name: root() };
-        unless(exists, self.call("/etcdserverpb.Auth/RoleAdd", role).await)?;
+        unless(exists, self.call(rpc::ROLE_ADD, role).await.map(drop))?;
         let grant = AuthUserGrantRoleRequest { user: root(), role: root() };
-        self.call::<()>("/etcdserverpb.Auth/UserGrantRole", grant).await?;
-        self.call("/etcdserverpb.Auth/AuthEnable", AuthEnableRequest {}).await
+        self.call(rpc::USER_GRANT_ROLE, grant).await?;
+        self.call(rpc::AUTH_ENABLE, AuthEnableRequest {}).await.map(drop)
     }
 }
 

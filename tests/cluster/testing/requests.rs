@@ -15,6 +15,7 @@ use kvorum::pb::etcdserverpb::{
 use kvorum::pb::v3lockpb::LockRequest;
 use kvorum::pb::v3lockpb::lock_client::LockClient;
 use kvorum::testing::{Builder, Cluster, Error, Selector};
+use kvorum_member::pb::rpc;
 use kvorum_server::client::remote::{Credentials, Remote};
 use test_common::cluster::address;
 use test_common::judge;
@@ -461,13 +462,7 @@ async fn an_expired_token_is_refused_and_a_streamed_read_meets_faults() {
         Remote::new(cluster.channel(0), Credentials::Password("root".into(), "secret".into()));
     let read = async || {
         let request = RangeRequest { key: "a".into(), ..Default::default() };
-        remote
-            .log_in()
-            .await?
-            .download::<_, ()>("/etcdserverpb.KV/RangeStream", request)
-            .await?
-            .message()
-            .await
+        remote.log_in().await?.download(rpc::RANGE_STREAM, request).await?.message().await
     };
     read().await.unwrap();
     apply(&cluster, "expire-tokens").await;

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use kvorum::Client;
 use kvorum::pb::etcdserverpb as pb;
+use kvorum_member::pb::rpc::{self, Rpc};
 use kvorum_server::client::remote::{Credentials, Remote};
+use prost::Message;
 use test_common::balancer::Balancer;
 use test_common::cluster::{Ask as _, Cluster};
 use test_common::disk::{Disk, Frozen};
@@ -107,11 +109,11 @@ impl Rig {
         for user in ["root", USER] {
             let (name, password) = (user.to_owned(), PASSWORD.to_owned());
             let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
-            as_root(&cluster, "/etcdserverpb.Auth/UserAdd", add).await;
+            as_root(&cluster, rpc::USER_ADD, add).await;
             let grant = pb::AuthUserGrantRoleRequest { user: user.into(), role: "root".into() };
-            as_root(&cluster, "/etcdserverpb.Auth/UserGrantRole", grant).await;
+            as_root(&cluster, rpc::USER_GRANT_ROLE, grant).await;
         }
-        as_root(&cluster, "/etcdserverpb.Auth/AuthEnable", ()).await;
+        as_root(&cluster, rpc::AUTH_ENABLE, Default::default()).await;
         let admin = Client::connect(cluster[1].client_url()).user("root", PASSWORD).await.unwrap();
         let mut rig = Rig { frozen: None, cluster, disk, admin, other_logins: 0 };
         rig.other_logins = -rig.logins();
@@ -132,7 +134,7 @@ impl Rig {
                     let (name, password) = (USER.to_owned(), PASSWORD.to_owned());
                     let change =
                         pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
-                    as_root(&self.cluster, "/etcdserverpb.Auth/UserChangePassword", change).await;
+                    as_root(&self.cluster, rpc::USER_CHANGE_PASSWORD, change).await;
                     self.other_logins -= 1;
                 }
                 Fault::LostLeader => {
@@ -164,9 +166,13 @@ impl Rig {
     }
 }
 
-async fn as_root(cluster: &Cluster, method: &'static str, request: impl prost::Message) {
+async fn as_root<Q: Message, A: Message + Default>(
+    cluster: &Cluster,
+    method: Rpc<Q, A>,
+    request: Q,
+) {
     let root = Credentials::Password("root".to_owned(), PASSWORD.to_owned());
-    Remote::new(cluster[1].channel(), root).call::<()>(method, request).await.unwrap();
+    Remote::new(cluster[1].channel(), root).call(method, request).await.unwrap();
 }
 
 impl Plan {

@@ -15,9 +15,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::AuthenticateRequest;
+use kvorum_member::pb::rpc::{self, Rpc};
 use kvorum_server::api::LOGIN_KEY;
 use kvorum_server::client::remote::{
-    Call, Credentials, Endpoints, MEMBER_LIST, Need, RANGE, STATUS, Unusable, error_in,
+    Call, Credentials, Effect, Endpoints, Need, Unusable, error_in,
 };
 use kvorum_server::client::servers::{self, Servers, WatchEnd};
 use kvorum_server::server::discovery::srv::client_urls;
@@ -35,22 +36,9 @@ use crate::program::failure::{EXIT_BAD_CONNECTION, Failure, bad_arguments};
 /// The size limit for requests, as in etcdctl.
 const REQUEST_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Unary methods that may be called twice. They are repeated if the connection breaks.
-const REPEATABLE: &[&str] = &[
-    RANGE,
-    "/etcdserverpb.Lease/LeaseGrant",
-    "/etcdserverpb.Lease/LeaseRevoke",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Lease/LeaseLeases",
-    MEMBER_LIST,
-    STATUS,
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/UserGet",
-    "/etcdserverpb.Auth/UserList",
-    "/etcdserverpb.Auth/RoleGet",
-    "/etcdserverpb.Auth/RoleList",
-];
+/// etcd's client repeats these writes if the connection breaks, so scripts expect that of etcdctl. The library does
+/// not: a second grant leaves a lease behind, and a second revocation fails.
+const REPEATED_WRITES: [&str; 2] = [rpc::LEASE_GRANT.path, rpc::LEASE_REVOKE.path];
 
 thread_local! {
     /// All clients share it, so that they can run in one [`Client::block_on`].
@@ -203,8 +191,8 @@ impl Client {
         self.runtime.block_on(pin!(future) as Pin<&mut dyn Future<Output = T>>)
     }
 
-    /// Sends a request to a method, such as `/etcdserverpb.KV/Put`, and waits for the response.
-    pub(crate) fn call<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
+    /// Sends a request to a method, and waits for the response.
+    pub(crate) fn call<Q, A>(&self, method: Rpc<Q, A>, request: Q) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
@@ -213,15 +201,21 @@ impl Client {
     }
 
     /// [`Client::call`] within [`Client::block_on`].
-    pub(crate) async fn send<Q, A>(&self, method: &'static str, request: Q) -> Result<A, Failure>
+    pub(crate) async fn send<Q, A>(&self, method: Rpc<Q, A>, request: Q) -> Result<A, Failure>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let is_repeatable = REPEATABLE.contains(&method);
+        let is_repeatable = Effect::of_method(method.path).is_repeatable()
+            || REPEATED_WRITES.contains(&method.path);
         decode(
-            self.send_encoded(method, is_repeatable, request.encode_to_vec().into(), usize::MAX)
-                .await?,
+            self.send_encoded(
+                method.path,
+                is_repeatable,
+                request.encode_to_vec().into(),
+                usize::MAX,
+            )
+            .await?,
         )
     }
 
@@ -250,7 +244,7 @@ impl Client {
     /// Sends a request and returns the stream of responses. Run it within [`Client::block_on`].
     pub(crate) async fn download<Q, A>(
         &self,
-        method: &'static str,
+        method: Rpc<Q, A>,
         request: Q,
     ) -> Result<Streaming<A>, Failure>
     where

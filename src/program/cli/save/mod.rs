@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use kvorum::Error;
 use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotRequest, SnapshotResponse};
-use kvorum_server::client::remote::{Credentials, SNAPSHOT};
+use kvorum_member::pb::rpc;
+use kvorum_server::client::remote::Credentials;
 use kvorum_server::client::snapshot_file::Part;
 use tonic::Streaming;
 
@@ -102,13 +103,13 @@ async fn begin(client: &Client) -> Result<Streaming<SnapshotResponse>, Failure> 
         && !client.has_leader().await
     {
         let direct = client.with_login_in_request(&AuthenticateRequest { name, password })?;
-        match direct.download(SNAPSHOT, SnapshotRequest {}).await {
+        match direct.download(rpc::SNAPSHOT, SnapshotRequest {}).await {
             // etcd ignores that password.
             Err(failure) if failure.is(&Error::UserEmpty) => {}
             begun => return begun,
         }
     }
-    client.download(SNAPSHOT, SnapshotRequest {}).await
+    client.download(rpc::SNAPSHOT, SnapshotRequest {}).await
 }
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use axum::body::Body;
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderValue, Request};
 use kvorum::pb::etcdserverpb::{AuthenticateRequest, SnapshotResponse};
+use kvorum_member::pb::rpc;
 use kvorum_server::api::LOGIN_KEY;
-use kvorum_server::client::remote::{Credentials, SNAPSHOT};
+use kvorum_server::client::remote::Credentials;
 use kvorum_server::transport::connector::send_http1;
 use prost::Message as _;
 use tokio::time::timeout;
@@ -61,7 +62,8 @@ fn request(credentials: &Credentials) -> Result<Request<Body>, Failure> {
             metadata.insert("token", token.parse().map_err(invalid)?);
         }
     }
-    let request = Request::post(SNAPSHOT).header(CONTENT_TYPE, GRPC).header(TE, "trailers");
+    let request =
+        Request::post(rpc::SNAPSHOT.path).header(CONTENT_TYPE, GRPC).header(TE, "trailers");
     let mut request = request.body(Body::from(EMPTY_MESSAGE)).map_err(Failure::new)?;
     request.headers_mut().extend(metadata.into_headers());
     Ok(request)

@@ -13,12 +13,10 @@ use clap::Args;
 use futures_util::future::join_all;
 use kvorum::client::prefix_range;
 use kvorum::config::parse_int;
-use kvorum::pb::etcdserverpb::{
-    Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
-};
+use kvorum::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
 use kvorum_member::engine::tally::{INTERVAL_MAX, ROWS_MAX};
-use kvorum_member::pb::kvorumpb::{UsageRequest, UsageResponse};
-use kvorum_server::client::remote::{MEMBER_LIST, STATUS};
+use kvorum_member::pb::kvorumpb::UsageRequest;
+use kvorum_member::pb::rpc;
 use kvorum_server::config::parse_duration;
 use rustix::termios::{LocalModes, tcgetpgrp, tcgetwinsize};
 use tokio::time::timeout;
@@ -150,7 +148,7 @@ fn end_at_q() -> Option<Raw> {
 impl Top {
     fn measure(&mut self) -> Result<Report, Failure> {
         let request = MemberListRequest { linearizable: false };
-        let listed: MemberListResponse = self.client.call(MEMBER_LIST, request)?;
+        let listed = self.client.call(rpc::MEMBER_LIST, request)?;
         let header = listed.header.unwrap_or_default();
         // The URL that a member advertises may not be reachable from here.
         let answered = self.client.url().to_owned();
@@ -200,7 +198,7 @@ impl Top {
     /// Only the member `counting` counts the keys.
     async fn ask(&self, client: &Client, cluster_id: u64, counting: u64, seen: &mut Seen) {
         let (began, counts) = (Instant::now(), seen.member.id == counting);
-        let status = client.send::<_, StatusResponse>(STATUS, StatusRequest {});
+        let status = client.send(rpc::STATUS, StatusRequest {});
         let time_limit =
             if counts { self.client.settings.command_timeout } else { RESPONSE_TIMEOUT };
         seen.status = match timeout(time_limit, status).await {
@@ -218,7 +216,7 @@ impl Top {
             let (key, range_end) = if counts { self.range.clone() } else { Default::default() };
             let (interval_ms, limit) = (self.interval.as_millis() as u64, self.limit as u32);
             let request = UsageRequest { interval_ms, limit, key, range_end };
-            let usage = client.send::<_, UsageResponse>("/kvorumpb.Usage/Measure", request);
+            let usage = client.send(rpc::MEASURE, request);
             let time_limit = self.interval + if counts { INTERVAL_MAX } else { RESPONSE_TIMEOUT };
             // One answer can miss a member that pauses often.
             let mut asked = None;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
+use kvorum::pb::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use kvorum_member::engine::tally::Tally;
 use kvorum_member::pb::kvorumpb::{KeyUsage, KeysUsage};
-use kvorum_server::client::remote::RANGE;
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
@@ -61,7 +61,7 @@ async fn writes(
         serializable: true,
         ..Default::default()
     };
-    let now: RangeResponse = client.send(RANGE, first).await?;
+    let now = client.send(rpc::RANGE, first).await?;
     let start_revision = now.header.unwrap_or_default().revision + 1;
     let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     let (mut changes, end) = (Changes::new(client, request, None), Instant::now() + interval);

@@ -20,7 +20,8 @@ use kvorum::Error;
 use kvorum::client::{Guard, Session, prefix_range};
 use kvorum::pb::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum::pb::v3electionpb::{LeaderRequest, LeaderResponse};
-use kvorum_server::client::remote::{RANGE, RETRY_BACKOFF, error_of};
+use kvorum_member::pb::rpc;
+use kvorum_server::client::remote::{RETRY_BACKOFF, error_of};
 use prost::Message as _;
 use tokio::time::timeout;
 
@@ -92,7 +93,9 @@ impl Contender {
     }
 
     async fn read(&self, key: &Bytes) -> Result<RangeResponse, Failure> {
-        self.client.send(RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() }).await
+        self.client
+            .send(rpc::RANGE, RangeRequest { key: key.clone(), ..RangeRequest::default() })
+            .await
     }
 
     /// Reads the key, because the guard learns of a deletion only a moment later. Waits for a server while the lease
@@ -285,7 +288,7 @@ fn campaign(call: &Call, name: Bytes, value: Bytes) -> Result<(), Failure> {
 async fn explain_refusal(client: &Client, name: &[u8]) -> Result<(), Failure> {
     let (key, range_end) = prefix_range([name, b"/"].concat().into());
     let read = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    client.send::<_, RangeResponse>(RANGE, read).await.map(drop)
+    client.send(rpc::RANGE, read).await.map(drop)
 }
 
 /// Prints each leader until a signal.
@@ -297,10 +300,9 @@ fn observe(call: &Call, name: Bytes) -> Result<(), Failure> {
         let mut signals = signals()?;
         let leaders = async {
             let request = LeaderRequest { name };
-            let method = "/v3electionpb.Election/Observe";
             let mut last = None;
             loop {
-                let mut leaders = client.download(method, request.clone()).await?;
+                let mut leaders = client.download(rpc::OBSERVE, request.clone()).await?;
                 let mut replaced = pin!(client.replaced());
                 let mut has_answered = false;
                 let status = loop {

@@ -50,6 +50,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version}
 use http_body_util::BodyExt as _;
 use kvorum_member::invariant::Must as _;
 use kvorum_member::os::task;
+use kvorum_member::pb::rpc;
 use prost::Message as _;
 use prost_reflect::{
     DescriptorError, DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
@@ -82,58 +83,58 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 
 /// Path, service and method of each call, in the order of the `.proto` files. Lease calls also have
 /// an older path.
-const ROUTES: [(&str, &str, &str); 51] = [
-    ("/v3/kv/range", "etcdserverpb.KV", "Range"),
-    ("/v3/kv/put", "etcdserverpb.KV", "Put"),
-    ("/v3/kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
-    ("/v3/kv/txn", "etcdserverpb.KV", "Txn"),
-    ("/v3/kv/compaction", "etcdserverpb.KV", "Compact"),
-    ("/v3/watch", "etcdserverpb.Watch", "Watch"),
-    ("/v3/lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
-    ("/v3/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("/v3/kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
-    ("/v3/lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
-    ("/v3/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("/v3/kv/lease/timetolive", "etcdserverpb.Lease", "LeaseTimeToLive"),
-    ("/v3/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("/v3/kv/lease/leases", "etcdserverpb.Lease", "LeaseLeases"),
-    ("/v3/cluster/member/add", "etcdserverpb.Cluster", "MemberAdd"),
-    ("/v3/cluster/member/remove", "etcdserverpb.Cluster", "MemberRemove"),
-    ("/v3/cluster/member/update", "etcdserverpb.Cluster", "MemberUpdate"),
-    ("/v3/cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
-    ("/v3/cluster/member/promote", "etcdserverpb.Cluster", "MemberPromote"),
-    ("/v3/maintenance/alarm", "etcdserverpb.Maintenance", "Alarm"),
-    ("/v3/maintenance/status", "etcdserverpb.Maintenance", "Status"),
-    ("/v3/maintenance/defragment", "etcdserverpb.Maintenance", "Defragment"),
-    ("/v3/maintenance/hash", "etcdserverpb.Maintenance", "Hash"),
-    ("/v3/maintenance/hashkv", "etcdserverpb.Maintenance", "HashKV"),
-    ("/v3/maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
-    ("/v3/maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
-    ("/v3/maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
-    ("/v3/auth/enable", "etcdserverpb.Auth", "AuthEnable"),
-    ("/v3/auth/disable", "etcdserverpb.Auth", "AuthDisable"),
-    ("/v3/auth/status", "etcdserverpb.Auth", "AuthStatus"),
-    ("/v3/auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
-    ("/v3/auth/user/add", "etcdserverpb.Auth", "UserAdd"),
-    ("/v3/auth/user/get", "etcdserverpb.Auth", "UserGet"),
-    ("/v3/auth/user/list", "etcdserverpb.Auth", "UserList"),
-    ("/v3/auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
-    ("/v3/auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
-    ("/v3/auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
-    ("/v3/auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
-    ("/v3/auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
-    ("/v3/auth/role/get", "etcdserverpb.Auth", "RoleGet"),
-    ("/v3/auth/role/list", "etcdserverpb.Auth", "RoleList"),
-    ("/v3/auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
-    ("/v3/auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
-    ("/v3/auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
-    ("/v3/election/campaign", "v3electionpb.Election", "Campaign"),
-    ("/v3/election/proclaim", "v3electionpb.Election", "Proclaim"),
-    ("/v3/election/leader", "v3electionpb.Election", "Leader"),
-    ("/v3/election/observe", "v3electionpb.Election", "Observe"),
-    ("/v3/election/resign", "v3electionpb.Election", "Resign"),
-    ("/v3/lock/lock", "v3lockpb.Lock", "Lock"),
-    ("/v3/lock/unlock", "v3lockpb.Lock", "Unlock"),
+const ROUTES: [(&str, &str); 51] = [
+    ("/v3/kv/range", rpc::RANGE.path),
+    ("/v3/kv/put", rpc::PUT.path),
+    ("/v3/kv/deleterange", rpc::DELETE_RANGE.path),
+    ("/v3/kv/txn", rpc::TXN.path),
+    ("/v3/kv/compaction", rpc::COMPACT.path),
+    ("/v3/watch", rpc::WATCH.path),
+    ("/v3/lease/grant", rpc::LEASE_GRANT.path),
+    ("/v3/lease/revoke", rpc::LEASE_REVOKE.path),
+    ("/v3/kv/lease/revoke", rpc::LEASE_REVOKE.path),
+    ("/v3/lease/keepalive", rpc::LEASE_KEEP_ALIVE.path),
+    ("/v3/lease/timetolive", rpc::LEASE_TIME_TO_LIVE.path),
+    ("/v3/kv/lease/timetolive", rpc::LEASE_TIME_TO_LIVE.path),
+    ("/v3/lease/leases", rpc::LEASE_LEASES.path),
+    ("/v3/kv/lease/leases", rpc::LEASE_LEASES.path),
+    ("/v3/cluster/member/add", rpc::MEMBER_ADD.path),
+    ("/v3/cluster/member/remove", rpc::MEMBER_REMOVE.path),
+    ("/v3/cluster/member/update", rpc::MEMBER_UPDATE.path),
+    ("/v3/cluster/member/list", rpc::MEMBER_LIST.path),
+    ("/v3/cluster/member/promote", rpc::MEMBER_PROMOTE.path),
+    ("/v3/maintenance/alarm", rpc::ALARM.path),
+    ("/v3/maintenance/status", rpc::STATUS.path),
+    ("/v3/maintenance/defragment", rpc::DEFRAGMENT.path),
+    ("/v3/maintenance/hash", rpc::HASH.path),
+    ("/v3/maintenance/hashkv", rpc::HASH_KV.path),
+    ("/v3/maintenance/snapshot", rpc::SNAPSHOT.path),
+    ("/v3/maintenance/transfer-leadership", rpc::MOVE_LEADER.path),
+    ("/v3/maintenance/downgrade", rpc::DOWNGRADE.path),
+    ("/v3/auth/enable", rpc::AUTH_ENABLE.path),
+    ("/v3/auth/disable", rpc::AUTH_DISABLE.path),
+    ("/v3/auth/status", rpc::AUTH_STATUS.path),
+    ("/v3/auth/authenticate", rpc::AUTHENTICATE.path),
+    ("/v3/auth/user/add", rpc::USER_ADD.path),
+    ("/v3/auth/user/get", rpc::USER_GET.path),
+    ("/v3/auth/user/list", rpc::USER_LIST.path),
+    ("/v3/auth/user/delete", rpc::USER_DELETE.path),
+    ("/v3/auth/user/changepw", rpc::USER_CHANGE_PASSWORD.path),
+    ("/v3/auth/user/grant", rpc::USER_GRANT_ROLE.path),
+    ("/v3/auth/user/revoke", rpc::USER_REVOKE_ROLE.path),
+    ("/v3/auth/role/add", rpc::ROLE_ADD.path),
+    ("/v3/auth/role/get", rpc::ROLE_GET.path),
+    ("/v3/auth/role/list", rpc::ROLE_LIST.path),
+    ("/v3/auth/role/delete", rpc::ROLE_DELETE.path),
+    ("/v3/auth/role/grant", rpc::ROLE_GRANT_PERMISSION.path),
+    ("/v3/auth/role/revoke", rpc::ROLE_REVOKE_PERMISSION.path),
+    ("/v3/election/campaign", rpc::CAMPAIGN.path),
+    ("/v3/election/proclaim", rpc::PROCLAIM.path),
+    ("/v3/election/leader", rpc::LEADER.path),
+    ("/v3/election/observe", rpc::OBSERVE.path),
+    ("/v3/election/resign", rpc::RESIGN.path),
+    ("/v3/lock/lock", rpc::LOCK.path),
+    ("/v3/lock/unlock", rpc::UNLOCK.path),
 ];
 
 /// The routes of the gateway, `/v3/…` and the older `/v3beta/…`, which call `grpc`. Merge them into
@@ -164,17 +165,20 @@ fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
     let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS)
         .must("the built-in descriptors are valid");
     let mut routes = BTreeMap::new();
-    for (path, service, method) in ROUTES {
+    for (path, grpc_path) in ROUTES {
+        let (service, name) =
+            grpc_path.trim_start_matches('/').split_once('/').must("a path has a service");
         let service = pool.get_service_by_name(service);
-        let found = service.and_then(|service| service.methods().find(|m| m.name() == method));
-        let Some(method) = found else { continue };
+        let method =
+            service.and_then(|service| service.methods().find(|method| method.name() == name));
+        let method = method.must("the constants and the descriptors have the same methods");
         let call = Call {
-            path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
+            path: grpc_path.to_owned(),
             input: method.input(),
             output: method.output(),
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
-            is_endless: ["Watch", "Observe"].contains(&method.name()),
+            is_endless: [rpc::WATCH.path, rpc::OBSERVE.path].contains(&grpc_path),
         };
         routes.insert(path, Arc::new(call));
     }

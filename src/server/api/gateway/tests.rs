@@ -195,8 +195,10 @@ fn seen_in(answer: &Value) -> String {
 #[test]
 fn every_route_stands_for_a_method_and_every_method_but_one_has_a_route() {
     let pool = DescriptorPool::decode(kvorum_member::pb::DESCRIPTORS).unwrap();
-    let routed: BTreeSet<(&str, &str)> =
-        ROUTES.iter().map(|(_, service, method)| (*service, *method)).collect();
+    let routed: BTreeSet<(&str, &str)> = ROUTES
+        .iter()
+        .map(|(_, path)| path.trim_start_matches('/').split_once('/').unwrap())
+        .collect();
     let methods: Vec<_> =
         pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
     let known: BTreeSet<(&str, &str)> = methods
@@ -209,7 +211,7 @@ fn every_route_stands_for_a_method_and_every_method_but_one_has_a_route() {
     assert!(routed.is_subset(&known), "{:?}", routed.difference(&known));
     let unrouted: Vec<_> = known.difference(&routed).collect();
     assert_eq!(unrouted, [&("etcdserverpb.KV", "RangeStream")]);
-    let paths: BTreeSet<&str> = ROUTES.iter().map(|(path, _, _)| *path).collect();
+    let paths: BTreeSet<&str> = ROUTES.iter().map(|(path, _)| *path).collect();
     assert_eq!(paths.len(), 51);
 }
 

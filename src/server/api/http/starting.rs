@@ -12,11 +12,11 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::header::{TE, TRAILER};
 use http::{HeaderValue, Method, StatusCode};
+use kvorum_member::pb::rpc;
 use tokio::time::timeout;
 use tower::Service as _;
 
 use super::{error, plain};
-use crate::api::intercept::SNAPSHOT_PATH;
 use crate::transport::listener::{Grpc, LaterRoutes, replaced};
 
 /// How long a request waits. A probe that has given up may have left its connection open.
@@ -71,6 +71,6 @@ fn is_livez(request: &Request) -> bool {
 /// gRPC requires the header `TE`. A browser lets no web page set it, so this call needs no check of host and origin.
 fn is_snapshot_call(request: &Request) -> bool {
     request.method() == Method::POST
-        && request.uri().path() == SNAPSHOT_PATH
+        && request.uri().path() == rpc::SNAPSHOT.path
         && request.headers().get(TE).is_some_and(|value| value == "trailers")
 }

@@ -14,6 +14,7 @@ use http_body::{Body, Frame};
 use kvorum_member::error::Error;
 use kvorum_member::error::status::status;
 use kvorum_member::metrics::GrpcMethod;
+use kvorum_member::pb::rpc;
 use kvorum_member::runtime::drain::RefusableCall;
 use kvorum_member::trace::Span;
 use parking_lot::Mutex;
@@ -30,8 +31,6 @@ use super::stops::Stops;
 use super::{InterceptorState, Response, span};
 use crate::transport::listener::{Connection, Redirect};
 
-/// The call of `kvorum top`, which waits on purpose.
-pub(super) const MEASURE: &str = "/kvorumpb.Usage/Measure";
 /// The log shows so much of a key.
 const SHOWN_BYTES_MAX: usize = 256;
 
@@ -80,14 +79,14 @@ impl Accounting {
     fn report(&self, code: Code, took: Duration, is_slow: bool) {
         let settings = &self.shared.settings;
         let method = self.path.as_ref().map_or("", |path| path.as_str());
-        if method == MEASURE {
+        if method == rpc::MEASURE.path {
             return;
         }
         let client = self.proof.credentials(self.connection.as_deref());
         let (user, received) = ((settings.user_of)(&client), self.received.lock());
         let [key, range_end] = received.range(method);
         // `kvorum top` sends health checks itself.
-        if !self.method.streaming && method != "/grpc.health.v1.Health/Check" {
+        if !self.method.streaming && method != rpc::HEALTH_CHECK.path {
             settings.traffic.count(client.remote, &user, key, [received.bytes, self.sent_bytes]);
         }
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);

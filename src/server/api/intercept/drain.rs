@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvorum_member::os::task;
+use kvorum_member::pb::rpc;
 use kvorum_member::runtime::drain::{Draining, RefusableCall, drained};
 use tokio::sync::watch;
 
@@ -23,11 +24,7 @@ use super::stops::Stops;
 use crate::transport::listener::Redirect;
 
 /// The streams that stay open, and are useless without a leader.
-const LASTING_STREAMS: [&str; 3] = [
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-    "/v3electionpb.Election/Observe",
-];
+const LASTING_STREAMS: [&str; 3] = [rpc::WATCH.path, rpc::LEASE_KEEP_ALIVE.path, rpc::OBSERVE.path];
 
 /// The longest time for which a redirect waits for the first message of a call.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);

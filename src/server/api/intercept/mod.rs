@@ -44,6 +44,7 @@ use kvorum_member::engine::{Credentials, Traffic};
 use kvorum_member::error::Error;
 use kvorum_member::error::status::status;
 use kvorum_member::metrics::Metrics;
+use kvorum_member::pb::rpc;
 use kvorum_member::runtime::drain::Draining;
 use kvorum_member::trace::Tracer;
 use tokio::sync::watch;
@@ -57,11 +58,10 @@ pub(super) use messages::RequestBody;
 pub(super) use proof::Proof;
 pub(super) use received::PREFIX_BYTES;
 
-pub(super) const SNAPSHOT_PATH: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Methods that a learner answers. For `Range` this applies only to serializable reads, which the
 /// KV service checks.
 const ANSWERED_BY_LEARNERS: [&str; 4] =
-    ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Status", SNAPSHOT_PATH, call::MEASURE];
+    [rpc::RANGE.path, rpc::STATUS.path, rpc::SNAPSHOT.path, rpc::MEASURE.path];
 
 // A lookup by a string would parse the name for each call.
 static API_VERSION_KEY: HeaderName = HeaderName::from_static("client-api-version");

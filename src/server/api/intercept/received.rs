@@ -1,6 +1,7 @@
 //! The size and the beginning of a unary request, in which the log finds its key.
 
 use bytes::Bytes;
+use kvorum_member::pb::rpc;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 /// The size of the flags and the length before a message.
@@ -28,11 +29,15 @@ impl Received {
     /// The key and the range end; empty if there is none, or if the request is compressed. For a transaction,
     /// those of its first operation, or else of its first comparison.
     pub(super) fn range(&self, path: &str) -> [&[u8]; 2] {
+        const RANGE_PATH: &str = rpc::RANGE.path;
+        const DELETE_PATH: &str = rpc::DELETE_RANGE.path;
+        const PUT_PATH: &str = rpc::PUT.path;
+        const TXN_PATH: &str = rpc::TXN.path;
         let message = self.start.get(PREFIX_BYTES..).filter(|_| self.start.starts_with(&[0]));
-        let range = |message| match path.strip_prefix("/etcdserverpb.KV/")? {
-            "Range" | "DeleteRange" => fields(message, 1, Some(2)),
-            "Put" => fields(message, 1, None),
-            "Txn" => {
+        let range = |message| match path {
+            RANGE_PATH | DELETE_PATH => fields(message, 1, Some(2)),
+            PUT_PATH => fields(message, 1, None),
+            TXN_PATH => {
                 let operation = field(message, 2).or_else(|| field(message, 3)).unwrap_or_default();
                 let put = || fields(field(operation, 2)?, 1, None);
                 let other =

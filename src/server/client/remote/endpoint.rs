@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kvorum_member::error::Error;
 use kvorum_member::os::{paused_clock, task};
 use kvorum_member::pb::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
+use kvorum_member::pb::rpc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
@@ -18,14 +19,12 @@ use tonic::Status;
 
 use super::errors::{error_of, is_broken, is_other_protocol};
 use super::link::Purpose;
-use super::methods::{MEMBER_LIST, RANGE};
 use super::server::{Remote, Repeats, Session};
 use super::single_flight::SingleFlight;
 use super::unusable::{Check, Unusable};
 
 /// Pause before a failed request is repeated.
 pub const RETRY_BACKOFF: Duration = Duration::from_millis(50);
-const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// A health check fails after this time, so that the next one can begin. Other endpoints are tried much earlier.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -248,7 +247,9 @@ async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
         Need::Work => marked.with_current_token().needing_leader(true),
     };
     let checked = match need {
-        Need::Answer | Need::Leader => session.call(HEALTH_CHECK, Bytes::new()).await.map(drop),
+        Need::Answer | Need::Leader => {
+            session.call(rpc::HEALTH_CHECK.path, Bytes::new()).await.map(drop)
+        }
         Need::Work => read_linearizably(&session).await,
     };
     let Err(status) = checked else { return Ok(()) };
@@ -275,7 +276,7 @@ async fn send_check(remote: Remote, need: Need) -> Result<(), Status> {
 
 async fn read_linearizably(session: &Session<'_>) -> Result<(), Status> {
     let request = MemberListRequest { linearizable: true }.encode_to_vec();
-    let list = session.call(MEMBER_LIST, request.into()).await?;
+    let list = session.call(rpc::MEMBER_LIST.path, request.into()).await?;
     let header = MemberListResponse::decode(list).ok().and_then(|list| list.header);
     if header.is_some_and(|header| header.cluster_id != 0) {
         return Ok(());
@@ -283,7 +284,7 @@ async fn read_linearizably(session: &Session<'_>) -> Result<(), Status> {
     // etcd's gRPC proxy has answered with a list of its own. It does pass on the read of a key. The user may
     // lack the permission for that key, which the server checks after the read.
     let read = RangeRequest { key: "health".into(), count_only: true, ..RangeRequest::default() };
-    session.call(RANGE, read.encode_to_vec().into()).await.map(drop)
+    session.call(rpc::RANGE.path, read.encode_to_vec().into()).await.map(drop)
 }
 
 async fn log_in(remote: Remote) {

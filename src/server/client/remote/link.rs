@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_member::invariant::Must as _;
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::{BadUrl, Connector};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
-use super::methods::{KEEP_ALIVE, WATCH};
 use crate::tls::client::ClientTls;
 use crate::transport::connector::{Dial, lazy_connector};
 use crate::transport::counted::ReceivedBytes;
@@ -124,10 +124,12 @@ impl Link {
     }
 
     pub(super) fn channel_for(&self, method: &str) -> Channel {
-        let purpose = match method {
-            WATCH => Purpose::Watches,
-            KEEP_ALIVE => Purpose::Renewals,
-            _ => Purpose::Calls,
+        let purpose = if method == rpc::WATCH.path {
+            Purpose::Watches
+        } else if method == rpc::LEASE_KEEP_ALIVE.path {
+            Purpose::Renewals
+        } else {
+            Purpose::Calls
         };
         self.connection(purpose).current.lock().channel.clone()
     }

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use kvorum_member::error::Error;
 use kvorum_member::pb::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use kvorum_member::pb::rpc::{self, Rpc};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -21,7 +22,6 @@ use super::link::Link;
 use super::single_flight::SingleFlight;
 use super::wire::Outgoing;
 
-const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// The header that marks a health check.
 pub const HEALTH_CHECK_KEY: &str = "kvorum-health-check";
 /// Requests of a stream that wait for the connection.
@@ -141,17 +141,16 @@ impl Remote {
         Remote { token: Arc::new(Mutex::new(Some(Token::default()))), ..self }
     }
 
-    /// Calls a method, such as [`RANGE`](super::RANGE). Use `()` for a response that is not needed. With a
-    /// password, it logs in again if the token is refused.
+    /// Calls a method. With a password, it logs in again if the token is refused.
     ///
     /// # Errors
     /// Those of the login and of the call.
-    pub async fn call<A: Message + Default>(
+    pub async fn call<Q: Message, A: Message + Default>(
         &self,
-        method: &'static str,
-        request: impl Message,
+        method: Rpc<Q, A>,
+        request: Q,
     ) -> Result<A, Status> {
-        let response = self.call_encoded(method, request.encode_to_vec().into()).await?;
+        let response = self.call_encoded(method.path, request.encode_to_vec().into()).await?;
         A::decode(response).map_err(|error| Status::internal(format!("invalid response: {error}")))
     }
 
@@ -192,7 +191,7 @@ impl Remote {
 
     async fn authenticate(&self, name: String, password: String) -> Result<Token, Status> {
         let login = AuthenticateRequest { name, password }.encode_to_vec().into();
-        match self.anonymous().call(AUTHENTICATE, login).await {
+        match self.anonymous().call(rpc::AUTHENTICATE.path, login).await {
             Ok(answer) => {
                 let answer = AuthenticateResponse::decode(answer).map_err(|_| invalid_token())?;
                 Token::parse(&answer.token)
@@ -287,14 +286,14 @@ impl Session<'_> {
     /// Those of [`Session::call`].
     pub async fn download<Q, A>(
         &self,
-        method: &'static str,
+        method: Rpc<Q, A>,
         request: Q,
     ) -> Result<Streaming<A>, Status>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        self.prepare(method).streaming(tokio_stream::once(request)).await
+        self.prepare(method.path).streaming(tokio_stream::once(request)).await
     }
 
     /// Opens a stream in both directions, which begins with the requests `first`.
@@ -303,7 +302,7 @@ impl Session<'_> {
     /// Those of [`Session::call`].
     pub async fn open<Q, A>(
         &self,
-        method: &'static str,
+        method: Rpc<Q, A>,
         first: Vec<Q>,
     ) -> Result<(mpsc::Sender<Q>, Streaming<A>), Status>
     where
@@ -312,7 +311,7 @@ impl Session<'_> {
     {
         let (requests, later) = mpsc::channel(STREAM_REQUESTS_MAX);
         let all = tokio_stream::iter(first).chain(ReceiverStream::new(later));
-        Ok((requests, self.prepare(method).streaming(all).await?))
+        Ok((requests, self.prepare(method.path).streaming(all).await?))
     }
 
     /// Whether the server has refused a request only because of the token. The next login then gets a new one.

@@ -6,13 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_member::error::{Error, NOT_APPLIED_KEY};
 use kvorum_member::os::paused_clock;
-use kvorum_member::pb::etcdserverpb::request_op::Request;
-use kvorum_member::pb::etcdserverpb::{RangeRequest, TxnRequest};
+use kvorum_member::pb::rpc::Rpc;
 use prost::Message;
 use tonic::{Status, Streaming};
 
 use crate::client::remote::{
-    Call, Endpoints, Failed, Need, Policy, Purpose, Unusable, error_of, is_other_protocol,
+    Call, Effect, Endpoints, Failed, Need, Policy, Purpose, Unusable, error_of, is_other_protocol,
 };
 
 /// The settings of one client.
@@ -37,40 +36,17 @@ pub(in crate::client) struct Calls {
     pub(super) settings: Settings,
 }
 
-/// What a request does. A transaction has the highest effect of its parts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::client) enum Effect {
-    LocalRead,
-    Read,
-    /// A write that has no effect if it is repeated.
-    IdempotentWrite,
-    Write,
-}
-
-impl Effect {
-    pub(in crate::client) fn of_range(range: &RangeRequest) -> Effect {
-        if range.serializable { Effect::LocalRead } else { Effect::Read }
-    }
-
-    pub(in crate::client) fn of_txn(txn: &TxnRequest) -> Effect {
-        let parts = txn.success.iter().chain(&txn.failure).map(|part| match &part.request {
-            Some(Request::RequestRange(range)) => Effect::of_range(range),
-            _ => Effect::Write,
-        });
-        parts.max().unwrap_or(Effect::LocalRead)
-    }
-}
-
 impl Calls {
-    pub(in crate::client) async fn call<A: Message + Default>(
+    pub(in crate::client) async fn call<Q: Message, A: Message + Default>(
         &self,
-        method: &'static str,
+        method: Rpc<Q, A>,
         effect: Effect,
-        request: impl Message,
+        request: Q,
     ) -> Result<A, Error> {
         // The box keeps the futures of calls in this process small.
         let response =
-            Box::pin(self.call_encoded(method, effect, request.encode_to_vec().into())).await?;
+            Box::pin(self.call_encoded(method.path, effect, request.encode_to_vec().into()))
+                .await?;
         A::decode(response).map_err(invalid_response)
     }
 
@@ -89,7 +65,7 @@ impl Calls {
         let _slow = paused_clock::slow_down();
         let need = if effect == Effect::LocalRead { Need::Answer } else { Need::Work };
         let Settings { timeout, tell, .. } = self.settings;
-        let is_repeatable = effect != Effect::Write;
+        let is_repeatable = effect.is_repeatable();
         let policy = Policy {
             purpose: Purpose::Calls,
             is_repeatable,
@@ -175,22 +151,5 @@ mod tests {
         assert!(error(status.clone()).is_ambiguous());
         status.metadata_mut().insert(NOT_APPLIED_KEY, 1_u64.into());
         assert_eq!(error(status), Error::NoSpace);
-    }
-    use kvorum_member::pb::etcdserverpb::{PutRequest, RequestOp};
-
-    /// A transaction that is retried after a lost response would be applied twice.
-    #[test]
-    fn a_transaction_with_a_write_anywhere_is_a_write() {
-        let txn = |success: &Request, failure: &Request| {
-            let branch = |request: &Request| vec![RequestOp { request: Some(request.clone()) }];
-            TxnRequest { compare: Vec::new(), success: branch(success), failure: branch(failure) }
-        };
-        let read = Request::RequestRange(RangeRequest::default());
-        let put = Request::RequestPut(PutRequest::default());
-        assert_eq!(Effect::of_txn(&txn(&read, &read)), Effect::Read);
-        for write in [Request::RequestTxn(txn(&read, &put)), put] {
-            assert_eq!(Effect::of_txn(&txn(&write, &read)), Effect::Write);
-            assert_eq!(Effect::of_txn(&txn(&read, &write)), Effect::Write);
-        }
     }
 }

@@ -20,15 +20,16 @@ use kvorum_member::os::paused_clock;
 use kvorum_member::pb::etcdserverpb::{
     LeaseKeepAliveResponse, SnapshotRequest, SnapshotResponse, WatchCreateRequest, WatchResponse,
 };
+use kvorum_member::pb::rpc;
 use tonic::Streaming;
 
 use self::calls::Calls;
 pub use self::calls::Settings;
-pub(super) use self::calls::{Effect, error_of_failed};
+pub(super) use self::calls::error_of_failed;
 use self::renewals::Renewals;
 use self::watches::Watches;
 pub use self::watches::{OnLeaderLoss, Subscription, UNREAD_TOO_LONG, WatchEnd};
-use super::remote::{Call, Endpoints, Failed, Need, SNAPSHOT};
+use super::remote::{Call, Effect, Endpoints, Failed, Need};
 
 /// A new watch waits beyond the timeout if this many bytes have arrived for other watches meanwhile. The value
 /// is larger than the ping traffic of an idle connection.
@@ -132,7 +133,7 @@ impl Servers {
     ) -> Result<(SnapshotResponse, Streaming<SnapshotResponse>), Error> {
         let begin: Call<'_, _> = &|session| {
             Box::pin(async move {
-                let mut responses = session.download(SNAPSHOT, SnapshotRequest {}).await?;
+                let mut responses = session.download(rpc::SNAPSHOT, SnapshotRequest {}).await?;
                 Ok((calls::next(&mut responses).await?, responses))
             })
         };

@@ -16,12 +16,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum_member::invariant::Must as _;
 use kvorum_member::os::{paused_clock, task};
 use kvorum_member::pb::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use kvorum_member::pb::rpc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::{Status, Streaming};
 
 use super::calls::{Calls, next};
-use crate::client::remote::{Call, Failed, KEEP_ALIVE, Policy, Purpose, Unusable};
+use crate::client::remote::{Call, Failed, Policy, Purpose, Unusable};
 
 /// Time without an answer, after which the task tries a second stream.
 const FIRST_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -244,7 +245,7 @@ async fn open(calls: Calls, policy: Policy, lease: i64) -> Opened {
         Box::pin(async move {
             let first = vec![LeaseKeepAliveRequest { id: lease }];
             let session = session.needing_leader(needs_leader);
-            let (requests, mut responses) = session.open(KEEP_ALIVE, first).await?;
+            let (requests, mut responses) = session.open(rpc::LEASE_KEEP_ALIVE, first).await?;
             let response = next(&mut responses).await?;
             Ok::<_, Status>((Stream { requests, responses }, response))
         })

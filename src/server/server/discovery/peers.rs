@@ -159,6 +159,7 @@ pub(in crate::server) mod tests {
     use bytes::Bytes;
     use http_body_util::{BodyExt as _, Full};
     use kvorum_member::pb::kvorumpb::{MemberRecord, Responder};
+    use kvorum_member::pb::rpc;
     use prost::Message as _;
     use tonic::transport::{Endpoint, Uri};
 
@@ -209,7 +210,7 @@ pub(in crate::server) mod tests {
             let response = http::Response::builder().header("content-type", "application/grpc");
             response.body(axum::body::Body::new(body)).expect("a response")
         };
-        axum::Router::new().route("/kvorumpb.Peer/Members", post(answers))
+        axum::Router::new().route(rpc::PEER_MEMBERS.path, post(answers))
     }
 
     fn cluster(id: u64) -> MembersResponse {

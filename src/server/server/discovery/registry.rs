@@ -20,16 +20,17 @@ use bytes::Bytes;
 use kvorum_member::error::Error;
 use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum_member::pb::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    PutRequest, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest,
 };
 use kvorum_member::pb::mvccpb::KeyValue;
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::{Connector, refusal};
 use kvorum_member::state::members::member_id;
 use prost::Message as _;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::client::remote::{Credentials, RANGE, Remote, WATCH, error_of};
+use crate::client::remote::{Credentials, Remote, error_of};
 use crate::config::{Config, Url, without_users};
 use crate::server::StartError;
 use crate::server::own_urls::NotAdvertised;
@@ -213,7 +214,7 @@ impl Registry {
     async fn size(&self, service: &Remote) -> Result<usize, Failure> {
         let key = format!("{}/_config/size", self.prefix);
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
-        let found = self.answer(service.call(RANGE, request)).await?;
+        let found = self.answer(service.call(rpc::RANGE, request)).await?;
         let fix =
             format!("write the number of members first: etcdctl put {SHOWN_PREFIX}/_config/size 3");
         let Some(size) = key_values(&found).next() else {
@@ -229,7 +230,7 @@ impl Registry {
     async fn members(&self, service: &Remote) -> Result<(Vec<Registered>, i64), Failure> {
         let (key, range_end) = self.range();
         let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-        let found = self.answer(service.call(RANGE, request)).await?;
+        let found = self.answer(service.call(rpc::RANGE, request)).await?;
         let mut members: Vec<_> = key_values(&found).collect();
         members.sort_by_key(|kv| kv.create_revision);
         let members = members.into_iter().map(|kv| Registered {
@@ -244,7 +245,7 @@ impl Registry {
     async fn register(&self, service: &Remote) -> Result<(), Failure> {
         let (key, value) = (self.key.clone().into(), self.value.clone().into());
         let request = PutRequest { key, value, ..PutRequest::default() };
-        self.answer(service.call::<()>("/etcdserverpb.KV/Put", request)).await?;
+        self.answer(service.call(rpc::PUT, request)).await?;
         tracing::info!(value = self.value, "registered at the discovery service");
         Ok(())
     }
@@ -261,8 +262,7 @@ impl Registry {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // A member of the service that is cut off from its cluster would keep the watch and see nothing.
         let session = self.answer(service.log_in()).await?.needing_leader(true);
-        let (_requests, mut watch) =
-            self.answer(session.open::<_, WatchResponse>(WATCH, vec![create])).await?;
+        let (_requests, mut watch) = self.answer(session.open(rpc::WATCH, vec![create])).await?;
         loop {
             match watch.message().await {
                 Ok(Some(news)) if !news.events.is_empty() || news.compact_revision != 0 => {

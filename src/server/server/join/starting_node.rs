@@ -8,6 +8,7 @@ use axum::extract::Request as HttpRequest;
 use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
 use kvorum_member::pb::kvorumpb::{ConfirmRequest, ConfirmResponse, MembersRequest};
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::identity::CallerClaims;
 use kvorum_member::peer::refusal;
 use kvorum_member::startup::decision::Answer;
@@ -63,7 +64,7 @@ impl StartingNode {
             let answer = answer.lock();
             // The voters make this call to find out whether the earlier member at this URL still runs. This code
             // tells `Peers::may_run` that it does not.
-            let is_probe = request.uri().path() == "/kvorumpb.Peer/RollingHashes";
+            let is_probe = request.uri().path() == rpc::PEER_ROLLING_HASHES.path;
             let status = if is_probe && answer.is_empty() {
                 Status::failed_precondition("kvorum: this node is not that member")
             } else {
@@ -72,8 +73,8 @@ impl StartingNode {
             std::future::ready(status.into_http::<Body>())
         };
         Router::new()
-            .route("/kvorumpb.Peer/Confirm", unary(confirm))
-            .route("/kvorumpb.Peer/Members", unary(members))
+            .route(rpc::PEER_CONFIRM.path, unary(confirm))
+            .route(rpc::PEER_MEMBERS.path, unary(members))
             .fallback(refuse)
     }
 }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Once};
 
 use kvorum_member::engine::Audit;
 use kvorum_member::pb::kvorumpb::MembersRequest;
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::directories::DirectoryIds;
 use kvorum_member::peer::identity::{self, CallerClaims};
 use kvorum_member::peer::{PeerCall, Receiver, refusal};
@@ -87,7 +88,7 @@ impl Callers {
         &self,
         request: &Request<MembersRequest>,
     ) -> Result<(), Status> {
-        let call = call("/kvorumpb.Peer/Members", request.metadata(), request.extensions());
+        let call = call(rpc::PEER_MEMBERS.path, request.metadata(), request.extensions());
         let call =
             call.filter(|call| call.claims.cluster_id == self.receiver.identity().cluster_id);
         let Some((call, theirs)) = call.zip(DirectoryIds::read(request.metadata())) else {

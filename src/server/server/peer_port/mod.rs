@@ -60,6 +60,7 @@ use kvorum_member::pb::kvorumpb::{
     RaftMessages, RaftMessagesReply, Refusal, ReverseBytes, RollingHashesRequest,
     RollingHashesResponse, SnapshotChunk,
 };
+use kvorum_member::pb::rpc;
 use kvorum_member::peer::identity::Secret;
 use kvorum_member::peer::pull::ImageChunks;
 use kvorum_member::peer::{
@@ -352,7 +353,7 @@ impl peer_server::Peer for Peer {
         request: Request<Streaming<RaftMessages>>,
     ) -> Result<Response<Self::MessagesStream>, Status> {
         let progress = Progress::of(&request);
-        let (call, incoming) = self.callers.admit("/kvorumpb.Peer/Messages", request).await?;
+        let (call, incoming) = self.callers.admit(rpc::PEER_MESSAGES.path, request).await?;
         let (refusals, refused) = mpsc::unbounded_channel();
         let messages = Messages {
             refusals: Some(refusals),
@@ -372,7 +373,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<Streaming<ReverseBytes>>,
     ) -> Result<Response<Self::ReverseStream>, Status> {
-        let (call, incoming) = self.callers.admit("/kvorumpb.Peer/Reverse", request).await?;
+        let (call, incoming) = self.callers.admit(rpc::PEER_REVERSE.path, request).await?;
         let (reverse, replies) = reverse::accept(&self.callers, &call, incoming)?;
         self.receiver.keep_reverse(&call, reverse);
         Ok(Response::new(UntilStopped::new(replies, self.stopping.clone())))
@@ -383,7 +384,7 @@ impl peer_server::Peer for Peer {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let progress = Progress::of(&request);
-        let (call, chunks) = self.callers.admit("/kvorumpb.Peer/Snapshot", request).await?;
+        let (call, chunks) = self.callers.admit(rpc::PEER_SNAPSHOT.path, request).await?;
         let replies = with_reports(self.receiver.snapshot(call.claims.from, chunks), progress);
         let replies = UntilStopped::new(replies, self.stopping.clone());
         Ok(Response::new(Box::pin(replies)))
@@ -393,7 +394,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<PullImageRequest>,
     ) -> Result<Response<Self::PullImageStream>, Status> {
-        let (call, request) = self.callers.admit("/kvorumpb.Peer/PullImage", request).await?;
+        let (call, request) = self.callers.admit(rpc::PEER_PULL_IMAGE.path, request).await?;
         let chunks = self.receiver.pull_image(&call, request.at_least).await;
         let chunks = chunks.map_err(|status| self.callers.denied(&call, status))?;
         Ok(Response::new(UntilStopped::new(chunks, self.stopping.clone())))
@@ -404,7 +405,7 @@ impl peer_server::Peer for Peer {
         request: Request<LeaseKeepAliveRequest>,
     ) -> Result<Response<LeaseKeepAliveResponse>, Status> {
         let waited = renewal::waited(&request);
-        let (call, request) = self.callers.admit("/kvorumpb.Peer/LeaseKeepAlive", request).await?;
+        let (call, request) = self.callers.admit(rpc::PEER_LEASE_KEEP_ALIVE.path, request).await?;
         self.answer_for(&call, self.receiver.lease_keep_alive(&call, request.id, waited).await)
     }
 
@@ -412,7 +413,8 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let (call, request) = self.callers.admit("/kvorumpb.Peer/LeaseTimeToLive", request).await?;
+        let (call, request) =
+            self.callers.admit(rpc::PEER_LEASE_TIME_TO_LIVE.path, request).await?;
         self.answer_for(&call, self.receiver.lease_time_to_live(&call, request).await)
     }
 
@@ -420,7 +422,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let (call, request) = self.callers.admit("/kvorumpb.Peer/MemberPromote", request).await?;
+        let (call, request) = self.callers.admit(rpc::PEER_MEMBER_PROMOTE.path, request).await?;
         self.answer_for(&call, self.receiver.member_promote(&call, request.id).await)
     }
 
@@ -428,7 +430,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<HashKvRequest>,
     ) -> Result<Response<HashKvResponse>, Status> {
-        let (_, request) = self.callers.admit("/kvorumpb.Peer/HashKV", request).await?;
+        let (_, request) = self.callers.admit(rpc::PEER_HASH_KV.path, request).await?;
         answer(self.receiver.hash_kv(request).await)
     }
 
@@ -436,7 +438,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<RollingHashesRequest>,
     ) -> Result<Response<RollingHashesResponse>, Status> {
-        let (_, request) = self.callers.admit("/kvorumpb.Peer/RollingHashes", request).await?;
+        let (_, request) = self.callers.admit(rpc::PEER_ROLLING_HASHES.path, request).await?;
         Ok(Response::new(self.receiver.rolling_hashes(request)))
     }
 
@@ -444,7 +446,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<CanServeRequest>,
     ) -> Result<Response<CanServeResponse>, Status> {
-        let (_, request) = self.callers.admit("/kvorumpb.Peer/CanServe", request).await?;
+        let (_, request) = self.callers.admit(rpc::PEER_CAN_SERVE.path, request).await?;
         if !request.padding.is_empty() {
             return Ok(Response::new(CanServeResponse::default()));
         }
@@ -470,7 +472,7 @@ impl peer_server::Peer for Peer {
         &self,
         request: Request<ProbeRequest>,
     ) -> Result<Response<ProbeResponse>, Status> {
-        let (call, request) = self.callers.admit("/kvorumpb.Peer/Probe", request).await?;
+        let (call, request) = self.callers.admit(rpc::PEER_PROBE.path, request).await?;
         let ProbeRequest { member, new_urls } = request;
         if new_urls.is_empty() {
             let may_run = self.receiver.may_run(member).await;

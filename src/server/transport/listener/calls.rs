@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use kvorum_member::pb::rpc;
 use parking_lot::Mutex;
 
 use crate::transport::self_wakes::absorb_self_wakes;
@@ -30,16 +31,16 @@ enum Kind {
 
 impl Kind {
     fn of_method(path: &str) -> Kind {
-        match path {
-            "/etcdserverpb.KV/Put" | "/etcdserverpb.KV/Txn" | "/etcdserverpb.KV/DeleteRange" => {
-                Kind::Write
-            }
-            // `Range` starts a task itself if it reads more than one key.
-            "/etcdserverpb.KV/Range"
-            | "/etcdserverpb.Watch/Watch"
-            | "/etcdserverpb.Lease/LeaseKeepAlive"
-            | "/kvorumpb.Peer/Messages" => Kind::Short,
-            _ => Kind::Long,
+        const WRITES: [&str; 3] = [rpc::PUT.path, rpc::TXN.path, rpc::DELETE_RANGE.path];
+        // `Range` starts a task itself if it reads more than one key.
+        const SHORT: [&str; 4] =
+            [rpc::RANGE.path, rpc::WATCH.path, rpc::LEASE_KEEP_ALIVE.path, rpc::PEER_MESSAGES.path];
+        if WRITES.contains(&path) {
+            Kind::Write
+        } else if SHORT.contains(&path) {
+            Kind::Short
+        } else {
+            Kind::Long
         }
     }
 }

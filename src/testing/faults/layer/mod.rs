@@ -35,7 +35,8 @@ use axum::response::Response;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use kvorum_member::invariant::Must as _;
-use kvorum_server::client::remote::{HEALTH_CHECK_KEY, KEEP_ALIVE, WATCH};
+use kvorum_member::pb::rpc;
+use kvorum_server::client::remote::HEALTH_CHECK_KEY;
 use kvorum_server::transport::listener::{Connection, Grpc};
 use parking_lot::Mutex;
 use tokio::sync::watch::Sender;
@@ -215,21 +216,19 @@ impl Passing {
             return self.send(request).await;
         }
         let path = request.uri().path();
-        match (PATHS.iter().find(|(known, _)| *known == path), path) {
-            (Some((_, method)), _) => {
-                unary::pass(self, *method, request, has_expired.is_some()).await
-            }
-            (_, WATCH) => watch::pass(self, request).await,
-            (_, KEEP_ALIVE) => leases::pass(self, request).await,
-            (_, "/etcdserverpb.Auth/AuthEnable" | "/etcdserverpb.Auth/AuthDisable") => {
-                let has_auth = path.ends_with("Enable");
+        match PATHS.iter().find(|(known, _)| *known == path) {
+            Some((_, method)) => unary::pass(self, *method, request, has_expired.is_some()).await,
+            None if path == rpc::WATCH.path => watch::pass(self, request).await,
+            None if path == rpc::LEASE_KEEP_ALIVE.path => leases::pass(self, request).await,
+            None if [rpc::AUTH_ENABLE.path, rpc::AUTH_DISABLE.path].contains(&path) => {
+                let has_auth = path == rpc::AUTH_ENABLE.path;
                 let response = self.send(request).await;
                 if wire::error_in(response.headers()).is_none() {
                     self.layer.change(|rules| rules.has_auth = has_auth);
                 }
                 response
             }
-            _ => {
+            None => {
                 self.record(Seen::Other);
                 self.send(request).await
             }

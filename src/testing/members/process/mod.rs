@@ -33,6 +33,7 @@ use kvorum_member::os::task;
 use kvorum_member::pb::etcdserverpb::{
     MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
 };
+use kvorum_member::pb::rpc;
 use kvorum_server::client::Client;
 use kvorum_server::client::remote::error_of;
 use kvorum_server::config::{Config, LogLevel, Url};
@@ -347,16 +348,16 @@ impl Member for Process {
             match change {
                 Change::MoveLeader(target_id) => {
                     let request = MoveLeaderRequest { target_id };
-                    self.admin.call("/etcdserverpb.Maintenance/MoveLeader", request).await
+                    self.admin.call(rpc::MOVE_LEADER, request).await.map(drop)
                 }
                 Change::Add(peer_ur_ls) => {
                     wait_for_cluster_version(&self.remote).await;
                     let request = MemberAddRequest { peer_ur_ls, is_learner: false };
-                    self.admin.call("/etcdserverpb.Cluster/MemberAdd", request).await
+                    self.admin.call(rpc::MEMBER_ADD, request).await.map(drop)
                 }
                 Change::Remove(id) => {
                     let request = MemberRemoveRequest { id };
-                    self.admin.call("/etcdserverpb.Cluster/MemberRemove", request).await
+                    self.admin.call(rpc::MEMBER_REMOVE, request).await.map(drop)
                 }
             }
         };
@@ -408,8 +409,7 @@ impl Drop for Process {
 
 /// Asks a member for its leader and its term again and again.
 async fn observe(run: &Run, admin: Admin, remote: Remote) {
-    let ask = async || match admin.call("/etcdserverpb.Maintenance/Status", StatusRequest {}).await
-    {
+    let ask = async || match admin.call(rpc::STATUS, StatusRequest {}).await {
         Ok(status) => Some(view_of(&status)),
         // The test has enabled authentication, with a password of its own.
         Err(status) if needs_user(&status) || status.code() == Code::InvalidArgument => {

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvorum_member::pb::etcdserverpb::{PutRequest, RangeRequest};
+use kvorum_member::pb::rpc;
 use tokio::sync::OwnedRwLockWriteGuard;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -379,14 +380,10 @@ impl<'a> Probes<'a> {
         self.requests.push(Box::pin(async move {
             let request = async {
                 match kind {
-                    WRITES if writes_keys => {
-                        admin
-                            .call(
-                                "/etcdserverpb.KV/Put",
-                                PutRequest { key, ..PutRequest::default() },
-                            )
-                            .await
-                    }
+                    WRITES if writes_keys => admin
+                        .call(rpc::PUT, PutRequest { key, ..PutRequest::default() })
+                        .await
+                        .map(drop),
                     WRITES => admin.revoke(NO_LEASE).await,
                     _ => {
                         admin.range(RangeRequest { key, ..RangeRequest::default() }).await.map(drop)

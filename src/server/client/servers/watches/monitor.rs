@@ -10,14 +10,12 @@ use std::time::Duration;
 
 use kvorum_member::error::Error;
 use kvorum_member::os::paused_clock;
-use kvorum_member::pb::etcdserverpb::{MemberListResponse, StatusResponse};
+use kvorum_member::pb::rpc::{self, Rpc};
 use prost::Message;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::client::remote::{
-    Endpoint, Endpoints, MEMBER_LIST, Need, Remote, STATUS, Unusable, error_of,
-};
+use crate::client::remote::{Endpoint, Endpoints, Need, Remote, Unusable, error_of};
 
 /// A stream is first examined after this time. Most of those for locks and commands end before.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
@@ -92,7 +90,7 @@ impl Monitor {
 /// Finds out the value of [`Monitor::reports_progress`].
 async fn ask_about_progress(remote: &Remote) -> Result<bool, Status> {
     let _slow = paused_clock::slow_down();
-    let is_ordered = match ask::<StatusResponse>(remote, STATUS).await {
+    let is_ordered = match ask(remote, rpc::STATUS).await {
         Ok(status) => has_ordered_progress(&status.version),
         // Some versions of etcd tell their status only to root. All of these have ordered progress.
         Err(status) if error_of(&status) == Error::PermissionDenied => true,
@@ -100,14 +98,14 @@ async fn ask_about_progress(remote: &Remote) -> Result<bool, Status> {
     };
     // etcd's gRPC proxy tells the version of its server, but logs an error for each request for progress. Only its own
     // list of members has no peer URLs.
-    let list: MemberListResponse = ask(remote, MEMBER_LIST).await?;
+    let list = ask(remote, rpc::MEMBER_LIST).await?;
     let is_proxy = list.members.iter().all(|member| member.peer_ur_ls.is_empty());
     Ok(is_ordered && !is_proxy)
 }
 
 /// Sends an empty request. It causes no login: the health checks renew an expired token.
-async fn ask<A: Message + Default>(remote: &Remote, method: &'static str) -> Result<A, Status> {
-    let response = remote.with_current_token().call(method, bytes::Bytes::new()).await?;
+async fn ask<Q, A: Message + Default>(remote: &Remote, method: Rpc<Q, A>) -> Result<A, Status> {
+    let response = remote.with_current_token().call(method.path, bytes::Bytes::new()).await?;
     A::decode(response).map_err(|error| Status::internal(format!("invalid response: {error}")))
 }
 

@@ -12,9 +12,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kvorum_member::error::Error;
 use kvorum_member::os::{paused_clock, task};
 use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
-use kvorum_member::pb::etcdserverpb::{
-    RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
-};
+use kvorum_member::pb::etcdserverpb::{RangeRequest, StatusRequest, WatchRequest, WatchResponse};
+use kvorum_member::pb::rpc;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 use tonic::{Code, Status, Streaming};
@@ -22,11 +21,11 @@ use tonic::{Code, Status, Streaming};
 use super::monitor::{Monitor, has_ordered_progress};
 use super::queue::WatchEnd;
 use super::table::{Command, Next, OnLeaderLoss, Table, Watch};
+use crate::client::remote::Effect;
 use crate::client::remote::{
-    Call, Endpoint, Failed, Purpose, RANGE, RETRY_BACKOFF, STATUS, Token, Unusable, WATCH,
-    error_of, is_lost,
+    Call, Endpoint, Failed, Purpose, RETRY_BACKOFF, Token, Unusable, error_of, is_lost,
 };
-use crate::client::servers::calls::{Calls, Effect, next};
+use crate::client::servers::calls::{Calls, next};
 use crate::client::{ZERO, revision};
 
 /// Time between two looks at the state of the endpoint.
@@ -253,7 +252,7 @@ impl Task {
         let key = self.table.oldest_created_key().unwrap_or_default().max(ZERO);
         let read = RangeRequest { key, count_only: true, ..RangeRequest::default() };
         let calls = self.calls.clone();
-        let read = calls.call::<RangeResponse>(RANGE, Effect::Read, read);
+        let read = calls.call(rpc::RANGE, Effect::Read, read);
         if let Some(response) = self.while_needed(read).await {
             let of_cluster = revision(response?.header);
             self.table.end(|watch| watch.newest > of_cluster, &WatchEnd::Error(Error::Compacted));
@@ -269,7 +268,7 @@ impl Task {
         }
         let _slow = paused_clock::slow_down();
         let remote = &self.calls.endpoints.get(stream.index).remote;
-        let status: StatusResponse = remote.call(STATUS, StatusRequest {}).await?;
+        let status = remote.call(rpc::STATUS, StatusRequest {}).await?;
         if !has_ordered_progress(&status.version) {
             return Ok(());
         }
@@ -320,7 +319,7 @@ async fn open(calls: Calls, first: RequestUnion) -> Result<Stream, Failed> {
     let open: Call<'_, _> = &|session| {
         let session = session.needing_leader(needs_leader).within(bytes_max);
         let first = vec![WatchRequest { request_union: Some(first.clone()) }];
-        Box::pin(async move { Ok((session.token(), session.open(WATCH, first).await?)) })
+        Box::pin(async move { Ok((session.token(), session.open(rpc::WATCH, first).await?)) })
     };
     let (index, (token, (requests, responses))) = calls.endpoints.send(policy, open).await?;
     Ok(Stream { index, token, requests, responses })
