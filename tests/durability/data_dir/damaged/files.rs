@@ -112,10 +112,10 @@ impl Files {
         let name = if seed.is_multiple_of(2) {
             names[seed as usize / 2 % names.len()].clone()
         } else {
-            let versions = self.checkpoint().join("frozen");
-            let db = self.checkpoint().join("db");
-            let versions = if self.0.contains_key(&versions) { versions } else { db.clone() };
-            [segment, db, versions, current][rng.weighted(&[5, 3, 3, 2])].clone()
+            let [db, frozen, synced] =
+                ["db", "frozen", "synced"].map(|name| self.checkpoint().join(name));
+            let versions = if self.0.contains_key(&frozen) { frozen } else { db.clone() };
+            [segment, db, versions, synced, current][rng.weighted(&[4, 2, 3, 3, 2])].clone()
         };
         let used = self.0[&name].bytes.len().max(1);
         // Headers are at the beginning, and the latest write is at the end.

@@ -33,6 +33,9 @@ use crate::data_dir::rig::{named, put};
 /// The seeds of an ordinary run, and those of `just test-long`.
 const FEW_SEEDS: Range<u64> = 0..96;
 const ALL_SEEDS: Range<u64> = 0..236;
+/// The directories that are damaged, and how often.
+const SOURCES: [(End, u32); 4] =
+    [(End::Killed, 1), (End::Stopped, 1), (End::Idle, 1), (End::WithWholeLog, 2)];
 /// A seed mostly waits, so several run at once.
 const SEEDS_AT_ONCE: usize = 4;
 /// Of so many seeds one is started with the real binary as well.
@@ -92,7 +95,7 @@ fn assert_refused_by_the_binary(data_dir: &Path, error: &str, what: &str) {
 /// Starts a member on a copy of one of the sources, with the damage of this seed.
 async fn check(sources: &[Source], seed: u64) -> Outcome {
     let mut rng = Rng::new(seed);
-    let which = rng.below(sources.len());
+    let which = rng.weighted(&SOURCES.map(|(_, weight)| weight));
     let (source, other) = (&sources[which], &sources[(which + 1) % sources.len()]);
     let (name, damage) = source.files.choose(seed, &mut rng);
     let what = format!(
@@ -133,8 +136,7 @@ async fn check(sources: &[Source], seed: u64) -> Outcome {
 }
 
 async fn check_seeds(layout: Layout, usual: Range<u64>) {
-    let ends = [End::Killed, End::Stopped, End::Idle, End::WithWholeLog];
-    let sources = join_all(ends.map(|end| Source::new(end, layout))).await;
+    let sources = join_all(SOURCES.map(|(end, _)| Source::new(end, layout))).await;
     let checks = stream::iter(seeds::chosen().unwrap_or(usual)).map(|seed| check(&sources, seed));
     let outcomes: Vec<Outcome> = checks.buffer_unordered(SEEDS_AT_ONCE).collect().await;
     let [refused, repaired, unharmed] = [Outcome::Refused, Outcome::Repaired, Outcome::Unharmed]

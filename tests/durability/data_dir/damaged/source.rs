@@ -63,9 +63,9 @@ impl Source {
     pub(super) async fn new(end: End, layout: Layout) -> Source {
         let directory = tempfile::tempdir().unwrap();
         let mut node = TestServer::new(&kvorum(), directory.path(), "data", &[&cache_flag(layout)]);
-        // Each source is another member.
-        node.flags.push(format!("--initial-cluster-token={end:?}"));
         if end != End::WithWholeLog {
+            // Each source is another member.
+            node.flags.push(format!("--initial-cluster-token={end:?}"));
             node.flags.push(format!("--snapshot-count={SNAPSHOT_COUNT}"));
             node.flags.push(format!("--snapshot-catchup-entries={CATCH_UP_ENTRIES}"));
         }
@@ -94,8 +94,14 @@ impl Source {
 
     /// The settings for a start on a copy.
     pub(super) fn config(&self, data_dir: &std::path::Path) -> Config {
-        let config =
-            Config { value_cache_bytes: cache_bytes(self.layout), ..Config::for_test(data_dir) };
+        let usual = Config::default();
+        let config = Config {
+            value_cache_bytes: cache_bytes(self.layout),
+            // A checkpoint is rebuilt from the log only with the flags that have created the member.
+            initial_advertise_peer_urls: usual.initial_advertise_peer_urls,
+            initial_cluster: usual.initial_cluster,
+            ..Config::for_test(data_dir)
+        };
         if self.end == End::WithWholeLog {
             return config;
         }
