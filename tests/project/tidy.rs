@@ -236,10 +236,7 @@ fn dead_commands(name: &str, text: &str, sources: &[&Source], recipes: &str) -> 
                     }
                 }
                 let filter_follows = |flag: &str| {
-                    let mut rest = words.iter().skip_while(|word| **word != flag).skip(1);
-                    if flag == "--test" {
-                        rest.next();
-                    }
+                    let rest = words.iter().skip_while(|word| **word != flag).skip(2);
                     rest.copied().find(|word| !word.starts_with('-')).map(str::to_owned)
                 };
                 let (files, filter): (Vec<&Source>, _) = if let Some(test) = after("--test") {
@@ -248,10 +245,10 @@ fn dead_commands(name: &str, text: &str, sources: &[&Source], recipes: &str) -> 
                     let files =
                         sources.iter().copied().filter(|source| of_test(&source.path)).collect();
                     (files, filter_follows("--test"))
-                } else if words.contains(&"--lib") {
-                    let files =
-                        sources.iter().copied().filter(|source| source.path.starts_with("src/"));
-                    (files.collect(), filter_follows("--lib"))
+                } else if let Some(package) = after("-p") {
+                    let directory = format!("src/{}/", package.trim_start_matches("kvorum-"));
+                    let files = sources.iter().filter(|source| source.path.starts_with(&directory));
+                    (files.copied().collect(), filter_follows("-p"))
                 } else {
                     continue;
                 };
@@ -466,11 +463,16 @@ fn dead_documents_are_found() {
     let sources = sources.each_ref();
     let commands = |text| dead_commands("README.md", text, &sources, "check: fmt\nfix:\n").len();
     assert_eq!(commands("```\njust check\nKVORUM_SEED=1 cargo test --test crash kill\n```"), 0);
-    assert_eq!(commands("`cargo test --lib lease` and `cargo test --lib never_early`"), 0);
+    assert_eq!(
+        commands(
+            "`cargo test -p kvorum-member lease` and `cargo test -p kvorum-member never_early`"
+        ),
+        0
+    );
     assert_eq!(commands("`just checks`"), 1);
     assert_eq!(commands("`cargo test --test smash`"), 1);
     assert_eq!(commands("`cargo test --test crash drown`"), 1);
-    assert_eq!(commands("`cargo test --lib leash`"), 1);
+    assert_eq!(commands("`cargo test -p kvorum-member leash`"), 1);
     assert_eq!(commands("`cargo run --example embed`"), 1);
 
     let known = BTreeSet::from(["PIN_MAX".to_owned()]);
