@@ -139,8 +139,9 @@ pub use self::{
     server::{Fatal, Server, StartError},
 };
 
-#[doc = include_str!("doc/client.md")]
 pub mod client {
+    #![doc = include_str!("doc/client.md")]
+
     pub use kvorum_server::client::{
         Changes, Client, Compare, Comparison, Connect, Copied, Data, Delete, DeleteResponse,
         Election, Event, Get, GetPrefix, GetResponse, Guard, KeyValue, Lease, LeaseTimeToLive,
@@ -164,8 +165,9 @@ pub mod config {
     };
 }
 
-#[doc = include_str!("doc/engine.md")]
 pub mod engine {
+    #![doc = include_str!("doc/engine.md")]
+
     pub use kvorum_member::engine::{
         Engine, Inconsistent, Limits, RaftStatus, Requests, Responses, Snapshot, StreamEnded,
         Versions, WatchStream,
@@ -189,15 +191,17 @@ pub mod pb {
 }
 
 #[cfg(feature = "testing")]
-#[doc = include_str!("doc/saved_state.md")]
 pub mod saved_state {
+    #![doc = include_str!("doc/saved_state.md")]
+
     pub use kvorum_testing::saved_state::{
         Change, ChangeKind, Diff, Field, Object, Reset, SavedState, Selection, StateError, Store,
     };
 }
 
-#[doc = include_str!("doc/server.md")]
 pub mod server {
+    #![doc = include_str!("doc/server.md")]
+
     pub use kvorum_server::server::{
         Fatal, NobodyAnswered, NotAdvertised, NotHealed, OpenSockets, Server, StartError, Status,
         StatusChanges, TlsError, TokenOptionError,
@@ -205,16 +209,18 @@ pub mod server {
 }
 
 #[cfg(feature = "testing")]
-#[doc = include_str!("doc/testing.md")]
 pub mod testing {
+    #![doc = include_str!("doc/testing.md")]
+
     pub use kvorum_testing::{
         Action, Builder, Certificates, Cluster, Error, Exploration, Explorer, HeldRequests,
         InvalidAction, MEMBERS_MAX, MemberStatus, READS, Run, Schedule, Selector, State, Target,
         Timeline, WRITES, schedule, timeline,
     };
 
-    #[doc = include_str!("doc/explore.md")]
     pub mod explore {
+        #![doc = include_str!("doc/explore.md")]
+
         pub use kvorum_testing::explore::{Exploration, Explorer, Group, Report, Symptom, Verdict};
     }
 }

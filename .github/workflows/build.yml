@@ -57,7 +57,7 @@ jobs:
           python3 tests/manual.py --zsh target/debug/kvorum README.md
       - name: Run the unit tests
         if: runner.os == 'macOS'
-        run: cargo test --locked --lib --bins
+        run: cargo test --locked --workspace --lib --bins
       - name: Test the installation with cargo, and a project that embeds the crate
         if: matrix.target == 'x86_64-unknown-linux-musl'
         run: |

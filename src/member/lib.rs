@@ -6,7 +6,8 @@
 //! Programs use the crate `kvorum` instead, because the interface of this one changes in any release.
 
 #![forbid(unsafe_code)]
-#![allow(missing_docs, reason = "users see only the modules that require them below")]
+#![allow(rustdoc::private_intra_doc_links, reason = "they work with --document-private-items")]
+#![allow(missing_docs, reason = "users see only the modules that turn this lint on again")]
 
 #[cfg(not(unix))]
 compile_error!(
@@ -16,9 +17,9 @@ compile_error!(
 );
 
 pub mod auth;
-#[warn(missing_docs)]
+#[warn(missing_debug_implementations, missing_docs)]
 pub mod engine;
-#[warn(missing_docs)]
+#[warn(missing_debug_implementations, missing_docs)]
 pub mod error;
 pub mod etcd_files;
 pub mod invariant;
@@ -41,5 +42,5 @@ pub mod state;
 pub mod storage;
 pub mod trace;
 pub mod values;
-#[warn(missing_docs)]
+#[warn(missing_debug_implementations, missing_docs)]
 pub mod version;

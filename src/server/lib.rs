@@ -7,10 +7,14 @@
 //! Programs use the crate `kvorum` instead, because the interface of this one changes in any release.
 
 #![forbid(unsafe_code)]
+#![allow(rustdoc::private_intra_doc_links, reason = "they work with --document-private-items")]
 
 pub mod api;
+#[warn(missing_debug_implementations)]
 pub mod client;
+#[warn(missing_debug_implementations)]
 pub mod config;
+#[warn(missing_debug_implementations)]
 pub mod server;
 #[cfg_attr(not(feature = "tls"), path = "tls/absent.rs")]
 pub mod tls;

@@ -6,6 +6,8 @@
 //! Programs use `kvorum::testing` instead, because the interface of this crate changes in any release.
 
 #![forbid(unsafe_code)]
+#![allow(rustdoc::private_intra_doc_links, reason = "they work with --document-private-items")]
+#![warn(missing_debug_implementations)]
 
 // From the top down: a module uses only those after it.
 pub mod explore;

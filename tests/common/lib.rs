@@ -4,6 +4,11 @@
 //! A test that needs more than Rust and a C compiler is ignored, and its reason names the command that
 //! runs it (`tests/run.sh`). It fails if something is missing.
 
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, missing_docs, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
+#![allow(clippy::new_without_default, reason = "this is test code")]
+
 pub mod accepted;
 pub mod again;
 pub mod balancer;

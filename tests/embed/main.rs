@@ -867,7 +867,6 @@ fn the_panic_hook_stays_the_programs() {
     });
 }
 
-/// `cargo bench -- test-clusters` measures how long the start takes.
 #[test]
 fn in_memory_a_server_is_ready_at_once() {
     alone_on_one_thread(|| async {

@@ -1,7 +1,7 @@
 //! Runs a case for each seed, and names the seeds of the cases that fail.
 //!
 //! A case fails if it panics, also in a task whose panic the runtime catches. If a case takes
-//! longer than [`CASE_TIME_MAX`], the process ends, because a loop cannot be stopped.
+//! longer than `CASE_TIME_MAX`, the process ends, because a loop cannot be stopped.
 
 use std::cell::Cell;
 use std::io::Write as _;

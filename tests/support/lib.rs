@@ -3,6 +3,10 @@
 //!
 //! Nothing here sleeps for a fixed time. Everything polls a condition, and names the condition if it does not become true.
 
+#![allow(clippy::indexing_slicing, clippy::string_slice, reason = "this is test code")]
+#![allow(clippy::print_stdout, clippy::print_stderr, missing_docs, reason = "this is test code")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "this is test code")]
+
 pub mod damage;
 pub mod fuzz;
 pub mod http;

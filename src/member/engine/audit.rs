@@ -22,6 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limits the messages about denied requests.
 #[derive(Default)]
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct Audit(Mutex<DenialWindow>);
 
 /// The number of denied requests in the current [`INTERVAL`].

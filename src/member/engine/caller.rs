@@ -22,6 +22,7 @@ use crate::trace::Trace;
 
 /// A client's credentials. The type has no `Debug`, so that no token gets into a log.
 #[derive(Clone, Default)]
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct Credentials {
     /// The token of an `Authenticate` call.
     pub token: Option<String>,

@@ -141,6 +141,7 @@ pub struct RaftStatus {
 
 /// The components that an engine uses. The server creates them.
 #[doc(hidden)]
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct Parts {
     pub shared: MemberHandles,
     pub proposer: Arc<Proposer>,

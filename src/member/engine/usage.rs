@@ -28,6 +28,7 @@ const CLIENTS_MAX: usize = 4096;
 type Clients = HashMap<(Option<IpAddr>, String, Bytes), ClientUsage>;
 
 /// Counts calls while a measurement runs.
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct Traffic {
     slots: Semaphore,
     /// The length of `counts`, so that each call can check it without the lock.

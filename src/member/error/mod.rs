@@ -78,7 +78,7 @@ pub enum Error {
     #[error("RangeStream does not support revision filters")]
     StreamFilterUnsupported,
 
-    /// Others have changed the key during each attempt of [`Client::update`](crate::Client::update). Only the
+    /// Others have changed the key during each attempt of `Client::update`. Only the
     /// library returns this error.
     #[error(
         "kvorum: other writers have changed the key during each attempt to update it. Try again, or \
@@ -96,7 +96,7 @@ pub enum Error {
     /// The TTL exceeds 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// A [`Session`](crate::client::Session) is lost, or its key in a lock or an election was deleted. Only
+    /// A `Session` is lost, or its key in a lock or an election was deleted. Only
     /// the library returns this error.
     #[error(
         "kvorum: the session is lost: its lease was revoked or not renewed in time, or its key was \
@@ -291,16 +291,16 @@ pub enum Error {
     /// The server is stopping. A write may have happened.
     #[error("etcdserver: server stopped")]
     Stopped,
-    /// The tokio runtime of [`Server::start`](crate::Server::start) has ended. The text gives the next step.
+    /// The tokio runtime of `Server::start` has ended. The text gives the next step.
     #[error("the tokio runtime in which the server was started has ended; {0}")]
     RuntimeEnded(&'static str),
     /// The call needs a tokio runtime, and its thread has none. The text has the next step.
     #[error("kvorum: this thread is not in a tokio runtime; {0}")]
     NoRuntime(&'static str),
-    /// No endpoint of [`Client::connect`](crate::Client::connect) has taken the request in time.
+    /// No endpoint of `Client::connect` has taken the request in time.
     #[error("kvorum: no endpoint is available: {0}")]
     Unreachable(String),
-    /// An endpoint or a TLS file of [`Client::connect`](crate::Client::connect) is wrong.
+    /// An endpoint or a TLS file of `Client::connect` is wrong.
     #[error("kvorum: {0}")]
     InvalidSettings(String),
     /// Saving a snapshot was aborted. The text gives the reason.

@@ -18,7 +18,7 @@
 //!
 //! * [`encode`]: converts records to rows.
 //! * [`decode`]: converts rows to records.
-//! * [`file`]: opens a snapshot file and checks its hash.
+//! * [`mod@file`]: opens a snapshot file and checks its hash.
 //! * [`status`]: the values that `snapshot status` prints.
 //! * [`wal`]: reads etcd's write-ahead log: its member, and the entries missing in the database.
 //! * [`marker`]: the file in the place of etcd's database.

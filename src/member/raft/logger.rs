@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use slog::{Drain, KV as _, Level, Never, OwnedKVList, Record, Serializer};
 
-/// A logger that forwards each line as a tracing event with target `kvorum::raft`.
+/// A logger that forwards each line as a tracing event.
 pub(super) fn logger() -> slog::Logger {
     slog::Logger::root(Forward, slog::o!())
 }

@@ -87,7 +87,7 @@ impl FatalCell {
         self.raise(who, error);
     }
 
-    /// Runs `work` of the part `who`. If it violates an [invariant](crate::invariant), the member stops, and
+    /// Runs `work` of the part `who`. If it violates an invariant, the member stops, and
     /// the result is [`Error::Stopped`].
     pub fn guard<T>(&self, who: &str, work: impl FnOnce() -> T) -> Result<T, Error> {
         invariant::catch(work).map_err(|violation| self.raise_violation(who, violation))

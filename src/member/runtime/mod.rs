@@ -35,6 +35,7 @@ pub mod assemble;
 pub mod auto_compact;
 pub mod checkpoint_thread;
 pub mod drain;
+#[warn(missing_debug_implementations, missing_docs)]
 pub mod fatal;
 pub mod file_watch;
 pub mod forwarder;
@@ -63,4 +64,5 @@ pub mod stop_file;
 pub(crate) mod timing;
 pub mod waiters;
 mod watch_history;
+#[warn(missing_debug_implementations, missing_docs)]
 pub mod watch_hub;

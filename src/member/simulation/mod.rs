@@ -25,7 +25,7 @@
 //! or aimed at leases or at progress during a lasting fault ([`Focus`]).
 //!
 //! A failed seed is printed and can be replayed exactly: `KVORUM_SEEDS=17 cargo test
-//! --release --lib simulation`. For a longer campaign use a wider range, or
+//! --release -p kvorum-member simulation`. For a longer campaign use a wider range, or
 //! `KVORUM_SIM_SECONDS=3600`. Deliberate bugs ([`Planted`]) show that the judge finds what it
 //! should ([`planted_tests`]).
 

@@ -44,12 +44,13 @@ pub(super) fn txn(call: &Call, is_interactive: bool) -> Result<(), Failure> {
     let ask = |what: &str| if is_interactive { write(format!("{what}\n")) } else { Ok(()) };
     let client = call.connect()?;
     let is_script = !io::stdin().is_terminal();
+    let is_dialogue = is_interactive || !is_script;
     ask("compares:")?;
-    let compare = lines(compare, false)?;
+    let compare = lines(compare, is_dialogue, false)?;
     ask("success requests (get, put, del):")?;
-    let success = lines(request, false)?;
+    let success = lines(request, is_dialogue, false)?;
     ask("failure requests (get, put, del):")?;
-    let failure = lines(request, is_script)?;
+    let failure = lines(request, is_dialogue, is_script)?;
     if is_script && has_more_text() {
         return Err(invalid(format!("the text continues after the transaction. {FORM}")));
     }
@@ -58,9 +59,12 @@ pub(super) fn txn(call: &Call, is_interactive: bool) -> Result<(), Failure> {
     call.print(&response)
 }
 
-/// Reads lines up to an empty one. With `may_end`, the input can end instead.
-fn lines<T>(parse: fn(&str) -> Result<T, Failure>, may_end: bool) -> Result<Vec<T>, Failure> {
-    let is_typed = io::stdin().is_terminal();
+/// Reads lines up to an empty one. In a dialogue, a wrong line fails at once. With `may_end`, the input can end instead.
+fn lines<T>(
+    parse: fn(&str) -> Result<T, Failure>,
+    is_dialogue: bool,
+    may_end: bool,
+) -> Result<Vec<T>, Failure> {
     let mut lines = Vec::new();
     let mut bytes = 0;
     // Parsing takes far longer than reading, so it waits until the size is known to be within the limits.
@@ -80,8 +84,7 @@ fn lines<T>(parse: fn(&str) -> Result<T, Failure>, may_end: bool) -> Result<Vec<
         if line.is_empty() {
             break true;
         }
-        // A person learns of a mistake at once.
-        if is_typed {
+        if is_dialogue {
             parse(line)?;
         }
         lines.push(line.to_owned());

@@ -1,5 +1,5 @@
 //! Where the calls of a client go: directly to the engine of a server in this process, to one of several
-//! servers, or over one gRPC channel. Only [`testing`](crate::testing) and [`saved_state`](crate::saved_state) create
+//! servers, or over one gRPC channel. Only the test tools create
 //! clients with a channel. These repeat nothing, so that a test sees each fault.
 
 use std::future::poll_fn;

@@ -30,7 +30,7 @@ impl Stage {
 
 macro_rules! gates {
     ($($(#[doc = $doc:literal])+ $gate:ident $stage:ident $default:literal;)*) => {
-        /// A gate of the etcd release named in [`kvorum_member::version`], or of a newer one.
+        /// A gate of the etcd release named in `kvorum::version`, or of a newer one.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Gate { $($(#[doc = $doc])+ $gate,)* }
 
@@ -103,7 +103,7 @@ impl Gate {
         }
     }
 
-    /// Returns the release of etcd that the gate comes from, if it is newer than [`kvorum_member::version`].
+    /// Returns the release of etcd that the gate comes from, if it is newer than `kvorum::version`.
     pub(super) fn newer_release(self) -> Option<&'static str> {
         match self {
             Gate::NonBlockingDefrag | Gate::RaftAsyncStorageWrites => Some("3.8"),

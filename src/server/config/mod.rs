@@ -41,7 +41,7 @@ mod go_number;
 pub mod help;
 mod known;
 mod log_rotation;
-pub mod parse;
+mod parse;
 mod presets;
 mod report;
 mod root_password;

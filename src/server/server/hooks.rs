@@ -1,4 +1,4 @@
-//! What a [test cluster](crate::testing) does to a server that programs cannot do.
+//! What a test cluster does to a server that programs cannot do.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use crate::transport::in_process::Restartable;
 use crate::transport::listener::Grpc;
 
 /// How a test cluster reaches into a server that it starts.
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct Hooks {
     /// The member's policies, instead of the default ones.
     pub policies: Arc<Policies>,

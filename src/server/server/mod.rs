@@ -137,6 +137,7 @@ impl std::fmt::Debug for StartError {
 }
 
 /// When a start returns, and from when the client listeners serve.
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub enum Start {
     /// Both when the member is ready.
     WhenReady,

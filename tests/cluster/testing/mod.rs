@@ -213,8 +213,7 @@ async fn a_slow_network_and_a_slow_disk_delay_writes() {
     assert!(began.elapsed() >= delay, "a majority must sync");
 }
 
-/// No sync of the leader ends, so a write that succeeds has not waited for one. `cargo bench -- slow-disk` measures
-/// the latency.
+/// No sync of the leader ends, so a write that succeeds has not waited for one.
 ///
 /// On a busy machine, the leadership can move before the first write. So the raft test
 /// `a_member_keeps_up_with_a_new_leader_however_much_its_disk_lacks` checks that writes end while the slow member leads.

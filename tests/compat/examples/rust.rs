@@ -17,6 +17,7 @@ fn the_rust_service_stops_when_its_lock_is_lost() {
     let manifest = fs::read_to_string(package.join("Cargo.toml")).unwrap();
     let manifest = manifest
         .replace("\"../../examples/rust/", "\"")
+        .replace("\"../features\"", &format!("{:?}", kvorum.join("tests/features")))
         .replace("\"../..\"", &format!("{:?}", kvorum.display().to_string()));
     check("rust", |copy| {
         fs::write(copy.join("Cargo.toml"), &manifest).unwrap();

@@ -6,6 +6,7 @@ mod jwt;
 #[cfg(not(feature = "tls"))]
 #[path = "jwt/absent.rs"]
 mod jwt;
+#[warn(missing_debug_implementations, missing_docs)]
 mod options;
 mod simple;
 #[cfg(test)]

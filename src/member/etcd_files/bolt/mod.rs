@@ -15,9 +15,9 @@
 //! The root's leaves have a row for each *bucket*, a named map. The value of the row has the root
 //! page of the bucket's own tree. All numbers are little-endian.
 //!
-//! * [`format`]: encodes and decodes pages, metas and elements.
+//! * [`mod@format`]: encodes and decodes pages, metas and elements.
 //! * `read`: reads rows from a file and checks the file.
-//! * [`write`]: writes a file from sorted rows, sequentially.
+//! * [`mod@write`]: writes a file from sorted rows, sequentially.
 //!
 //! The module `etcd_files` knows the contents of etcd's buckets.
 

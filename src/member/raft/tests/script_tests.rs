@@ -1,5 +1,5 @@
 //! Runs the scripts in `scripts` on a cluster of nodes, and compares what the nodes do with what
-//! the script says. `UPDATE_GOLDENFILES=1 cargo test --lib raft::tests::script_tests` writes the
+//! the script says. `UPDATE_GOLDENFILES=1 cargo test -p kvorum-member raft::tests::script_tests` writes the
 //! new output.
 //!
 //! A block has commands, then `---`, then their output. After each command, the cluster runs until it is idle.

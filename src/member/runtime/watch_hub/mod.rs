@@ -132,6 +132,7 @@ struct HubStream {
 }
 
 /// The hub. [`WatchHub::run`] is its task.
+#[expect(missing_debug_implementations, reason = "users do not see it")]
 pub struct WatchHub<H> {
     history: H,
     header: HeaderSource,

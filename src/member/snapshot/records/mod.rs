@@ -192,7 +192,7 @@ pub(crate) fn kept_bytes(state: &StateLock, steps_max: usize) -> u64 {
     kept_bytes
 }
 
-/// Like [`write`], but into an empty checkpoint that is not in use yet, so the data can be split
+/// Like [`write()`], but into an empty checkpoint that is not in use yet, so the data can be split
 /// into batches of limited size.
 ///
 /// # Errors

@@ -149,7 +149,8 @@ async fn action(method: Method, call: Call) -> Answer {
 async fn faults_without_effect(call: Call) -> Answer {
     let action = call
         .path
-        .strip_prefix(WITHOUT_EFFECT)
+        .split_once(WITHOUT_EFFECT)
+        .map(|(_, action)| action)
         .filter(|action| !action.trim_matches('/').is_empty());
     let only = action.map(|action| Action::from_url(action, &call.options())).transpose();
     let only = only.map_err(Failure::bad_request)?;
