@@ -34,70 +34,66 @@ pub struct KeyValue(());
 /// The feature is missing. `Config::validate` refuses such settings earlier.
 #[derive(Debug, thiserror::Error)]
 #[error("kvorum was built without the feature distributed-tracing")]
-pub(crate) struct NotBuilt;
+pub struct NotBuilt;
 
 impl Tracer {
     /// # Errors
     /// Always.
-    pub(crate) fn start(_: &Settings) -> Result<(Tracer, Export), NotBuilt> {
+    pub fn start(_: &Settings) -> Result<(Tracer, Export), NotBuilt> {
         Err(NotBuilt)
     }
 
     /// See `spans`.
-    pub(crate) fn call(
-        &self,
-        _: &HeaderMap,
-        _: impl FnOnce() -> (String, Vec<KeyValue>),
-    ) -> Option<Span> {
+    pub fn call(&self, _: &HeaderMap, _: impl FnOnce() -> (String, Vec<KeyValue>)) -> Option<Span> {
         None
     }
 
     /// See `spans`.
-    pub(crate) fn root(&self, _: &'static str, _: impl FnOnce() -> Vec<KeyValue>) -> Option<Span> {
+    pub fn root(&self, _: &'static str, _: impl FnOnce() -> Vec<KeyValue>) -> Option<Span> {
         None
     }
 
     /// See `spans`.
-    pub(crate) fn continued(&self, _: &str) -> Option<Trace> {
+    pub fn continued(&self, _: &str) -> Option<Trace> {
         None
     }
 }
 
 impl Trace {
     /// See `spans`.
-    pub(crate) fn child(&self, _: &'static str, _: Vec<KeyValue>) -> Span {
+    pub fn child(&self, _: &'static str, _: Vec<KeyValue>) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub(crate) fn child_since(&self, _: &'static str, _: Vec<KeyValue>, _: SystemTime) -> Span {
+    pub fn child_since(&self, _: &'static str, _: Vec<KeyValue>, _: SystemTime) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub(crate) fn stage(&self, _: &'static str) -> Span {
+    pub fn stage(&self, _: &'static str) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub(crate) fn stage_since(&self, _: &'static str, _: SystemTime) -> Span {
+    pub fn stage_since(&self, _: &'static str, _: SystemTime) -> Span {
         Span(Trace(()))
     }
 
     /// See `spans`.
-    pub(crate) fn event(&self, _: &'static str) {}
+    pub fn event(&self, _: &'static str) {}
 
     /// See `spans`.
-    pub(crate) fn exception(&self, _: &impl Display) {}
+    pub fn exception(&self, _: &impl Display) {}
 
     /// See `spans`.
-    pub(crate) fn attribute(&self, _: KeyValue) {}
+    pub fn attribute(&self, _: KeyValue) {}
 
     /// See `spans`.
-    pub(crate) fn fail(&self, _: impl Into<Cow<'static, str>>) {}
+    pub fn fail(&self, _: impl Into<Cow<'static, str>>) {}
 
     /// See `spans`.
-    pub(crate) fn traceparent(&self) -> String {
+    pub fn traceparent(&self) -> String {
         String::new()
     }
 }
@@ -116,14 +112,14 @@ impl Drop for Span {
 
 impl Export {
     /// See `export`.
-    pub(crate) async fn finish(self) {
+    pub async fn finish(self) {
         match self.0 {}
     }
 }
 
 impl KeyValue {
     /// See `spans`.
-    pub(crate) fn new<K, V>(_: K, _: V) -> KeyValue {
+    pub fn new<K, V>(_: K, _: V) -> KeyValue {
         KeyValue(())
     }
 }

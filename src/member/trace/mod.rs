@@ -33,7 +33,6 @@ pub use spans::{KeyValue, Span, Trace, Tracer, text};
 
 /// The settings of a [`Tracer`], from the flags `--distributed-tracing-…`.
 #[derive(Debug, Clone)]
-#[cfg_attr(not(feature = "distributed-tracing"), expect(dead_code, reason = "nothing exports"))]
 pub struct Settings {
     /// Address of the collector: a gRPC target such as `host:port`.
     pub address: String,

@@ -9,6 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 pub use settings::{AutoTls, Side, TlsError, TlsSettings, TlsVersion};
 
+/// # Errors
+/// Always.
 pub fn test_certificates(_: &[String]) -> io::Result<[String; 3]> {
     Err(io::Error::other("this build lacks the feature `tls`"))
 }

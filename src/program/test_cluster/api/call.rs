@@ -22,7 +22,7 @@ pub(super) struct Context {
     pub(super) writes_keys: bool,
 }
 
-/// The URI before its slashes were trimmed. The key at the end of an action may end with a slash.
+/// The URI before its path was decoded and trimmed. The key at the end of an action may end with a slash.
 #[derive(Clone)]
 pub(super) struct SentUri(pub(super) Uri);
 

@@ -78,13 +78,16 @@ fn wrong_method(given: &Method, path: &str, right: &Method) -> Failure {
     )
 }
 
-/// Refuses other sites, removes needless slashes from the path, and runs the route to its end.
+/// Refuses other sites, decodes and trims the path, and runs the route to its end.
 async fn admit(mut request: Request, route: Next) -> Result<Response, Failure> {
     let uri = request.uri().clone();
     check_site(&uri, request.headers())
         .map_err(|reason| Failure::new(StatusCode::FORBIDDEN, reason))?;
-    let trimmed = format!("/{}", uri.path().trim_matches('/'));
-    *request.uri_mut() = trimmed.parse().map_err(Failure::bad_request)?;
+    let decoded = percent_decode_str(uri.path()).decode_utf8_lossy();
+    // Only the path of an action can be invalid after decoding, and that needs no route.
+    if let Ok(plain) = format!("/{}", decoded.trim_matches('/')).parse() {
+        *request.uri_mut() = plain;
+    }
     request.extensions_mut().insert(SentUri(uri));
     // If the client disconnects, the action still takes effect as a whole.
     tokio::spawn(route.run(request)).await.map_err(|panic| {
