@@ -98,7 +98,10 @@ def manifest(name: str, text: str, url: str) -> str:
         return re.sub(r'(?m)^  "name": "kvorum",\n', rf"\g<0>{field}", text)
     if name not in ("Cargo.toml", "pyproject.toml"):
         return text
-    package = re.search(r'(?m)^\[(package|project)\]\n(?:(?!\[).*\n)*?name = "kvorum(-(kubernetes|member|server|testing))?"\n', text)
+    package = re.search(
+        r'(?m)^\[(package|project)\]\n(?:(?!\[).*\n)*?name = "kvorum(-(kubernetes|member|server|testing))?"\n',
+        text,
+    )
     if not package or re.search(r"(?mi)^repository = ", text):
         return text
     if name == "Cargo.toml":
