@@ -309,7 +309,6 @@ impl<O: Outbox> Watchers<O> {
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_cache: request.progress_notify
-                && request.prev_kv
                 && !request.range_end.is_empty()
                 && request.key.starts_with(KUBERNETES_PREFIX),
             quiet: true,
@@ -392,7 +391,7 @@ impl<O: Outbox> Watchers<O> {
     }
 
     /// Sends a progress notification to each Live watcher of the stream that looks like the watch cache of a
-    /// Kubernetes API server: it has a range with its prefix, `prev_kv` and `progress_notify`. Returns whether there is such a watcher.
+    /// Kubernetes API server: it has `progress_notify` and a range with its prefix. Returns whether there is such a watcher.
     pub(crate) fn notify_caches(&self, stream: StreamId) -> bool {
         let slots = self.streams.get(&stream).into_iter().flat_map(|state| state.watchers.values());
         let mut caches =

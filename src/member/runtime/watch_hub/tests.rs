@@ -414,9 +414,9 @@ async fn progress_notifications_come_in_the_interval_and_to_the_quiet_only() {
 #[tokio::test(start_paused = true)]
 async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_a_short_time() {
     let member = Member::start(7);
+    // From Kubernetes 1.38 on, it does not ask for `prev_kv`.
     let cache = WatchCreateRequest {
         range_end: "/registry/b".into(),
-        prev_kv: true,
         progress_notify: true,
         ..watch("/registry/a", 0)
     };
@@ -424,7 +424,6 @@ async fn after_a_progress_request_only_a_watch_cache_hears_of_each_revision_for_
     for request in [
         WatchCreateRequest { range_end: "".into(), ..cache.clone() },
         WatchCreateRequest { key: "/a".into(), ..cache.clone() },
-        WatchCreateRequest { prev_kv: false, ..cache.clone() },
         WatchCreateRequest { progress_notify: false, ..cache.clone() },
     ] {
         let mut other = member.watch(request).await;
