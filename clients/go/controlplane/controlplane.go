@@ -39,7 +39,7 @@ const (
 
 var (
 	errNotStarted = errors.New("the API server does not run: call environment.Start first")
-	errNotKvorum  = errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD, Etcd.Path and DownloadBinaryAssets")
+	errNotKvorum  = errors.New("the store is not a kvorum; unset TEST_ASSET_ETCD and Etcd.Path")
 	errNoManager  = errors.New("no manager uses this plane; start it with StartManager, or create it with ManagerConfig")
 )
 
@@ -74,6 +74,10 @@ type Plane struct {
 
 	environment *envtest.Environment
 	program     string
+	// The store that New has chosen.
+	storePath string
+	// The API server that envtest has chosen, and the script that starts it.
+	apiServerPath, apiServerScript string
 	// The store writes the URL of its control API to this file. It is empty if the store is an etcd.
 	urlsFile string
 	// The file of the saved state. It is empty before Save.
