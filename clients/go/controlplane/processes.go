@@ -28,6 +28,9 @@ const temporaryPrefix = "k8s_test_framework_"
 // script to kvorum/envtest in your cache directory, and sets APIServer.Path to it. envtest's temporary directories
 // remain after a panic.
 //
+// The CRDs that environment.Start installs get an earlier time in their condition Established, because the API server
+// delays each create by 2 seconds while its CRD is new.
+//
 // Code that looks for a cluster by itself, as ctrl.GetConfig does, gets a server that does not exist after New, unless
 // the environment uses an existing cluster. So it cannot reach your real one.
 func New(environment *envtest.Environment) *Plane {
@@ -67,6 +70,8 @@ func (p *Plane) UseMembers(count int) error {
 
 // beforeStore runs when envtest has found or downloaded its programs, and is about to start the store.
 func (p *Plane) beforeStore() {
+	options := &p.environment.CRDInstallOptions
+	options.PollInterval = cmp.Or(options.PollInterval, crdPoll)
 	// After a failed attempt, the path is that of the script.
 	if server := p.environment.ControlPlane.GetAPIServer(); server.Path != "" && server.Path != p.apiServerScript {
 		p.apiServerPath = server.Path

@@ -17,7 +17,10 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"time"
 
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
 	"kvorum/controlplane"
@@ -98,5 +101,35 @@ func TestAFailedDownloadFailsTheStart(t *testing.T) {
 	environment.DownloadBinaryAssetsVersion = "1.9.9"
 	if _, err := environment.Start(); err == nil || !strings.Contains(err.Error(), "for version v1.9.9") {
 		t.Errorf("the error is %v", err)
+	}
+}
+
+func TestOnlyTheCRDsOfEnvtestLookOld(t *testing.T) {
+	plane.Reset(t)
+	// It returns how long before its creation the CRD was established.
+	lead := func(crd *unstructured.Unstructured) (lead time.Duration) {
+		eventually(t, func() bool {
+			must(t, plane.api.Get(t.Context(), client.ObjectKeyFromObject(crd), crd))
+			conditions, _, _ := unstructured.NestedSlice(crd.Object, "status", "conditions")
+			for _, one := range conditions {
+				if condition := one.(map[string]any); condition["type"] == "Established" && condition["status"] == "True" {
+					since, err := time.Parse(time.RFC3339, condition["lastTransitionTime"].(string))
+					must(t, err)
+					lead = crd.GetCreationTimestamp().Sub(since)
+					return true
+				}
+			}
+			return false
+		})
+		return lead
+	}
+	ofEnvtest, ofTest := object(t, sameNames[1]), object(t, sameNames[1])
+	ofEnvtest.SetName("widgets.example.com")
+	must(t, plane.api.Create(t.Context(), ofTest))
+	if ofEnvtest, ofTest := lead(ofEnvtest), lead(ofTest); ofEnvtest < 5*time.Second || ofTest > 0 {
+		t.Errorf("the CRD of envtest was established %v before its creation, and that of the test %v", ofEnvtest, ofTest)
+	}
+	if config := plane.environment.Config; config.WrapTransport != nil || config.AuthProvider != nil {
+		t.Error("the config of the test still has a hook")
 	}
 }

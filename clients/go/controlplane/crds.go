@@ -1,0 +1,75 @@
+package controlplane
+
+// This file removes the waits between the installation of the CRDs and the first custom object.
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
+)
+
+const (
+	// envtest looks for its CRDs at this interval. Its default is 100 ms, and a CRD needs about 10.
+	crdPoll = 10 * time.Millisecond
+	// The API server sleeps for 2 seconds in a create whose CRD is younger than this, or than 2 seconds in its
+	// later versions. That protects only clusters with several API servers.
+	newCRDAge = 5 * time.Second
+	// Many large CRDs could take longer than the sleep.
+	backdatingMax = time.Second
+)
+
+var crds = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
+
+// backdateCRDs makes the CRDs that envtest has just installed look old. A failure only leaves the sleep, so it
+// must not fail the start.
+func (p *Plane) backdateCRDs() {
+	api, err := dynamic.NewForConfig(p.environment.Config)
+	if err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	began := time.Now()
+	// The last ones are the youngest.
+	for _, crd := range slices.Backward(p.environment.CRDs) {
+		// The limit cancels no request, which could then arrive during the test.
+		if time.Since(began) > backdatingMax {
+			return
+		}
+		_ = backdate(ctx, api.Resource(crds), crd.Name)
+	}
+}
+
+func backdate(ctx context.Context, api dynamic.ResourceInterface, name string) error {
+	crd, err := api.Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	conditions, _, _ := unstructured.NestedSlice(crd.Object, "status", "conditions")
+	for at, one := range conditions {
+		condition, _ := one.(map[string]any)
+		since, err := time.Parse(time.RFC3339, fmt.Sprint(condition["lastTransitionTime"]))
+		if err != nil || condition["type"] != "Established" || condition["status"] != "True" || time.Since(since) > newCRDAge {
+			continue
+		}
+		// Unlike an update, this does not conflict with the API server's own controllers.
+		path := fmt.Sprintf("/status/conditions/%d/", at)
+		patch, err := json.Marshal([]map[string]any{
+			{"op": "test", "path": path + "type", "value": "Established"},
+			{"op": "replace", "path": path + "lastTransitionTime", "value": metav1.NewTime(crd.GetCreationTimestamp().Add(-newCRDAge))},
+		})
+		if err == nil {
+			_, err = api.Patch(ctx, name, types.JSONPatchType, patch, metav1.PatchOptions{FieldManager: "kvorum"}, "status")
+		}
+		return err
+	}
+	return nil
+}
