@@ -2,7 +2,8 @@
 // and finds the bugs of controllers with faults.
 //
 //	plane := controlplane.New(environment)  // directly before environment.Start
-//	err := plane.StartManager(newManager)   // after it
+//	err := plane.UseControllers()           // also before it, if you want garbage collection
+//	err = plane.StartManager(newManager)    // after it
 //	err = plane.Save()                      // after the CRDs and fixtures exist
 //	plane.Reset(t)                          // at the beginning of each test
 //	plane.Explore(t, create, change)        // a test without assertions
@@ -12,9 +13,7 @@
 package controlplane
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
@@ -60,7 +59,7 @@ type Plane struct {
 	// logs that one still runs, and continues, because a controller can be busy all the time.
 	ReconcileTimeout time.Duration
 	// Settle makes Reset continue until nothing has differed for this time. Set it, to 2 seconds for example,
-	// if controllers run in other processes, such as a kube-controller-manager.
+	// if you run controllers in other processes. Those of UseControllers do not need it.
 	Settle time.Duration
 	// RepairTimeout is how long Explore waits for the state of the clean runs before it reports a difference.
 	// By default it waits for 5 seconds, and for up to 65 seconds if a reconcile is going to be repeated. If that
@@ -78,6 +77,8 @@ type Plane struct {
 	storePath string
 	// The API server that envtest has chosen, and the script that starts it.
 	apiServerPath, apiServerScript string
+	// It is nil without UseControllers.
+	controllers *controllers
 	// The store writes the URL of its control API to this file. It is empty if the store is an etcd.
 	urlsFile string
 	// The file of the saved state. It is empty before Save.
@@ -101,6 +102,9 @@ type Plane struct {
 func (p *Plane) Save() error {
 	if p.store() == nil {
 		return errors.New("the store does not run: call Save after environment.Start, and do not use an existing cluster")
+	}
+	if _, err := p.waitForCollection(context.Background()); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -131,69 +135,6 @@ func (p *Plane) SaveSnapshot(file string) error {
 	defer cancel()
 	_, err := p.run(ctx, "snapshot", "save", file)
 	return err
-}
-
-// Reset ends all faults and puts the saved state back. It returns when the informers of NewInformer have
-// that state. If the test fails, its log gets the objects that it has changed.
-func (p *Plane) Reset(t T) {
-	t.Helper()
-	p.Heal(t)
-	if err := p.reset(t); err != nil {
-		t.Fatalf("cannot reset the control plane: %v", err)
-	}
-	t.Cleanup(func() {
-		t.Helper()
-		if !t.Failed() {
-			return
-		}
-		if changes, err := p.Diff(); err != nil {
-			t.Logf("cannot show what the test has changed: %v", err)
-		} else {
-			t.Logf("the test has changed:\n%s", cmp.Or(changes, "nothing"))
-		}
-	})
-	t.Cleanup(func() {
-		t.Helper()
-		p.checkManager(t)
-	})
-}
-
-// reset repeats the reset until the controllers have seen it and have written nothing in response.
-func (p *Plane) reset(t T) error {
-	t.Helper()
-	reconcileTimeout := cmp.Or(p.ReconcileTimeout, 2*time.Second)
-	ctx, cancel := context.WithTimeout(context.Background(), timeout+2*reconcileTimeout+2*p.Settle)
-	defer cancel()
-	flags := []string{"--write-out=json"}
-	if p.Settle > 0 {
-		flags = append(flags, "--settle="+p.Settle.String())
-	}
-	var lists []list
-	for began, first := time.Now(), true; ; first = false {
-		output, err := p.state(ctx, "reset", flags...)
-		if err != nil {
-			return err
-		}
-		var written struct{ Deleted, Restored []string }
-		if err := json.Unmarshal([]byte(output), &written); err != nil {
-			return fmt.Errorf("cannot read the output of %s: %w", p.program, err)
-		}
-		keys := append(written.Deleted, written.Restored...)
-		if !first && len(keys) == 0 && behind(lists) == nil {
-			return nil
-		}
-		// The next pass only confirms this one.
-		flags = flags[:1]
-		if len(keys) > 0 && time.Since(began) > timeout/2+reconcileTimeout+p.Settle {
-			return fmt.Errorf("a controller keeps changing %v; call Save after it has started, or use Exclude", keys)
-		}
-		if lists, err = p.catchUp(ctx); err != nil {
-			return err
-		}
-		if !waitForWorkers(reconcileTimeout) {
-			t.Logf("a reconcile still runs after %v, and may change the state of this test; raise ReconcileTimeout", reconcileTimeout)
-		}
-	}
 }
 
 // Diff returns the objects that differ from the saved state, one per line. It is empty if none does.

@@ -5,6 +5,7 @@ package controlplane
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync/atomic"
@@ -56,6 +57,10 @@ func (p *Plane) addHooks() {
 // afterCRDs runs when envtest has installed the CRDs, and before it installs the webhooks.
 func (p *Plane) afterCRDs() error {
 	p.backdateCRDs()
+	if err := p.startControllers(); err != nil {
+		// envtest says before this that it cannot install webhooks.
+		return fmt.Errorf("the cause is UseControllers: %w", err)
+	}
 	return nil
 }
 
@@ -70,6 +75,9 @@ func (a *authnHook) Start() error {
 	a.isStarting.Store(true)
 	return a.Authn.Start()
 }
+
+// Stop is called when the API server has ended.
+func (a *authnHook) Stop() error { return errors.Join(a.plane.stopControllers(), a.Authn.Stop()) }
 
 func (a *authnHook) AddUser(user envtest.User, base *rest.Config) (*rest.Config, error) {
 	config, err := a.Authn.AddUser(user, base)

@@ -96,3 +96,16 @@ func startInstead(store *envtest.Etcd, path string) {
 	// After an error, the first Start runs the same program again, and reports its error.
 	_ = store.Start()
 }
+
+// expectedAPIServer returns the program that envtest is going to start, or "" if that is not known yet.
+func (p *Plane) expectedAPIServer() string {
+	if p.environment.DownloadBinaryAssets {
+		return ""
+	}
+	// This is the order in which envtest looks.
+	path := cmp.Or(p.environment.ControlPlane.GetAPIServer().Path, os.Getenv("TEST_ASSET_KUBE_APISERVER"))
+	if assets := cmp.Or(os.Getenv("KUBEBUILDER_ASSETS"), p.environment.BinaryAssetsDirectory); assets != "" {
+		path = cmp.Or(path, filepath.Join(assets, "kube-apiserver"))
+	}
+	return path
+}

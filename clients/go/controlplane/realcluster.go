@@ -53,14 +53,17 @@ var ofOtherClusters = []string{
 	"KUBE_USER",
 }
 
+func usesExistingCluster(environment *envtest.Environment) bool {
+	if environment.UseExistingCluster != nil {
+		return *environment.UseExistingCluster
+	}
+	return strings.EqualFold(os.Getenv("USE_EXISTING_CLUSTER"), "true")
+}
+
 // hideRealCluster lets ctrl.GetConfig and its like find no server for the rest of the process.
 func hideRealCluster(environment *envtest.Environment) {
-	usesExisting := strings.EqualFold(os.Getenv("USE_EXISTING_CLUSTER"), "true")
-	if environment.UseExistingCluster != nil {
-		usesExisting = *environment.UseExistingCluster
-	}
 	isInsidePlane := filepath.Dir(os.Getenv("KUBECONFIG")) == os.Getenv("KVORUM_KUBERNETES_DIRECTORY")
-	if usesExisting || isInsidePlane {
+	if usesExistingCluster(environment) || isInsidePlane {
 		return
 	}
 	kubeconfig := writeNoCluster()

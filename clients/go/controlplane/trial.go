@@ -129,7 +129,7 @@ func (r *trial) watch(step int, isClean bool) error {
 
 // observe lists the objects last, so that they include the work of each reconcile that counts as done.
 func (r *trial) observe(got *observation, isClean bool) (err error) {
-	err = r.waitForQuiet(r.ctx)
+	err = r.waitForAll()
 	if got.isBusy = errors.Is(err, errBusy); err != nil && !got.isBusy {
 		return err
 	}
@@ -141,4 +141,19 @@ func (r *trial) observe(got *observation, isClean bool) (err error) {
 	}
 	got.objects, err = takeSnapshot(r.api, r.resources, r.plane.Ignore)
 	return err
+}
+
+// waitForAll waits for the manager, and for the controllers of UseControllers. Otherwise the moment at which they
+// delete an object would decide whether a run has it.
+func (r *trial) waitForAll() error {
+	for began := time.Now(); time.Since(began) < terminationMax+busyMax; {
+		if err := r.waitForQuiet(r.ctx); err != nil {
+			return err
+		}
+		// The manager reacts to what a namespace has taken with it.
+		if hasWaited, err := r.plane.waitForCollection(r.ctx); err != nil || !hasWaited {
+			return err
+		}
+	}
+	return errBusy
 }
