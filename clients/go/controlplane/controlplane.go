@@ -90,11 +90,21 @@ type Plane struct {
 	requeues requeues
 	// It is nil before StartManager.
 	manager *runningManager
+	// The number of calls of StartManager, without those of tests that have ended, and its value at Save.
+	starts, startsAtSave int
+	// It is true once a manager of StartManager has undone a reset.
+	resetsWithoutManager bool
+	// It belongs to the test that has last called Reset, and is nil between tests.
+	testHasEnded atomic.Pointer[atomic.Bool]
+	// It is true if ManagerConfig was called outside a test.
+	suiteHasConfig atomic.Bool
 	// The names of the tests that expect this.
 	allowsFaultsWithoutEffect, allowsManagerFailure sync.Map
 
 	mutex     sync.Mutex
 	informers []informer
+	// The number of all informers that were created.
+	informerCount int
 }
 
 // Save records the state with which each test begins. It first waits until nothing is written for 200 ms.
@@ -108,6 +118,7 @@ func (p *Plane) Save() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+	p.startsAtSave = p.starts
 	// envtest removes this directory.
 	p.stateFile = filepath.Join(p.environment.ControlPlane.Etcd.DataDir, "saved.state")
 	arguments := []string{"state", "save", p.stateFile}

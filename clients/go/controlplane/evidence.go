@@ -57,6 +57,11 @@ func (p *Plane) checkManager(t T) {
 	if err := p.startManager(running.create, true); err != nil {
 		t.Fatalf("cannot replace the manager, which has ended (%v): %v", failure, err)
 	}
+	p.failForManager(t, failure)
+}
+
+func (p *Plane) failForManager(t T, failure error) {
+	t.Helper()
 	if _, isAllowed := p.allowsManagerFailure.Load(nameOf(t)); failure != nil && !isAllowed {
 		t.Fatalf("%v\nIf the test expects that, call AllowManagerFailure.", failure)
 	}

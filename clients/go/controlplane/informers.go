@@ -31,12 +31,14 @@ type informer struct {
 	kind   string
 	// It is true if its manager is of StartManager.
 	isManaged bool
+	// So many informers were created before it.
+	number int
 }
 
 // list has what an informer must contain: the resourceVersion of each object.
 type list struct {
 	informer informer
-	// It is nil if the resource does not exist, because its CRD was deleted.
+	// It is nil if the resource does not exist, because its CRD was deleted, or if the test of the informer has ended.
 	versions map[string]string
 }
 
@@ -58,7 +60,8 @@ func (p *Plane) newInformer(isManaged bool, source cache.ListerWatcher, example 
 	}
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
-	p.informers = append(p.informers, informer{created, cache.ToListerWithContext(source), kind, isManaged})
+	p.informers = append(p.informers, informer{created, cache.ToListerWithContext(source), kind, isManaged, p.informerCount})
+	p.informerCount++
 	return created
 }
 
@@ -67,6 +70,22 @@ func (p *Plane) dropManagedInformers() {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	p.informers = slices.DeleteFunc(p.informers, func(one informer) bool { return one.isManaged })
+}
+
+func (p *Plane) informersSoFar() int {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	return p.informerCount
+}
+
+// dropUnstartedInformers is for the managers that a test has created and not started. It keeps the first informers.
+func (p *Plane) dropUnstartedInformers(kept int) {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	p.informers = slices.DeleteFunc(p.informers, func(one informer) bool {
+		starter, canTell := one.SharedIndexInformer.(interface{ HasStarted() bool })
+		return one.number >= kept && canTell && !starter.HasStarted()
+	})
 }
 
 // catchUp waits until each informer equals a new list, and returns the lists.
@@ -103,12 +122,12 @@ func (i informer) catchUp(ctx context.Context) (list, error) {
 			}
 		}
 	}
-	return list{}, fmt.Errorf("the informer of %s does not catch up; check that its manager runs: %w", i.kind, errors.Join(cause, ctx.Err()))
+	return list{}, fmt.Errorf("the informer of %s does not catch up; start its manager before Reset, or create that manager after Reset: %w", i.kind, errors.Join(cause, ctx.Err()))
 }
 
 func (i informer) list(ctx context.Context) (list, error) {
 	objects, err := i.lister.ListWithContext(ctx, metav1.ListOptions{})
-	if apierrors.IsNotFound(err) {
+	if apierrors.IsNotFound(err) || errors.Is(err, errTestEnded) {
 		return list{informer: i}, nil
 	} else if err != nil {
 		return list{}, err

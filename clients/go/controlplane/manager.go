@@ -33,19 +33,33 @@ type runningManager struct {
 // its requests, so give the test's client the config of envtest. Call it after environment.Start.
 //
 // Also set options.Cache.NewInformer to NewInformer. Explore cannot restart such a manager or read its log.
+//
+// If a test calls it after Reset, the config's requests fail once that test has ended, so that the manager cannot
+// undo the next Reset. That does not hold in a suite that also calls it outside its tests.
 func (p *Plane) ManagerConfig() *rest.Config {
 	if p.environment.Config == nil {
 		panic(errNotStarted)
 	}
+	return p.managerConfig(p.ownerOfNewConfig())
+}
+
+func (p *Plane) managerConfig(testHasEnded *atomic.Bool) *rest.Config {
 	config := rest.CopyConfig(p.environment.Config)
 	life := p.traffic.newLife()
-	config.Wrap(func(next http.RoundTripper) http.RoundTripper { return &transport{next, &p.traffic, life} })
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper {
+		return &transport{next, &p.traffic, life, testHasEnded}
+	})
 	return config
 }
 
 // StartManager starts a manager with ManagerConfig and NewInformer, instead of the one that it has started
 // before. Explore can restart it. Call StopManager before environment.Stop.
-func (p *Plane) StartManager(create NewManager) error { return p.startManager(create, false) }
+//
+// A manager that a test starts after Reset ends with that test. The one that it has replaced then starts again.
+func (p *Plane) StartManager(create NewManager) error {
+	p.starts++
+	return p.startManager(create, false)
+}
 
 func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error) {
 	if p.environment.Config == nil {
@@ -66,7 +80,7 @@ func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error
 	yes := true
 	options.Controller.SkipNameValidation = &yes
 	options.Logger = p.requeues.logger(log.Log)
-	config := p.ManagerConfig()
+	config := p.managerConfig(nil)
 	if isOnlyCandidate {
 		config.Wrap(func(next http.RoundTripper) http.RoundTripper { return &onlyCandidate{next: next} })
 	}

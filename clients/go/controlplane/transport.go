@@ -47,9 +47,15 @@ type transport struct {
 	next     http.RoundTripper
 	traffic  *traffic
 	isKilled *atomic.Bool
+	// It is nil if the manager belongs to no test.
+	testHasEnded *atomic.Bool
 }
 
-var errKilled = errors.New("kvorum has killed this manager")
+var (
+	errKilled    = errors.New("kvorum has killed this manager")
+	errTestEnded = errors.New("the test that has called ManagerConfig for this manager has ended; stop the manager with " +
+		"its test, or call ManagerConfig before the first Reset")
+)
 
 func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	isSent := false
@@ -66,6 +72,9 @@ func (t *transport) RoundTrip(request *http.Request) (*http.Response, error) {
 	switch {
 	case c.verb == "":
 		return send()
+	// A manager that loses its Lease ends with an error, which would fail a later test.
+	case t.testHasEnded != nil && t.testHasEnded.Load() && c.verb != "watch" && c.resource.Resource != "leases":
+		return nil, errTestEnded
 	case c.verb == "watch":
 		response, err := send()
 		if err == nil {

@@ -59,11 +59,13 @@ func start(environment *envtest.Environment, settings ...func(*controlplane.Plan
 		return s, err
 	}
 	s.api = client.WithFieldOwner(s.api, "test")
-	return s, s.StartManager(func(config *rest.Config, options manager.Options) (_ manager.Manager, err error) {
-		config.UserAgent = "widget-controller"
-		if s.manager, err = manager.New(config, options); err != nil {
-			return nil, err
-		}
-		return s.manager, Add(s.manager)
-	})
+	return s, s.StartManager(s.newManager)
+}
+
+func (s *suite) newManager(config *rest.Config, options manager.Options) (_ manager.Manager, err error) {
+	config.UserAgent = "widget-controller"
+	if s.manager, err = manager.New(config, options); err != nil {
+		return nil, err
+	}
+	return s.manager, Add(s.manager)
 }

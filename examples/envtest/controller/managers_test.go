@@ -1,0 +1,123 @@
+package controller
+
+// These tests check suites with a manager for each test. A suite of your own needs none of them.
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/rest"
+	"k8s.io/utils/ptr"
+	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+
+	"kvorum/controlplane"
+)
+
+// keeping returns a manager that creates a ConfigMap whenever it is missing, and so undoes a reset.
+func keeping(name string) controlplane.NewManager {
+	return func(config *rest.Config, options manager.Options) (manager.Manager, error) {
+		m, err := manager.New(config, options)
+		if err != nil {
+			return nil, err
+		}
+		create := func(ctx context.Context, _ reconcile.Request) (reconcile.Result, error) {
+			return reconcile.Result{}, client.IgnoreAlreadyExists(m.GetClient().Create(ctx, settings(name)))
+		}
+		return m, builder.ControllerManagedBy(m).For(&corev1.Namespace{}).
+			Watches(&corev1.ConfigMap{}, &handler.EnqueueRequestForObject{}).Complete(reconcile.Func(create))
+	}
+}
+
+// ownManager creates a manager as a suite does that has no use for StartManager.
+func ownManager(t *testing.T, config *rest.Config, name string) manager.Manager {
+	var options manager.Options
+	options.Cache.NewInformer = plane.NewInformer
+	options.Metrics.BindAddress = "0"
+	options.Controller.SkipNameValidation = ptr.To(true)
+	m, err := keeping(name)(config, options)
+	must(t, err)
+	return m
+}
+
+// runUntilEnd runs a manager until the end of this test.
+func runUntilEnd(t *testing.T, m manager.Manager) {
+	var running sync.WaitGroup
+	running.Add(1)
+	go func() {
+		defer running.Done()
+		_ = m.Start(t.Context())
+	}()
+	t.Cleanup(running.Wait)
+}
+
+// runSpecs runs tests that begin with this function. Each must see the object of its own manager, and no other.
+func runSpecs(t *testing.T, begin func(t *testing.T, name string)) {
+	for number := range 3 {
+		t.Run(fmt.Sprint(number), func(t *testing.T) {
+			name := fmt.Sprint("kept-", number)
+			begin(t, name)
+			eventually(t, func() bool { return plane.exists(t, plane.api, name) })
+			if earlier := fmt.Sprint("kept-", number-1); plane.exists(t, plane.api, earlier) {
+				t.Errorf("%s exists", earlier)
+			}
+		})
+	}
+}
+
+// withoutManager stops the manager of the suite for the time of this test.
+func withoutManager(t *testing.T) {
+	must(t, plane.StopManager())
+	t.Cleanup(func() { must(t, plane.StartManager(plane.newManager)) })
+}
+
+func TestEachTestCanStartAManagerAfterReset(t *testing.T) {
+	withoutManager(t)
+	runSpecs(t, func(t *testing.T, name string) {
+		plane.Reset(t)
+		must(t, plane.StartManager(keeping(name)))
+	})
+}
+
+func TestEachTestCanStartAManagerBeforeReset(t *testing.T) {
+	withoutManager(t)
+	runSpecs(t, func(t *testing.T, name string) {
+		must(t, plane.StartManager(keeping(name)))
+		plane.Reset(t)
+	})
+}
+
+func TestTheManagerOfTheSuiteReturnsAfterThatOfATest(t *testing.T) {
+	runSpecs(t, func(t *testing.T, name string) {
+		plane.Reset(t)
+		must(t, plane.StartManager(keeping(name)))
+	})
+	plane.Reset(t)
+	widget := NewWidget("default", "lamp")
+	must(t, plane.api.Create(t.Context(), widget))
+	plane.waitForController(t, widget)
+}
+
+func TestAManagerThatATestDoesNotStopCannotUndoAReset(t *testing.T) {
+	whole := t
+	runSpecs(t, func(t *testing.T, name string) {
+		plane.Reset(t)
+		runUntilEnd(whole, ownManager(t, plane.ManagerConfig(), name))
+	})
+}
+
+func TestResetDoesNotWaitForAManagerThatHasNeverStarted(t *testing.T) {
+	t.Run("creates it", func(t *testing.T) {
+		plane.Reset(t)
+		// An index does the same.
+		_, err := ownManager(t, plane.environment.Config, "kept").GetCache().GetInformer(t.Context(), &corev1.Secret{})
+		must(t, err)
+	})
+	plane.Reset(t)
+}
