@@ -4,6 +4,8 @@
 //! API server ──▶ --listen-client-urls ──▶ the next member that accepts the connection
 //! ```
 //!
+//! A member that has lost the others drains, so that its clients connect again and reach another one.
+//!
 //! Inside `run`, the members are those of its cluster. The faults then begin once an API server has started on it, and
 //! no CRD or webhook has been installed for `SETUP_PAUSE`.
 
@@ -38,9 +40,12 @@ const SETUP_MAX: Duration = Duration::from_secs(120);
 /// The pause between two looks at these keys, and after a connection that cannot be accepted.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// With one URL, a client cannot turn to another member by itself, so no retry would help while its member is partitioned.
+const DRAIN_AFTER: Duration = Duration::from_secs(2);
+
 /// Serves until the future is dropped. `port` is that of the HTTP API.
 pub(super) async fn serve(
-    config: Config,
+    mut config: Config,
     port: u16,
     urls_file: Option<&mut ReadyFile>,
 ) -> Result<(), String> {
@@ -55,6 +60,9 @@ pub(super) async fn serve(
     })?;
     let url = url.with_port(listener.local_addr().map_err(|error| error.to_string())?.port());
     let members = usize::try_from(config.test_members).unwrap_or(usize::MAX);
+    if config.drain_after_leader_loss.is_zero() {
+        config.drain_after_leader_loss = DRAIN_AFTER;
+    }
     let builder = super::builder().members(members).config(move |member| {
         let Config {
             heartbeat_interval,

@@ -6,6 +6,7 @@ mod explore;
 mod failover;
 mod flags;
 mod kubernetes;
+mod one_url;
 mod other_users;
 mod processes;
 mod run;
