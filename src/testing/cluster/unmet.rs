@@ -2,10 +2,13 @@
 //!
 //! Only faults of requests, watchers, leases and tokens count. Those of a schedule do not, because its report names them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::prefixes::Prefixes;
+use crate::actions::method::Method;
 use crate::actions::selector::escaped;
 use crate::actions::{Action, Meets};
 use crate::trace::seen::Seen;
@@ -16,6 +19,8 @@ const FAULTS_MAX: usize = 1000;
 const WARNINGS_MAX: usize = 20;
 /// The most ranges of one request whose prefixes are recorded.
 const RANGES_MAX: usize = 16;
+/// The most resources of Kubernetes that are remembered.
+const RESOURCES_MAX: usize = 5000;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -26,6 +31,8 @@ pub(super) struct UnmetFaults {
     /// The actions of this kind that are being applied, by their numbers, and whether a schedule has caused them.
     in_progress: BTreeMap<u64, (Action, bool)>,
     prefixes: Prefixes,
+    /// The prefixes of the Kubernetes resources that an API server watches for its caches.
+    watched_resources: BTreeSet<Bytes>,
 }
 
 impl Reader for UnmetFaults {
@@ -59,6 +66,12 @@ impl Reader for UnmetFaults {
             }
             Event::Client { seen: Seen::Watching { range: (key, _), .. }, .. } => {
                 self.prefixes.add(key);
+                let resource = key.strip_prefix(b"/registry/");
+                if resource.is_some_and(|name| name.ends_with(b"/"))
+                    && self.watched_resources.len() < RESOURCES_MAX
+                {
+                    self.watched_resources.insert(key.clone());
+                }
             }
             _ => {}
         }
@@ -99,11 +112,31 @@ impl UnmetFaults {
     }
 
     fn warning(&self, fault: &Action) -> String {
-        let next = match self.similar_prefix(fault) {
-            Some(prefix) => format!("did you mean the prefix {}?", escaped(prefix.as_bytes())),
-            None => "check its options, and that it comes before the request".to_owned(),
+        let check = "check its options, and that it comes before the request";
+        let next = if let Some(prefix) = self.similar_prefix(fault) {
+            format!("did you mean the prefix {}?", escaped(prefix.as_bytes()))
+        } else if let Some(resource) = self.cached_resource(fault) {
+            format!(
+                "from Kubernetes 1.38 on, the API server reads objects from its cache, so the store sees no \
+                 namespace or name of a read. Use the prefix {}. With an earlier version, {check}",
+                escaped(resource)
+            )
+        } else {
+            check.to_owned()
         };
         format!("the fault `{fault}` had no effect; {next}")
+    }
+
+    /// The prefix of a Kubernetes resource, if the fault is for the reads of only some of its objects.
+    fn cached_resource(&self, fault: &Action) -> Option<&Bytes> {
+        let selector = fault.selector()?;
+        if !selector.methods.iter().any(|methods| methods.selects(Method::Range, false)) {
+            return None;
+        }
+        let is_narrower = |resource: &&Bytes| {
+            selector.prefixes.iter().any(|one| one.starts_with(resource) && one != *resource)
+        };
+        self.watched_resources.iter().find(is_narrower)
     }
 
     fn similar_prefix(&self, fault: &Action) -> Option<&str> {
@@ -137,6 +170,23 @@ mod tests {
         let warnings = cluster.take_warnings(None);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("lose-response") && warnings[1].contains("expire-tokens"));
+    }
+
+    #[tokio::test]
+    async fn a_fault_for_the_reads_of_one_namespace_names_the_cache_of_kubernetes() {
+        let cluster = Cluster::builder().members(1).kvorum_errors().start().await.unwrap();
+        let client = cluster.connect(0);
+        let _cache = client.watch_prefix("/registry/pods/").await.unwrap();
+        for options in [
+            "prefix=/registry/pods/shop/ method=read",
+            "prefix=/registry/pods/shop/",
+            "prefix=/registry/pods/ method=read",
+        ] {
+            cluster.apply(&format!("delay-request 1ms {options}").parse().unwrap()).await.unwrap();
+        }
+        let warnings = cluster.take_warnings(None);
+        let advises = |warning: &String| warning.contains("Use the prefix /registry/pods/.");
+        assert_eq!(Vec::from_iter(warnings.iter().map(advises)), [true, false, false]);
     }
 
     #[tokio::test]
