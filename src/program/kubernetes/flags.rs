@@ -81,22 +81,19 @@ impl Flags<'_> {
     }
 
     pub(super) fn of_scheduler(&self) -> Vec<OsString> {
-        self.of_client(OF_SCHEDULER)
+        of_client(&self.directory.join(OF_SCHEDULER), &self.options.api_server_flags)
     }
 
     pub(super) fn of_controller_manager(&self) -> Vec<OsString> {
         let Credentials { ca, server, .. } = self.credentials;
-        let mut flags = self.of_client(OF_CONTROLLER_MANAGER);
+        let kubeconfig = self.directory.join(OF_CONTROLLER_MANAGER);
+        let mut flags = of_controller_manager(&kubeconfig, &self.options.api_server_flags);
         flags.extend([
             flag("cluster-signing-cert-file", &ca.certificate),
             flag("cluster-signing-key-file", &ca.key),
             flag("root-ca-file", &ca.certificate),
             flag("service-account-private-key-file", &server.key),
             flag("use-service-account-credentials", "true"),
-            // Its start creates about 40 service accounts and their tokens. The usual burst would stretch that to seconds.
-            flag("kube-api-burst", "200"),
-            // The default is a directory of the system.
-            flag("flex-volume-plugin-dir", self.directory.join("plugins")),
         ]);
         let mut controllers = "*,bootstrapsigner,tokencleaner".to_owned();
         if self.options.nodes > 0 {
@@ -109,20 +106,6 @@ impl Flags<'_> {
         flags
     }
 
-    fn of_client(&self, kubeconfig: &str) -> Vec<OsString> {
-        let mut flags = vec![
-            flag("kubeconfig", self.directory.join(kubeconfig)),
-            // Each is the only one, and would exit when the store has no leader for a while.
-            flag("leader-elect", "false"),
-            // Nobody reads its metrics, and parallel runs would need different ports.
-            flag("secure-port", "0"),
-        ];
-        for name in SHARED {
-            flags.extend(self.values_of(name).into_iter().map(|value| flag(name, value)));
-        }
-        flags
-    }
-
     fn values_of(&self, name: &str) -> Vec<&str> {
         values_of(&self.options.api_server_flags, name)
     }
@@ -131,6 +114,32 @@ impl Flags<'_> {
     fn lists(&self, name: &str, item: &str) -> bool {
         self.values_of(name).iter().any(|list| list.split(',').any(|one| one.trim() == item))
     }
+}
+
+/// Those that every controller manager of a test gets. It can write to the directory of `kubeconfig`.
+pub(super) fn of_controller_manager(kubeconfig: &Path, of_api_server: &[String]) -> Vec<OsString> {
+    let mut flags = of_client(kubeconfig, of_api_server);
+    flags.extend([
+        // Its start creates about 40 service accounts and their tokens. The usual burst would stretch that to seconds.
+        flag("kube-api-burst", "200"),
+        // The default is a directory of the system.
+        flag("flex-volume-plugin-dir", kubeconfig.with_file_name("plugins")),
+    ]);
+    flags
+}
+
+fn of_client(kubeconfig: &Path, of_api_server: &[String]) -> Vec<OsString> {
+    let mut flags = vec![
+        flag("kubeconfig", kubeconfig),
+        // Each is the only one, and would exit when the store has no leader for a while.
+        flag("leader-elect", "false"),
+        // Nobody reads its metrics, and parallel runs would need different ports.
+        flag("secure-port", "0"),
+    ];
+    for name in SHARED {
+        flags.extend(values_of(of_api_server, name).into_iter().map(|value| flag(name, value)));
+    }
+    flags
 }
 
 pub(super) fn flag(name: &str, value: impl Into<OsString>) -> OsString {

@@ -8,11 +8,13 @@
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `reset`, `caches` | prepare the control plane for the next test |
 //! | `client`, `kubectl` | their requests |
+//! | `controller_manager` | the controllers for envtest |
 //! | `variables` | what the command gets |
 
 mod access;
 mod caches;
 mod client;
+pub(crate) mod controller_manager;
 mod credentials;
 mod egress;
 mod flags;

@@ -21,6 +21,7 @@ use super::envtest::assets;
 const RELEASE: &str = "v1.34.3";
 /// With this flag, a real API server ends at once.
 const NO_START: &str = "--api-server-flags=--no-such-flag";
+const PROGRAMS: [&str; 2] = ["kube-apiserver", "kubectl"];
 const STAND_IN: &str = "the stand-in has run";
 
 /// What the mirror does with a program.
@@ -68,17 +69,17 @@ type Programs = BTreeMap<&'static str, (Vec<u8>, String)>;
 impl Mirror {
     /// It serves the installed programs.
     fn start() -> Mirror {
-        Mirror::serving(|name| fs::read(assets().join(name)).unwrap())
+        Mirror::serving(&PROGRAMS, |name| fs::read(assets().join(name)).unwrap())
     }
 
     /// Its programs are scripts that only print `STAND_IN`.
     fn with_stand_ins() -> Mirror {
-        Mirror::serving(|_| format!("#!/bin/sh\necho {STAND_IN}\n").into())
+        Mirror::serving(&PROGRAMS, |_| format!("#!/bin/sh\necho {STAND_IN}\n").into())
     }
 
-    fn serving(content_of: fn(&str) -> Vec<u8>) -> Mirror {
+    fn serving(names: &[&'static str], content_of: fn(&str) -> Vec<u8>) -> Mirror {
         let mut programs = Programs::new();
-        for name in ["kube-apiserver", "kubectl"] {
+        for &name in names {
             let content = content_of(name);
             let checksum = format!("{:x}", Sha256::digest(&content));
             programs.insert(name, (content, checksum));
@@ -226,6 +227,37 @@ fn assert_download_fails(mode: Mode, version: &str, part: &str) {
     assert!(code == Some(125) && output.contains(part), "{mode:?}: {output}");
     assert_eq!(cached(cache.path()), [""; 0], "{mode:?}");
     assert!(!output.contains("name a mirror") && !output.contains("proxy"), "{output}");
+}
+
+#[test]
+fn envtest_gets_the_controller_manager_of_its_api_server_or_learns_how_to_get_one() {
+    const MANAGER: &str = "kube-controller-manager";
+    let mirror = Mirror::serving(&[MANAGER], |_| b"#!/bin/sh\necho downloaded \"$@\"\n".into());
+    let directory = tempfile::tempdir().unwrap();
+    let script = r#"program() { mkdir -p "${1%/*}"; printf '#!/bin/sh\necho Kubernetes %s\n' "$2" >"$1"; chmod +x "$1"; }
+        program assets/kube-apiserver v1.34.3
+        program bin/kube-controller-manager "$1"
+        PATH=$PWD/bin:$PATH "$0" test-cluster controller-manager assets/kube-apiserver files/kubeconfig namespace \
+            --feature-gates=AllBeta=true --secure-port=6443"#;
+    let start_with_installed = |version: &str| {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", script]).arg(kvorum()).arg(version).current_dir(&directory).env_clear();
+        let variables = mirror.command(directory.path(), "");
+        command.envs(variables.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        ended(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+    };
+    assert_eq!(start_with_installed("v1.34.1"), (Some(0), "Kubernetes v1.34.1\n".to_owned()));
+
+    mirror.set(Mode::Missing);
+    let (code, output) = start_with_installed("v1.33.0");
+    assert!(code == Some(125) && output.contains("Put one into $PATH or beside"), "{output}");
+
+    mirror.set(Mode::Whole);
+    let (code, output) = start_with_installed("v1.33.0");
+    assert_eq!(code, Some(0), "{output}");
+    for part in ["downloaded ", "--controllers=namespace", "=AllBeta=true", "--secure-port=0"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
 }
 
 #[test]

@@ -183,8 +183,8 @@ impl Cache {
         }
         if let Some(program) = programs.iter().find(|name| ![API_SERVER, KUBECTL].contains(name)) {
             return Err(format!(
-                "there is no download of {program} for macOS, and none of this version is installed. Leave out \
-                 --controllers and --nodes, or install the programs:\n{}",
+                "there is no download of {program} for macOS, and none of this version is installed. Test \
+                 without controllers and nodes, or install the programs:\n{}",
                 conda_command(Some(wanted))
             ));
         }

@@ -91,7 +91,7 @@ fn a_download_that_cannot_work_says_why_and_leaves_no_program() {
         ("1.32", &BOTH, "it has no kube-apiserver"),
         ("1.35", &BOTH, "one of these: v1.32.0, v1.33.0, v1.34.1, v1.34.2, v1.34.10"),
         ("1.34.3", &BOTH, "no Kubernetes v1.34.3"),
-        ("1.34", &[API_SERVER, CONTROLLER_MANAGER], "Leave out --controllers and --nodes"),
+        ("1.34", &[API_SERVER, CONTROLLER_MANAGER], "Test without controllers and nodes"),
         ("1.34", &[API_SERVER, CONTROLLER_MANAGER], "kubernetes-server=1.34 "),
     ] {
         let error = mac.fill(version, programs).unwrap_err();

@@ -113,6 +113,42 @@ impl Programs {
     }
 }
 
+/// A controller manager that fits this API server. Blocks, and can download it.
+pub(super) fn controller_manager_for(api_server: &Path) -> Result<PathBuf, String> {
+    let installed = search(CONTROLLER_MANAGER, api_server.parent())?;
+    if let Some(beside) = installed.as_ref().filter(|path| path.parent() == api_server.parent()) {
+        return Ok(beside.clone());
+    }
+    let Some(release) = version_of(api_server) else {
+        return installed.ok_or_else(|| {
+            format!(
+                "{} --version names no release of Kubernetes; put a {CONTROLLER_MANAGER} beside it",
+                api_server.display()
+            )
+        });
+    };
+    let fits = |path: &PathBuf| version_of(path).is_some_and(|own| own.minor == release.minor);
+    if let Some(installed) = installed.filter(fits) {
+        return Ok(installed);
+    }
+    let minor = release.minor;
+    let names = [CONTROLLER_MANAGER];
+    let exact = WantedVersion::Exact(release);
+    let downloaded = Cache::of_this_machine().and_then(|cache| {
+        if let Some(directory) = cache.directory_with(&exact, &names)? {
+            return Ok(directory);
+        }
+        announce_download(|| cache.fill(&exact, &names, Mirror::given().as_deref()))
+    });
+    downloaded.map(|directory| directory.join(CONTROLLER_MANAGER)).map_err(|error| {
+        format!(
+            "no {CONTROLLER_MANAGER} of Kubernetes 1.{minor} is installed, and the download has failed. Put one \
+             into $PATH or beside {}, or set $TEST_ASSET_KUBE_CONTROLLER_MANAGER. The download says: {error}",
+            api_server.display(),
+        )
+    })
+}
+
 fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> {
     let given = |variable: &str| var_os(variable).filter(|value| !value.is_empty());
     let runs = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
@@ -166,12 +202,14 @@ fn conda_command(version: Option<&WantedVersion>) -> String {
     )
 }
 
-/// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
 fn has_version(program: &Path, wanted: &WantedVersion) -> bool {
+    version_of(program).is_some_and(|release| wanted.accepts(&release))
+}
+
+/// The programs print a line such as `Kubernetes v1.34.3` or `Client Version: v1.34.3+k3s1`.
+fn version_of(program: &Path) -> Option<Release> {
     let arguments: &[&str] =
         if program.ends_with(KUBECTL) { &["version", "--client"] } else { &["--version"] };
-    let Ok(output) = Command::new(program).args(arguments).output() else { return false };
-    let text = String::from_utf8_lossy(&output.stdout);
-    let release = text.split([' ', '\n', '+']).find_map(Release::parse);
-    release.is_some_and(|release| wanted.accepts(&release))
+    let output = Command::new(program).args(arguments).output().ok()?;
+    String::from_utf8_lossy(&output.stdout).split([' ', '\n', '+']).find_map(Release::parse)
 }
