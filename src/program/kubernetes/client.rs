@@ -8,19 +8,22 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use kvorum_server::tls::client::ClientTls;
 use kvorum_server::tls::{Side, TlsSettings};
 use kvorum_server::transport::connector::{Dial, send_http1};
 use serde_json::Value;
+use time::OffsetDateTime;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::access::Access;
 use crate::program::json::{items, text};
 use crate::program::terminal::warn;
 
+/// The pause between two requests that ask whether something is ready.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay before a watch is restarted.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// A watch is restarted after this time, also without an error.
@@ -73,6 +76,11 @@ impl Client {
 
     pub(super) async fn get(&self, path: &str) -> Result<Value, Error> {
         json(self.open(Method::GET, path, &Value::Null).await?).await
+    }
+
+    /// `formats` is the header `Accept`.
+    pub(super) async fn get_as(&self, path: &str, formats: &str) -> Result<Value, Error> {
+        json(self.request(Request::get(path).header(ACCEPT, formats), Body::empty()).await?).await
     }
 
     pub(super) async fn get_text(&self, path: &str) -> Result<String, Error> {
@@ -143,12 +151,15 @@ impl Client {
             "application/json"
         };
         let body = if body.is_null() { Body::empty() } else { body.to_string().into() };
-        let request = Request::builder().method(method).uri(path);
-        let request = request
+        let head = Request::builder().method(method).uri(path).header(CONTENT_TYPE, media_type);
+        self.request(head, body).await
+    }
+
+    async fn request(&self, head: http::request::Builder, body: Body) -> Result<Body, Error> {
+        let request = head
             .header(HOST, self.address.to_string())
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(USER_AGENT, "kvorum")
-            .header(CONTENT_TYPE, media_type)
             .body(body)
             .map_err(|error| Error::Refused(error.to_string()))?;
         let (url, dial) =
@@ -184,6 +195,12 @@ impl Client {
 pub(super) fn failed_condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     items(object, "/status/conditions")
         .find(|one| text(one, "/type") == kind && text(one, "/status") == "False")
+}
+
+/// A time in UTC, as Kubernetes writes it.
+pub(super) fn timestamp(time: OffsetDateTime) -> String {
+    let (hour, minute, second) = time.to_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}Z", time.date())
 }
 
 fn unavailable(error: impl ToString) -> Error {

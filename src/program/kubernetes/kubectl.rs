@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use crate::program::test_cluster::process::{Output, Process, Variables};
 
-/// Time for a program or a CRD to get ready, and the pause between two looks.
+/// Time for a program or a CRD to get ready.
 pub(super) const START_MAX: Duration = Duration::from_secs(120);
-pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// An error has the first so many lines that kubectl has written.
 const ERROR_LINES_MAX: usize = 30;
 
@@ -23,15 +22,6 @@ pub(super) struct Kubectl {
 impl Kubectl {
     /// Returns its standard output, or why it has failed.
     pub(super) async fn run(&self, arguments: &[&str]) -> Result<String, String> {
-        let (answer, error) = self.output(arguments).await?;
-        error.map_or(Ok(answer), Err)
-    }
-
-    /// Returns both. The error says why it has not run.
-    pub(super) async fn output(
-        &self,
-        arguments: &[&str],
-    ) -> Result<(String, Option<String>), String> {
         let (file, errors) = (self.directory.join("kubectl-output"), Output::new(false, true));
         // An `Output` keeps only the end of a long text.
         let shell = [
@@ -46,14 +36,16 @@ impl Kubectl {
         let variables = super::variables::of_kubectl(self.variables.clone());
         let process = Process::start(&Vec::from_iter(words), &variables, &errors, true);
         let code = process.map_err(|error| format!("cannot start kubectl: {error}"))?.ended().await;
-        let answer = fs::read_to_string(file)
-            .map_err(|error| format!("cannot read the output of kubectl: {error}"))?;
+        if code == 0 {
+            return fs::read_to_string(file)
+                .map_err(|error| format!("cannot read the output of kubectl: {error}"));
+        }
         let errors = errors.all().await;
         let mut lines: Vec<&str> =
             errors.lines().filter(|line| !line.starts_with("Warning: ")).collect();
         if lines.len() > ERROR_LINES_MAX {
             lines.splice(ERROR_LINES_MAX.., ["(further errors are not shown; fix these first)"]);
         }
-        Ok((answer, (code != 0).then(|| lines.join("\n"))))
+        Err(lines.join("\n"))
     }
 }

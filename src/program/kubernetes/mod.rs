@@ -7,7 +7,7 @@
 //! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `reset`, `caches` | prepare the control plane for the next test |
-//! | `client`, `kubectl` | their requests |
+//! | `client`, `discovery`, `kubectl` | their requests |
 //! | `controller_manager` | the controllers for envtest |
 //! | `variables` | what the command gets |
 
@@ -16,6 +16,7 @@ mod caches;
 mod client;
 pub(crate) mod controller_manager;
 mod credentials;
+mod discovery;
 mod egress;
 mod flags;
 mod imitation;
@@ -219,10 +220,12 @@ async fn set_up(
     nodes::create(client, options.nodes)
         .await
         .map_err(|error| format!("cannot create the nodes: {error}"))?;
-    let [first, rest] =
+    let [first, mut rest] =
         manifests::read(&options.manifests, options.has_controllers, &plane.kubectl).await?;
     manifests::apply(&first, &plane.kubectl, client).await?;
+    plane.wait_until_ready(client).await?;
     plane.start_controllers(options, client).await?;
+    manifests::add_ons::replace(&mut rest, &webhooks.secret_data, client).await;
     manifests::apply(&rest, &plane.kubectl, client).await?;
     let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));

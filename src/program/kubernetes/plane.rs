@@ -9,13 +9,14 @@ use std::{env, fs, io};
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
-use super::client::{Client, Error};
+use super::client::{Client, Error, POLL_INTERVAL};
 use super::credentials::Credentials;
 use super::egress::Egress;
 use super::flags::{Flags, flag};
-use super::kubectl::{INTERVAL, Kubectl, START_MAX};
+use super::kubectl::{Kubectl, START_MAX};
 use super::programs::Programs;
 use super::{Kubernetes, unwritable, variables};
+use crate::program::json::{items, text};
 use crate::program::test_cluster::process::{Output, Process};
 use crate::program::test_cluster::store::Store;
 
@@ -25,9 +26,14 @@ const PORTS_MAX: usize = 3;
 const CRASH_CODES: [u8; 3] = [132, 135, 139];
 /// An error has this many lines of a log.
 const LOG_LINES_MAX: usize = 5;
-/// The time for one request that asks whether a server is ready, and the pause between two.
+/// The time for one request that asks whether a server is ready.
 const READY_REQUEST_MAX: Duration = Duration::from_secs(5);
-const READY_INTERVAL: Duration = Duration::from_millis(50);
+/// The pause between two checks that the servers still run.
+const EXIT_INTERVAL: Duration = Duration::from_millis(200);
+/// Succeeds when the API server works, although its default roles and priority classes may be missing. Before
+/// Kubernetes 1.38, the hooks that create them first sleep for a second.
+const SERVES: &str = "/readyz?exclude=poststarthook/rbac/bootstrap-roles\
+    &exclude=poststarthook/scheduling/bootstrap-system-priority-classes";
 /// The objects that show that the controller manager works, and that a first pod needs.
 const OF_CONTROLLERS: [&str; 2] = [
     "/api/v1/namespaces/default/serviceaccounts/default",
@@ -52,7 +58,7 @@ struct RunningServer {
 }
 
 impl Plane {
-    /// Starts the API server.
+    /// Starts the API server. It then accepts CRDs, namespaces and nodes, but is not [ready](Plane::wait_until_ready).
     pub(super) async fn start(
         options: &Kubernetes,
         programs: Programs,
@@ -80,6 +86,27 @@ impl Plane {
             }
         };
         Ok((plane, client, egress))
+    }
+
+    /// Waits for the default objects. A test must not begin earlier, even if they existed: it could see `/readyz` fail,
+    /// and the late hook would undo its changes of the default roles.
+    pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), String> {
+        self.wait_for_path(client, "/readyz").await?;
+        // The API server creates its Service only after `/readyz` has succeeded.
+        let path = "/api/v1/namespaces/default/services";
+        let has_service = async || match client.get(path).await {
+            Ok(list)
+                if items(&list, "/items")
+                    .any(|one| text(one, "/metadata/name") == "kubernetes") =>
+            {
+                Ok(())
+            }
+            Ok(_) => Err(Error::Outdated),
+            // It serves no Services.
+            Err(Error::Outdated) => Ok(()),
+            Err(error) => Err(error),
+        };
+        self.wait_for(&format!("{path}/kubernetes"), has_service).await
     }
 
     /// Starts the controller manager and the scheduler, if they are wanted. The garbage collector looks for new kinds
@@ -130,8 +157,7 @@ impl Plane {
         flags.extend(self.flags(options).for_own_clients(&access));
         self.spawn("kube-apiserver", self.programs.api_server.clone(), flags)?;
         self.credentials.write_admin_kubeconfig(&access, &token).map_err(unprepared)?;
-        self.wait_for_path(&client, "/readyz").await?;
-        self.wait_for_kubectl().await?;
+        self.wait_for_path(&client, SERVES).await?;
         Ok(client)
     }
 
@@ -155,11 +181,19 @@ impl Plane {
         Ok(())
     }
 
-    /// Asks the API server for a path until that succeeds.
     async fn wait_for_path(&mut self, client: &Client, path: &str) -> Result<(), String> {
+        self.wait_for(path, async || client.check(path).await).await
+    }
+
+    /// Repeats a request for `path` until it succeeds.
+    async fn wait_for(
+        &mut self,
+        path: &str,
+        request: impl AsyncFn() -> Result<(), Error>,
+    ) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            let error = match timeout(READY_REQUEST_MAX, client.check(path)).await {
+            let error = match timeout(READY_REQUEST_MAX, request()).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(Error::Outdated)) => "it does not exist".to_owned(),
                 Ok(Err(Error::Refused(reason))) => {
@@ -173,22 +207,8 @@ impl Plane {
             if began.elapsed() > START_MAX {
                 return Err(not_ready(&format!("{path}: {error}")));
             }
-            self.pause(READY_INTERVAL).await?;
+            self.pause(POLL_INTERVAL).await?;
         }
-    }
-
-    /// Waits for the Service of the API server, which can come after `/readyz`. That also shows that kubectl works.
-    async fn wait_for_kubectl(&mut self) -> Result<(), String> {
-        let arguments =
-            ["get", "--namespace=default", "service/kubernetes", "--request-timeout=5s"];
-        let began = Instant::now();
-        while let Err(error) = self.kubectl.run(&arguments).await {
-            if began.elapsed() > START_MAX {
-                return Err(not_ready(&format!("kubectl says: {error}")));
-            }
-            self.pause(INTERVAL).await?;
-        }
-        Ok(())
     }
 
     /// Waits a moment. The error says why a server has ended.
@@ -213,7 +233,7 @@ impl Plane {
     /// Waits until a server has ended, and says why.
     pub(super) async fn failure(&mut self) -> String {
         loop {
-            if let Err(error) = self.pause(INTERVAL).await {
+            if let Err(error) = self.pause(EXIT_INTERVAL).await {
                 return error;
             }
         }

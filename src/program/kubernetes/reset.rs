@@ -14,13 +14,16 @@ use tokio::sync::mpsc;
 use super::caches::Caches;
 use super::client::Client;
 use super::credentials::OF_SERVICE_ACCOUNT;
+use super::manifests::crds;
 use super::variables::{KUBECTL_CACHE, OF_ADMINISTRATOR};
 use super::{unwritable, warnings};
 use crate::program::test_cluster::api::{PlaneOperation, PlaneRequest};
 
 /// How long a reset waits for the controllers: see `--settle` of `kvorum state reset`.
 pub(super) const SETTLE: Duration = Duration::from_secs(2);
-/// How long a save waits for the API server, and for the controllers and a pod that lacks an object.
+/// How long a save waits for the API server alone, which is the only client before the first test.
+const FIRST_SAVE_SETTLE: Duration = Duration::from_millis(200);
+/// How long a save waits for the clients of a test, and for the controllers and a pod that lacks an object.
 const SAVE_SETTLE: Duration = Duration::from_secs(1);
 const SAVE_SETTLE_OF_CONTROLLERS: Duration = SAVE_SETTLE.saturating_add(warnings::GRACE);
 /// Maximum number of attempts to reset the keys. An election after the last test's faults can fail a request.
@@ -49,10 +52,12 @@ impl Resets<'_> {
         let mut saved = None;
         while let Some(PlaneRequest { operation, answer }) = requests.recv().await {
             let result = match (operation, &mut saved) {
-                (PlaneOperation::Save, saved) => self.save().await.map(|new| {
-                    *saved = Some(new);
-                    json!({})
-                }),
+                (PlaneOperation::Save, saved) => {
+                    self.save(self.settle_of_save(saved.as_ref())).await.map(|new| {
+                        *saved = Some(new);
+                        json!({})
+                    })
+                }
                 (PlaneOperation::Reset, Some(saved)) => self.reset(saved).await,
                 (PlaneOperation::Reset, None) => Err("nothing is saved; save first".to_owned()),
             };
@@ -62,8 +67,17 @@ impl Resets<'_> {
         future::pending().await
     }
 
-    async fn save(&self) -> Result<Saved, String> {
-        let settle = if self.has_controllers { SAVE_SETTLE_OF_CONTROLLERS } else { SAVE_SETTLE };
+    fn settle_of_save(&self, earlier: Option<&Saved>) -> Duration {
+        match earlier {
+            _ if self.has_controllers => SAVE_SETTLE_OF_CONTROLLERS,
+            Some(_) => SAVE_SETTLE,
+            None => FIRST_SAVE_SETTLE,
+        }
+    }
+
+    async fn save(&self, settle: Duration) -> Result<Saved, String> {
+        let backdated = crds::backdate_all(self.client).await;
+        backdated.map_err(|error| format!("cannot update the CRDs: {error}"))?;
         let store = self.leader().await?;
         let keys = SavedState::save_when_settled(&store, Selection::default(), settle).await;
         let keys = keys.map_err(|error| format!("cannot save the objects: {error}"))?;

@@ -11,7 +11,7 @@ use http::Method;
 use kvorum::testing::Certificates;
 use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
 use kvorum_server::tls::has_certificate;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::Name;
 use super::client::{Client, Error};
@@ -35,8 +35,8 @@ pub(super) struct Webhooks {
     _link: Option<Link>,
     /// It has `tls.crt`, `tls.key` and `ca.crt`.
     pub(super) directory: PathBuf,
-    /// The CA, in Base64.
-    ca: String,
+    /// The first content of these files, as the `data` of a Secret.
+    pub(super) secret_data: Value,
 }
 
 impl Webhooks {
@@ -46,14 +46,20 @@ impl Webhooks {
         fs::create_dir_all(&directory)?;
         let hosts: Vec<String> = ports.iter().map(|(service, _)| host(service)).collect();
         let files = Certificates::generate_for(&directory, &hosts).map_err(io::Error::other)?;
-        let ca = BASE64_STANDARD.encode(fs::read(&files.ca)?);
+        let mut secret_data = Map::new();
         for (file, name) in [(files.ca, "ca.crt"), (files.cert, "tls.crt"), (files.key, "tls.key")]
         {
+            secret_data.insert(name.to_owned(), BASE64_STANDARD.encode(fs::read(&file)?).into());
             fs::rename(file, directory.join(name))?;
         }
         certificate_link::remove_abandoned();
         let link = if ports.is_empty() { None } else { link_to(&own, store) };
-        Ok(Webhooks { ports: Arc::clone(ports), _link: link, directory, ca })
+        Ok(Webhooks {
+            ports: Arc::clone(ports),
+            _link: link,
+            directory,
+            secret_data: secret_data.into(),
+        })
     }
 
     /// Keeps the CAs of the webhooks and the files consistent.
@@ -84,7 +90,7 @@ impl Webhooks {
             let is_mapped = port_of(&self.ports, field(config, "/service")).is_some();
             let lacks_ca = is_mapped && !has_certificate(&decoded(config, "/caBundle"), None);
             if let Some(Value::Object(config)) = object.pointer_mut(&pointer).filter(|_| lacks_ca) {
-                config.insert("caBundle".to_owned(), self.ca.clone().into());
+                config.insert("caBundle".to_owned(), field(&self.secret_data, "/ca.crt").clone());
                 has_changed = true;
             }
         }

@@ -147,6 +147,18 @@ fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not(
 }
 
 #[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn the_output_of_kubebuilder_is_applied_as_by_kubectl_and_its_crds_need_no_wait() {
+    let (passed, output) = run_in("../tests/compat/examples/kubernetes", || {
+        let mut command = Command::new(test_support::server::kvorum());
+        command.args(["kubernetes", "--apply=scaffold.yaml,settings.yaml", "--webhook=shop/hooks"]);
+        command.args(["--", "sh", "applied.sh"]).env("KUBEBUILDER_ASSETS", assets());
+        command
+    });
+    assert!(passed && output.contains("skips the ServiceMonitor \"metrics\""), "{output}");
+}
+
+#[test]
 #[ignore = "needs curl, openssl and a kube-apiserver: just test-envtest"]
 fn the_api_server_takes_the_address_certificate_and_tokens_of_the_user_and_lists_a_crd_at_once() {
     let directory = tempfile::tempdir().unwrap();

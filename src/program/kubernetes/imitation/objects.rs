@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use crate::program::json::{field, text};
-use crate::program::kubernetes::client::{Client, Error};
+use crate::program::kubernetes::client::{Client, Error, timestamp};
 
 /// The path of an object of the core API that has a namespace.
 pub(super) fn path(object: &Value, resource: &str) -> String {
@@ -34,7 +34,5 @@ pub(super) async fn set_status(
 }
 
 pub(super) fn now() -> String {
-    let now = OffsetDateTime::now_utc();
-    let (hour, minute, second) = now.to_hms();
-    format!("{}T{hour:02}:{minute:02}:{second:02}Z", now.date())
+    timestamp(OffsetDateTime::now_utc())
 }

@@ -10,16 +10,16 @@ use http::Method;
 use serde_json::Value;
 
 use super::super::client::{Client, Error};
+use super::super::discovery::{Collection, Kinds};
 use super::definition::Definition;
-use crate::program::json::{field, items, text};
 use crate::program::terminal::warn;
 
 /// A definition, with what the API server knows about its kind.
 struct Candidate<'a> {
     position: usize,
     definition: &'a Definition,
-    /// The path at which such objects are created, unless the kind is unknown.
-    collection: Option<String>,
+    /// An unknown kind has none.
+    collection: Option<Collection>,
 }
 
 /// Returns the definitions to apply, in the order in which their objects first appear.
@@ -28,18 +28,17 @@ pub(super) async fn choose<'a>(
     root: &Path,
     client: &Client,
 ) -> Result<Vec<&'a Definition>, String> {
-    let mut discovery = BTreeMap::new();
+    let mut kinds = Kinds::new(client);
     let mut objects: BTreeMap<[&str; 4], Vec<Candidate>> = BTreeMap::new();
     for (position, definition) in definitions.iter().enumerate() {
-        let (collection, is_namespaced) =
-            discover(definition, &mut discovery, client).await.unzip();
+        let collection = kinds.collection_of(&definition.object).await;
         if definition.name().is_empty() {
             check_unnamed(definition, collection.is_some(), root)?;
             continue;
         }
-        let namespace = match text(&definition.object, "/metadata/namespace") {
-            namespace if namespace.is_empty() || is_namespaced == Some(false) => "default",
-            namespace => namespace,
+        let namespace = match &collection {
+            Some(collection) if !collection.is_namespaced => "",
+            _ => definition.namespace(),
         };
         let identity = [definition.group(), definition.kind(), namespace, definition.name()];
         objects.entry(identity).or_default().push(Candidate { position, definition, collection });
@@ -54,25 +53,6 @@ pub(super) async fn choose<'a>(
         chosen.insert(first.position, decide(&complete, root)?.unwrap_or(first.definition));
     }
     Ok(chosen.into_values().collect())
-}
-
-/// Returns the path at which an object of this kind is created, and whether the kind has namespaces.
-async fn discover(
-    definition: &Definition,
-    known: &mut BTreeMap<String, Option<Value>>,
-    client: &Client,
-) -> Option<(String, bool)> {
-    let prefix = if definition.group().is_empty() { "api" } else { "apis" };
-    let path = format!("/{prefix}/{}", text(&definition.object, "/apiVersion"));
-    if !known.contains_key(&path) {
-        known.insert(path.clone(), client.get(&path).await.ok());
-    }
-    let is_it =
-        |one: &&Value| text(one, "/kind") == definition.kind() && !text(one, "/name").contains('/');
-    let resource = items(known.get(&path)?.as_ref()?, "/resources").find(is_it)?;
-    let is_namespaced = field(resource, "/namespaced") == true;
-    let namespace = if is_namespaced { "/namespaces/default" } else { "" };
-    Some((format!("{path}{namespace}/{}", text(resource, "/name")), is_namespaced))
 }
 
 /// The configuration files of many tools have a kind that the API server does not know, and no name.
@@ -119,9 +99,8 @@ async fn dry_run(candidate: &Candidate<'_>, client: &Client) -> Result<(), Error
         metadata.remove("namespace");
     }
     // With `Strict`, a field with a typing error does not count as a missing one.
-    client
-        .send(Method::POST, &format!("{collection}?dryRun=All&fieldValidation=Strict"), &object)
-        .await
+    let path = format!("{}?dryRun=All&fieldValidation=Strict", collection.path("default"));
+    client.send(Method::POST, &path, &object).await
 }
 
 fn decide<'a>(

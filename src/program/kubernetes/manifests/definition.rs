@@ -36,6 +36,14 @@ impl Definition {
         text(&self.object, "/metadata/name")
     }
 
+    /// It counts only if the kind has namespaces.
+    pub(super) fn namespace(&self) -> &str {
+        match text(&self.object, "/metadata/namespace") {
+            "" => "default",
+            namespace => namespace,
+        }
+    }
+
     /// For messages.
     pub(super) fn title(&self) -> String {
         format!("the {} {:?}", self.kind(), self.name())

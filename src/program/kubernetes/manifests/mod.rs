@@ -1,10 +1,12 @@
 //! `--apply`: applies each object that the manifests define, or fails.
 //!
 //! `sources` finds the files, and `definition` reads them once, because one can be a pipe. `choice` decides between
-//! the definitions of one object.
+//! the definitions of one object. `create` creates new objects, and kubectl applies the others.
 
+pub(super) mod add_ons;
 mod choice;
 pub(super) mod crds;
+mod create;
 mod definition;
 mod exported;
 mod sources;
@@ -92,13 +94,14 @@ pub(super) async fn apply(
         let failed = |error: String| failure(path, &error);
         let chosen = choice::choose(definitions, path, client).await.map_err(failed)?;
         let mut refused = Vec::new();
-        for batch in chosen.chunk_by(|one, next| one.is_server_side == next.is_server_side) {
+        let rest = create::create_new(&chosen, client).await;
+        for batch in rest.chunk_by(|one, next| one.is_server_side == next.is_server_side) {
             refused.extend(apply_batch(batch, kubectl).await.is_err().then_some(batch));
         }
         let names: BTreeSet<String> =
             chosen.iter().filter(|one| one.is_crd()).map(|one| one.name().to_owned()).collect();
         if !names.is_empty() {
-            crds::wait_for(&names, kubectl, client).await.map_err(failed)?;
+            crds::wait_for(&names, client).await.map_err(failed)?;
         }
         // An object may have needed a later one, such as its service account or a new version of its CRD.
         for batch in refused {
