@@ -27,9 +27,9 @@ var errUndone = errors.New("a controller undoes the reset")
 
 // undone returns the error for keys that a controller writes again and again.
 func undone(keys string) error {
-	return fmt.Errorf("%w: it keeps writing %s. If a test has started its manager, stop that manager at the end of the test, or "+
-		"start it with StartManager. If all tests share the manager, call Save when it has written these keys, or add their "+
-		"prefix to Exclude", errUndone, keys)
+	return fmt.Errorf("%w: it keeps writing %s. If each test has its own manager, start it after Reset and stop it at the end "+
+		"of the test, or use StartManager. If all tests share the manager, call Save when it has written these keys, or add "+
+		"their prefix to Exclude", errUndone, keys)
 }
 
 // Reset ends all faults and puts the saved state back. It returns when the informers of NewInformer have

@@ -18,7 +18,7 @@ func TestAnUndoneResetNamesTheKeysAndTheNextStep(t *testing.T) {
 	}
 	environment := &envtest.Environment{ControlPlane: envtest.ControlPlane{Etcd: &envtest.Etcd{URL: &url.URL{}}}}
 	err := (&Plane{environment: environment, program: program, stateFile: "state"}).reset(t)
-	if err == nil || !strings.Contains(err.Error(), "writing /registry/a.b/c. If a test has started its manager, stop that manager") {
+	if err == nil || !strings.Contains(err.Error(), "writing /registry/a.b/c. If each test has its own manager, start it after Reset") {
 		t.Errorf("the error is %v", err)
 	}
 }
