@@ -6,7 +6,7 @@
 #     build.sh DIRECTORY kubeadm     the steps of kubeadm that concern etcd
 #
 # What was built from the same sources is left alone. Needs Go 1.21 or newer, which fetches the
-# version that go.mod asks for, and, the first time, the Go module proxy. The first build takes
+# version below, and, the first time, the Go module proxy. The first build takes
 # about ten minutes of processor time.
 set -eu
 
@@ -15,6 +15,8 @@ here=$(cd "$(dirname "$0")" && pwd)
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
 PATH=$PATH:/usr/local/go/bin
+# Kubernetes needs this Go. A system with GOTOOLCHAIN=local would not fetch it by itself.
+export GOTOOLCHAIN=go1.27.3
 export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath"
 cd "$here"
 
@@ -38,7 +40,8 @@ storage() {
     # It has a go.mod and a go.sum of its own.
     # Without -vet=off, go also analyses all dependencies, which takes longer than to build them.
     (cd "$package" && go test -vet=off -c -o "$out/etcd3.test" . &&
-        go test -vet=off -c -o "$out/factory.test" ../storagebackend/factory)
+        go test -vet=off -c -o "$out/factory.test" ../storagebackend/factory &&
+        go test -vet=off -c -o "$out/delegator.test" ../cacher/delegator)
     built build.sh go.sum testdata/*
 }
 

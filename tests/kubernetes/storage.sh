@@ -14,10 +14,15 @@ export KVORUM_TEST_BINARY="$server"
 log=$built/storage.log status=0
 # Each runs where its package is, as `go test` does it.
 : >"$log"
-for test in etcd3 storagebackend/factory; do
-    (cd "$built/apiserver/pkg/storage/$test" &&
-        "$built/$(basename "$test").test" -test.v -test.timeout=10m "$@" >>"$log" 2>&1) || status=1
-done
+run() {
+    package=$1 && shift
+    (cd "$built/apiserver/pkg/storage/$package" &&
+        "$built/$(basename "$package").test" -test.v -test.timeout=10m "$@" >>"$log" 2>&1) || status=1
+}
+run etcd3 "$@"
+run storagebackend/factory "$@"
+# This one compares the watch cache and its store with a model. The others of its package test only the cache.
+run cacher/delegator -test.run='^TestCorrectness$' "$@"
 awk '
     /^=== / { test = $3; next }
     /^ *--- FAIL: / { failed++; printf "%s\n%s", $0, output[$3]; next }

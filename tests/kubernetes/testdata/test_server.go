@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"syscall"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -25,8 +24,17 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// NewTestConfig says what a test may change before the server starts. Nothing is started here.
-func NewTestConfig(t testing.TB) *embed.Config {
+// T is the part of testing.T and of ktesting.TContext that this package needs.
+type T interface {
+	Cleanup(func())
+	Error(args ...any)
+	Fatal(args ...any)
+	Helper()
+	TempDir() string
+}
+
+// newTestConfig says what a test may change before the server starts. Nothing is started here.
+func newTestConfig(t T) *embed.Config {
 	config := embed.NewConfig()
 	config.UnsafeNoFsync = true
 	config.Dir = t.TempDir()
@@ -38,10 +46,11 @@ func NewTestConfig(t testing.TB) *embed.Config {
 }
 
 // RunEtcd starts the program, waits until it answers, and ends it with the test.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if config == nil {
-		config = NewTestConfig(t)
+	config := newTestConfig(t)
+	for _, change := range changes {
+		change(config)
 	}
 	endpoint := config.ListenClientUrls[0].String()
 	run(t, flags(config, endpoint))
@@ -50,7 +59,7 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	must(t, err)
 	client, err := kubernetes.New(clientv3.Config{Endpoints: []string{endpoint}, TLS: tls, DialTimeout: 30 * time.Second})
 	must(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	_, err = client.KV.Get(ctx, "health")
 	must(t, err)
@@ -81,7 +90,7 @@ func flags(config *embed.Config, endpoint string) []string {
 	return list
 }
 
-func run(t testing.TB, flags []string) {
+func run(t T, flags []string) {
 	t.Helper()
 	server := exec.Command(os.Getenv("KVORUM_TEST_BINARY"), flags...)
 	server.Stdout, server.Stderr = os.Stderr, os.Stderr
@@ -107,7 +116,7 @@ var (
 )
 
 // loopback is a URL with a free port that no other test of this process gets.
-func loopback(t testing.TB) url.URL {
+func loopback(t T) url.URL {
 	for range ports {
 		address := "127.0.0.1:" + strconv.Itoa(firstPort+(portOffset+int(portsTried.Add(1)))%ports)
 		if listener, err := net.Listen("tcp", address); err == nil {
@@ -119,7 +128,7 @@ func loopback(t testing.TB) url.URL {
 	return url.URL{}
 }
 
-func must(t testing.TB, err error) {
+func must(t T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
