@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `programs`, `plane` | find or download the programs of Kubernetes, and run them |
 //! | `flags`, `credentials` | their flags, certificates and kubeconfigs |
+//! | `default_objects` | the objects that a start takes from an earlier one |
 //! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `reset`, `caches` | prepare the control plane for the next test |
@@ -16,6 +17,7 @@ mod caches;
 mod client;
 pub(crate) mod controller_manager;
 mod credentials;
+mod default_objects;
 mod discovery;
 mod egress;
 mod flags;
@@ -223,7 +225,7 @@ async fn set_up(
     let [first, mut rest] =
         manifests::read(&options.manifests, options.has_controllers, &plane.kubectl).await?;
     manifests::apply(&first, &plane.kubectl, client).await?;
-    plane.wait_until_ready(client).await?;
+    plane.wait_until_ready(client, store).await?;
     plane.start_controllers(options, client).await?;
     manifests::add_ons::replace(&mut rest, &webhooks.secret_data, client).await;
     manifests::apply(&rest, &plane.kubectl, client).await?;

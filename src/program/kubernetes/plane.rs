@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::access::Access;
 use super::client::{Client, Error, POLL_INTERVAL};
 use super::credentials::Credentials;
+use super::default_objects::DefaultObjects;
 use super::egress::Egress;
 use super::flags::{Flags, flag};
 use super::kubectl::{Kubectl, START_MAX};
@@ -47,6 +48,8 @@ pub(super) struct Plane {
     credentials: Credentials,
     log_directory: Option<PathBuf>,
     servers: Vec<RunningServer>,
+    /// The cache, if it lacks the objects of this API server.
+    empty_cache: Option<DefaultObjects>,
 }
 
 /// One of the programs of a control plane.
@@ -74,8 +77,15 @@ impl Plane {
         let kubectl =
             Kubectl { program: programs.kubectl.clone(), directory: directory.clone(), variables };
         let log_directory = options.log_directory.clone();
-        let mut plane =
-            Plane { programs, kubectl, credentials, log_directory, servers: Vec::new() };
+        let mut plane = Plane {
+            programs,
+            kubectl,
+            credentials,
+            log_directory,
+            servers: Vec::new(),
+            empty_cache: None,
+        };
+        plane.restore_default_objects(options, store).await?;
         let mut attempts = 0;
         let client = loop {
             attempts += 1;
@@ -88,10 +98,39 @@ impl Plane {
         Ok((plane, client, egress))
     }
 
-    /// Waits for the default objects. A test must not begin earlier, even if they existed: it could see `/readyz` fail,
-    /// and the late hook would undo its changes of the default roles.
-    pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), String> {
+    async fn restore_default_objects(
+        &mut self,
+        options: &Kubernetes,
+        store: &Store,
+    ) -> Result<(), String> {
+        // The store of `run` can have the objects of another control plane.
+        let Some((_, cluster)) = &store.own else { return Ok(()) };
+        let directory = self.kubectl.directory.to_string_lossy();
+        let mut own_flags = self.flags(options).of_api_server();
+        own_flags.retain(|flag| !flag.to_string_lossy().contains(&*directory));
+        let program = &self.programs.api_server;
+        let Some(cache) = DefaultObjects::of(program, &own_flags, &options.api_server_flags) else {
+            return Ok(());
+        };
+        let restored = cache.restore(&cluster.client(0)).await;
+        if !restored.map_err(|error| format!("cannot write the default roles: {error}"))? {
+            self.empty_cache = Some(cache);
+        }
+        Ok(())
+    }
+
+    /// Waits for the hooks of the default objects. A test must not begin earlier, even if these come from the cache: it
+    /// could see `/readyz` fail, and a late hook would undo its changes of the default roles.
+    pub(super) async fn wait_until_ready(
+        &mut self,
+        client: &Client,
+        store: &Store,
+    ) -> Result<(), String> {
         self.wait_for_path(client, "/readyz").await?;
+        if let Some((cache, (_, cluster))) = self.empty_cache.take().zip(store.own.as_ref()) {
+            let saved = cache.save(&cluster.client(0)).await;
+            saved.map_err(|error| format!("cannot read the default roles: {error}"))?;
+        }
         // The API server creates its Service only after `/readyz` has succeeded.
         let path = "/api/v1/namespaces/default/services";
         let has_service = async || match client.get(path).await {

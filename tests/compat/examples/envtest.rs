@@ -2,7 +2,7 @@
 //! script.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{env, fs};
 
 use super::run;
@@ -156,6 +156,31 @@ fn the_output_of_kubebuilder_is_applied_as_by_kubectl_and_its_crds_need_no_wait(
         command
     });
     assert!(passed && output.contains("skips the ServiceMonitor \"metrics\""), "{output}");
+}
+
+#[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn a_start_from_the_cache_has_the_objects_of_a_fresh_one_and_none_of_an_earlier_test() {
+    let cache = tempfile::tempdir().unwrap();
+    let script = r#"set -e; kubectl get clusterrole view -o jsonpath='{.metadata.uid}{"\n"}'
+        kubectl get clusterroles,clusterrolebindings,roles,rolebindings,priorityclasses -A -o yaml --show-managed-fields |
+            grep -vE '(uid|resourceVersion|creationTimestamp|time):'
+        kubectl delete clusterrole edit"#;
+    let start = |flag: &str| {
+        let mut command = Command::new(test_support::server::kvorum());
+        command.args(["kubernetes", flag, "--", "sh", "-c", script]);
+        command.env("KUBEBUILDER_ASSETS", assets()).env("XDG_CACHE_HOME", cache.path());
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let output = String::from_utf8(output.stdout).unwrap();
+        let (uid, objects) = output.split_once('\n').unwrap();
+        (uid.to_owned(), objects.to_owned())
+    };
+    let fresh = start("--members=1");
+    assert!(start("--members=3") == fresh, "the cache was not used, or has other objects");
+    let (uid, objects) = start("--api-server-flags=--etcd-prefix=/other");
+    assert!(uid != fresh.0 && objects == fresh.1);
+    assert_eq!(fs::read_dir(cache.path().join("kvorum/default-objects")).unwrap().count(), 1);
 }
 
 #[test]

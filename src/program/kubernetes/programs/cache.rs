@@ -67,12 +67,13 @@ fn platform(system: &str, architecture: &str) -> Result<(System, &'static str), 
     }
 }
 
-fn root() -> Result<PathBuf, String> {
+/// kvorum's directory in the user's cache.
+pub(crate) fn cache_root() -> Result<PathBuf, String> {
     // The specification says to ignore a relative path.
     let absolute = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
     let cache = cache.ok_or("there is no directory for downloads; set $XDG_CACHE_HOME or $HOME")?;
-    Ok(cache.join("kvorum/kubernetes"))
+    Ok(cache.join("kvorum"))
 }
 
 /// The releases for one system.
@@ -85,7 +86,7 @@ pub(super) struct Cache {
 impl Cache {
     pub(super) fn of_this_machine() -> Result<Cache, String> {
         let (system, architecture) = platform(consts::OS, consts::ARCH)?;
-        Ok(Cache::new(&root()?, system, architecture))
+        Ok(Cache::new(&cache_root()?.join("kubernetes"), system, architecture))
     }
 
     pub(super) fn new(root: &Path, system: System, architecture: &'static str) -> Cache {

@@ -21,6 +21,7 @@ use std::process::Command;
 use rustix::fs::{Access, access};
 
 use self::cache::Cache;
+pub(super) use self::cache::cache_root;
 use self::mirror::Mirror;
 use self::version::Release;
 pub(crate) use self::version::WantedVersion;
