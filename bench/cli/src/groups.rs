@@ -13,6 +13,7 @@ pub enum Group {
     Cluster,
     Maintenance,
     Kubernetes,
+    ControlPlane,
     Million,
     BeyondMemory,
     Sled,
@@ -55,7 +56,7 @@ const fn spec(group: Group, name: &'static str, subject: &'static str) -> Spec {
 }
 
 /// All groups, in the order in which `all` runs them.
-pub static GROUPS: [Spec; 19] = [
+pub static GROUPS: [Spec; 20] = [
     Spec {
         seconds: 1.0,
         ..spec(Group::Headline, "headline", "puts, gets and memory of one member and of three")
@@ -81,6 +82,10 @@ pub static GROUPS: [Spec; 19] = [
         ..spec(Group::Maintenance, "maintenance", "a steady load during growth and maintenance")
     },
     spec(Group::Kubernetes, "kubernetes", "5,000 nodes and 150,000 pods, as synthetic objects"),
+    Spec {
+        rounds: 5,
+        ..spec(Group::ControlPlane, "control-plane", "starts and reads of a real kube-apiserver")
+    },
     spec(Group::Million, "million", "1,000,000 keys of 1 KiB: memory, starts and a compaction"),
     Spec {
         rounds: 1,

@@ -10,8 +10,8 @@ use kvorum_bench_cli::options::Options;
 use self::Limit::{AtLeast, AtMost, Below, Works};
 use crate::report::figures::Aspect::{self, Amount, Cpu, P50, P99, Rate};
 use crate::scenarios::{
-    beyond_memory, catchup, ceiling, churn, count, failover, headline, kubernetes, lists,
-    maintenance, million, one_client, single, sled, sleeps, throughput, window,
+    beyond_memory, catchup, ceiling, churn, control_plane, count, failover, headline, kubernetes,
+    lists, maintenance, million, one_client, single, sled, sleeps, throughput, window,
 };
 use crate::servers::counter::INSTRUCTIONS;
 
@@ -158,6 +158,11 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
         Group::Kubernetes => vec![
             (kubernetes::REQUESTS, Rate, AtLeast(1.4)),
             (kubernetes::MEMORY, Amount, AtMost(0.3)),
+        ],
+        Group::ControlPlane => vec![
+            (control_plane::READY, Amount, AtMost(1.0)),
+            (control_plane::FIRST_OBJECT, Amount, AtMost(0.6)),
+            (control_plane::WRITE_AND_LIST, Rate, AtLeast(2.0)),
         ],
         Group::Million => vec![
             (million::LOADING, Amount, AtLeast(1.0)),

@@ -8,6 +8,7 @@ pub mod calls;
 pub mod catchup;
 pub mod ceiling;
 pub mod churn;
+pub mod control_plane;
 pub mod count;
 pub mod failover;
 pub mod headline;
@@ -24,12 +25,16 @@ pub mod sleeps;
 pub mod throughput;
 pub mod window;
 
+use std::process::Command;
+
 use kvorum_bench_cli::groups::Group;
 
 use crate::error::Failure;
 use crate::report::figures::Figures;
 use crate::scenarios::beyond_memory::Sizes;
 use crate::scenarios::plan::Plan;
+use crate::servers::command;
+use crate::servers::control_plane::api_server;
 
 /// Checks that this machine can run the group. Returns a note for its tables, if it has one.
 pub async fn prepare(plan: &Plan) -> Result<Option<String>, Failure> {
@@ -38,6 +43,11 @@ pub async fn prepare(plan: &Plan) -> Result<Option<String>, Failure> {
             let sizes = Sizes::of(plan);
             sizes.cgroup()?;
             Ok(Some(sizes.description()))
+        }
+        Group::ControlPlane => {
+            let mut version = Command::new(api_server()?);
+            version.arg("--version");
+            Ok(Some(command::output(version).await?.trim().to_owned()))
         }
         Group::Count => Ok(Some(count::tools().await?)),
         Group::Failover => Ok(Some(format!("--seed {}", plan.seed))),
@@ -64,6 +74,7 @@ pub async fn measure(
         Group::Cluster => throughput::measure(plan, side, figures).await,
         Group::Maintenance => maintenance::measure(plan, side, figures).await,
         Group::Kubernetes => kubernetes::measure(plan, side, figures).await,
+        Group::ControlPlane => control_plane::measure(plan, side, figures).await,
         // The compaction takes long, and no limit depends on it.
         Group::Million => million::measure(plan, side, round == 0, figures).await,
         Group::BeyondMemory => beyond_memory::measure(plan, side, figures).await,

@@ -6,6 +6,7 @@
 pub mod cgroup;
 pub mod cluster;
 pub mod command;
+pub mod control_plane;
 pub mod counter;
 pub mod disk;
 pub mod empty;
