@@ -92,7 +92,7 @@ type Plane struct {
 	manager *runningManager
 	// The number of calls of StartManager, without those of tests that have ended, and its value at Save.
 	starts, startsAtSave int
-	// It is true once a manager of StartManager has undone a reset.
+	// It is true once the manager of the last StartManager has undone a reset.
 	resetsWithoutManager bool
 	// It belongs to the test that has last called Reset, and is nil between tests.
 	testHasEnded atomic.Pointer[atomic.Bool]

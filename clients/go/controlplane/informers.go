@@ -185,7 +185,8 @@ func metric(name string) (sum float64) {
 	for _, family := range families {
 		if family.GetName() == name {
 			for _, one := range family.GetMetric() {
-				sum += one.GetGauge().GetValue() + one.GetCounter().GetValue()
+				// A controller that starts sets its gauges to 0, also while an earlier one with its name still reconciles.
+				sum += max(0, one.GetGauge().GetValue()) + one.GetCounter().GetValue()
 			}
 		}
 	}

@@ -58,6 +58,7 @@ func (p *Plane) managerConfig(testHasEnded *atomic.Bool) *rest.Config {
 // A manager that a test starts after Reset ends with that test. The one that it has replaced then starts again.
 func (p *Plane) StartManager(create NewManager) error {
 	p.starts++
+	p.resetsWithoutManager = false
 	return p.startManager(create, false)
 }
 

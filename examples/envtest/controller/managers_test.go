@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -36,12 +37,12 @@ func keeping(name string) controlplane.NewManager {
 }
 
 // ownManager creates a manager as a suite does that has no use for StartManager.
-func ownManager(t *testing.T, config *rest.Config, name string) manager.Manager {
+func ownManager(t *testing.T, config *rest.Config, create controlplane.NewManager) manager.Manager {
 	var options manager.Options
 	options.Cache.NewInformer = plane.NewInformer
 	options.Metrics.BindAddress = "0"
 	options.Controller.SkipNameValidation = ptr.To(true)
-	m, err := keeping(name)(config, options)
+	m, err := create(config, options)
 	must(t, err)
 	return m
 }
@@ -91,6 +92,11 @@ func TestEachTestCanStartAManagerBeforeReset(t *testing.T) {
 		must(t, plane.StartManager(keeping(name)))
 		plane.Reset(t)
 	})
+	must(t, plane.StartManager(plane.newManager))
+	harmless := plane.manager
+	if plane.Reset(t); plane.manager != harmless {
+		t.Error("Reset has restarted a manager that does not undo it")
+	}
 }
 
 func TestTheManagerOfTheSuiteReturnsAfterThatOfATest(t *testing.T) {
@@ -108,7 +114,7 @@ func TestAManagerThatATestDoesNotStopCannotUndoAReset(t *testing.T) {
 	whole := t
 	runSpecs(t, func(t *testing.T, name string) {
 		plane.Reset(t)
-		runUntilEnd(whole, ownManager(t, plane.ManagerConfig(), name))
+		runUntilEnd(whole, ownManager(t, plane.ManagerConfig(), keeping(name)))
 	})
 }
 
@@ -116,8 +122,38 @@ func TestResetDoesNotWaitForAManagerThatHasNeverStarted(t *testing.T) {
 	t.Run("creates it", func(t *testing.T) {
 		plane.Reset(t)
 		// An index does the same.
-		_, err := ownManager(t, plane.environment.Config, "kept").GetCache().GetInformer(t.Context(), &corev1.Secret{})
+		_, err := ownManager(t, plane.environment.Config, keeping("kept")).GetCache().GetInformer(t.Context(), &corev1.Secret{})
 		must(t, err)
 	})
 	plane.Reset(t)
+}
+
+// logging keeps the log of a test.
+type logging struct {
+	*testing.T
+	text string
+}
+
+func (l *logging) Logf(format string, a ...any) { l.text += fmt.Sprintf(format, a...) }
+
+// A controller sets its number of workers to 0 when it starts, and an earlier one with its name then makes that -1.
+func TestAReconcileCanOutlastTheStartOfTheNextManager(t *testing.T) {
+	t.Run("overlaps", func(t *testing.T) {
+		for range 2 {
+			var hasBegun atomic.Bool
+			block := func(ctx context.Context, _ reconcile.Request) (reconcile.Result, error) {
+				hasBegun.Store(true)
+				<-ctx.Done()
+				return reconcile.Result{}, nil
+			}
+			m := ownManager(t, plane.environment.Config, manager.New)
+			must(t, builder.ControllerManagedBy(m).For(&corev1.Namespace{}).Complete(reconcile.Func(block)))
+			runUntilEnd(t, m)
+			eventually(t, hasBegun.Load)
+		}
+	})
+	test := &logging{T: t}
+	if plane.Reset(test); test.text != "" {
+		t.Error(test.text)
+	}
 }
