@@ -76,8 +76,7 @@ impl Resets<'_> {
     }
 
     async fn save(&self, settle: Duration) -> Result<Saved, String> {
-        let backdated = crds::backdate_all(self.client).await;
-        backdated.map_err(|error| format!("cannot update the CRDs: {error}"))?;
+        crds::backdate_all(self.client).await;
         let store = self.leader().await?;
         let keys = SavedState::save_when_settled(&store, Selection::default(), settle).await;
         let keys = keys.map_err(|error| format!("cannot save the objects: {error}"))?;

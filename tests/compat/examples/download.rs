@@ -236,8 +236,9 @@ fn envtest_gets_the_controller_manager_of_its_api_server_or_learns_how_to_get_on
     let directory = tempfile::tempdir().unwrap();
     let script = r#"program() { mkdir -p "${1%/*}"; printf '#!/bin/sh\necho Kubernetes %s\n' "$2" >"$1"; chmod +x "$1"; }
         program assets/kube-apiserver v1.34.3
+        program old/kube-controller-manager v1.30.0
         program bin/kube-controller-manager "$1"
-        PATH=$PWD/bin:$PATH "$0" test-cluster controller-manager assets/kube-apiserver files/kubeconfig namespace \
+        PATH=$PWD/old:$PWD/bin:$PATH "$0" test-cluster controller-manager assets/kube-apiserver files/kubeconfig namespace \
             --feature-gates=AllBeta=true --secure-port=6443"#;
     let start_with_installed = |version: &str| {
         let mut command = Command::new("/bin/sh");

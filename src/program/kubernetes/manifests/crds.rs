@@ -75,16 +75,11 @@ async fn check(names: &BTreeSet<String>, client: &Client) -> Result<(), Unusable
     listed.map_err(Unusable::NotYet)
 }
 
-/// Lets the objects of all CRDs be created without a delay.
-pub(crate) async fn backdate_all(client: &Client) -> Result<(), Error> {
-    for definition in items(&client.get(PATH).await?, "/items") {
-        match backdate(definition, client).await {
-            // Another client is changing it. Its creates can then be late, but they work.
-            Ok(()) | Err(Error::Outdated) => {}
-            Err(error) => return Err(error),
-        }
+/// Lets the objects of all CRDs be created without a delay. After an error, they only have that delay.
+pub(crate) async fn backdate_all(client: &Client) {
+    for definition in items(&client.get(PATH).await.unwrap_or_default(), "/items") {
+        let _ = backdate(definition, client).await;
     }
-    Ok(())
 }
 
 /// Moves the time of the condition `Established` back, if it is recent.

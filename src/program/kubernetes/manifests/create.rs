@@ -6,10 +6,13 @@ use serde_json::{Value, json};
 use super::super::client::Client;
 use super::super::discovery::Kinds;
 use super::definition::Definition;
+use crate::program::json::text;
 
 /// A later `kubectl apply` reads the fields that it may remove from this annotation, and from this field manager.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const OPTIONS: &str = "fieldManager=kubectl-client-side-apply&fieldValidation=Strict";
+/// An older API server can ignore `fieldValidation`. Only kubectl then finds a misspelled field.
+const STRICT_SINCE_MINOR: u32 = 27;
 
 /// Creates the objects in their order, until one exists already or is refused. Returns that one and the rest, which
 /// kubectl must merge or explain.
@@ -17,6 +20,9 @@ pub(super) async fn create_new<'a, 'b>(
     definitions: &'a [&'b Definition],
     client: &Client,
 ) -> &'a [&'b Definition] {
+    if definitions.is_empty() || !refuses_unknown_fields(client).await {
+        return definitions;
+    }
     let mut kinds = Kinds::new(client);
     let mut rest = definitions;
     while let [definition, later @ ..] = rest
@@ -32,6 +38,11 @@ pub(super) async fn create_new<'a, 'b>(
         rest = later;
     }
     rest
+}
+
+async fn refuses_unknown_fields(client: &Client) -> bool {
+    let version = client.get("/version").await.unwrap_or_default();
+    text(&version, "/minor").parse().is_ok_and(|minor: u32| minor >= STRICT_SINCE_MINOR)
 }
 
 /// Sets the namespace and the annotation. Returns `None` if the metadata has a wrong type.

@@ -15,6 +15,7 @@ mod retry;
 mod version;
 
 use std::env::{split_paths, var_os};
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -116,63 +117,73 @@ impl Programs {
 
 /// A controller manager that fits this API server. Blocks, and can download it.
 pub(super) fn controller_manager_for(api_server: &Path) -> Result<PathBuf, String> {
-    let installed = search(CONTROLLER_MANAGER, api_server.parent())?;
-    if let Some(beside) = installed.as_ref().filter(|path| path.parent() == api_server.parent()) {
-        return Ok(beside.clone());
+    if let Some(named) = named_by_variable(CONTROLLER_MANAGER)? {
+        return Ok(named);
     }
-    let Some(release) = version_of(api_server) else {
-        return installed.ok_or_else(|| {
-            format!(
-                "{} --version names no release of Kubernetes; put a {CONTROLLER_MANAGER} beside it",
-                api_server.display()
-            )
-        });
-    };
-    let fits = |path: &PathBuf| version_of(path).is_some_and(|own| own.minor == release.minor);
-    if let Some(installed) = installed.filter(fits) {
+    let beside = api_server.with_file_name(CONTROLLER_MANAGER);
+    if is_program(&beside) {
+        return Ok(beside);
+    }
+    let advice = format!(
+        "beside {}, or name it in $TEST_ASSET_KUBE_CONTROLLER_MANAGER",
+        api_server.display()
+    );
+    let release = version_of(api_server).ok_or_else(|| {
+        format!("the API server has no version of a release; put its {CONTROLLER_MANAGER} {advice}")
+    })?;
+    let minor = release.minor;
+    let fits = |path: &PathBuf| version_of(path).is_some_and(|own| own.minor == minor);
+    if let Some(installed) = in_directories(CONTROLLER_MANAGER, None).into_iter().find(fits) {
         return Ok(installed);
     }
-    let minor = release.minor;
+    let version = WantedVersion::Exact(release);
     let names = [CONTROLLER_MANAGER];
-    let exact = WantedVersion::Exact(release);
     let downloaded = Cache::of_this_machine().and_then(|cache| {
-        if let Some(directory) = cache.directory_with(&exact, &names)? {
+        if let Some(directory) = cache.directory_with(&version, &names)? {
             return Ok(directory);
         }
-        announce_download(|| cache.fill(&exact, &names, Mirror::given().as_deref()))
+        announce_download(|| cache.fill(&version, &names, Mirror::given().as_deref()))
     });
     downloaded.map(|directory| directory.join(CONTROLLER_MANAGER)).map_err(|error| {
         format!(
             "no {CONTROLLER_MANAGER} of Kubernetes 1.{minor} is installed, and the download has failed. Put one \
-             into $PATH or beside {}, or set $TEST_ASSET_KUBE_CONTROLLER_MANAGER. The download says: {error}",
-            api_server.display(),
+             into $PATH or {advice}. The download says: {error}"
         )
     })
 }
 
 fn search(name: &str, beside: Option<&Path>) -> Result<Option<PathBuf>, String> {
-    let given = |variable: &str| var_os(variable).filter(|value| !value.is_empty());
-    let runs = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
-    let variable = format!("TEST_ASSET_{}", name.to_uppercase().replace('-', "_"));
-    let found = match given(&variable).map(PathBuf::from) {
-        Some(path) if runs(&path) => Some(path),
-        Some(path) => {
-            return Err(format!(
-                "${variable} is {}, which is no program; correct it",
-                path.display()
-            ));
-        }
-        None => {
-            let assets = given("KUBEBUILDER_ASSETS").unwrap_or_else(|| ASSETS.into());
-            let path = given("PATH").unwrap_or_default();
-            let directories = [assets.into()]
-                .into_iter()
-                .chain(beside.map(Path::to_owned))
-                .chain(split_paths(&path));
-            directories.map(|directory| directory.join(name)).find(runs)
-        }
-    };
+    let found =
+        named_by_variable(name)?.or_else(|| in_directories(name, beside).into_iter().next());
     Ok(found.and_then(|path| std::path::absolute(path).ok()))
+}
+
+/// The program in envtest's variable for it, such as `TEST_ASSET_KUBECTL`.
+fn named_by_variable(name: &str) -> Result<Option<PathBuf>, String> {
+    let variable = format!("TEST_ASSET_{}", name.to_uppercase().replace('-', "_"));
+    match given(&variable).map(PathBuf::from) {
+        Some(path) if !is_program(&path) => {
+            Err(format!("${variable} is {}, which is no program; correct it", path.display()))
+        }
+        path => Ok(path),
+    }
+}
+
+/// All installed programs with this name, the preferred one first.
+fn in_directories(name: &str, beside: Option<&Path>) -> Vec<PathBuf> {
+    let assets = given("KUBEBUILDER_ASSETS").unwrap_or_else(|| ASSETS.into());
+    let path = given("PATH").unwrap_or_default();
+    let directories =
+        [assets.into()].into_iter().chain(beside.map(Path::to_owned)).chain(split_paths(&path));
+    directories.map(|directory| directory.join(name)).filter(|path| is_program(path)).collect()
+}
+
+fn given(variable: &str) -> Option<OsString> {
+    var_os(variable).filter(|value| !value.is_empty())
+}
+
+fn is_program(path: &Path) -> bool {
+    path.is_file() && access(path, Access::EXEC_OK).is_ok()
 }
 
 fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
