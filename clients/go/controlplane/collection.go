@@ -34,7 +34,7 @@ var (
 )
 
 // waitForCollector creates an object whose owner does not exist, and waits until it is gone. The garbage
-// collector has then listed all kinds, and has reached the end of its queue.
+// collector has then listed all kinds, and has begun with all that was in its queue.
 func (p *Plane) waitForCollector(ctx context.Context) error {
 	api, err := dynamic.NewForConfig(p.environment.Config)
 	if err != nil {
@@ -80,8 +80,8 @@ func (p *Plane) terminatingNamespaces(ctx context.Context) (since []time.Time, e
 	return since, nil
 }
 
-// waitForCollection waits until the controllers of UseControllers have deleted what they are going to delete. It
-// returns true if a namespace was among that.
+// waitForCollection waits until no namespace is terminating, and the garbage collector has caught up. The dependents
+// of what that has just deleted can follow moments later. It returns true if it has waited for a namespace.
 func (p *Plane) waitForCollection(ctx context.Context) (hasWaited bool, err error) {
 	if err := p.controllersFailure(); err != nil || p.controllers == nil || p.controllers.process == nil {
 		return false, err

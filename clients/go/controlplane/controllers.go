@@ -3,6 +3,7 @@ package controlplane
 // This file starts and stops the kube-controller-manager. The program kvorum finds it and chooses its flags.
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -79,12 +80,20 @@ func (p *Plane) UseControllers(names ...string) error {
 		}
 	}
 	p.controllers = wanted
-	// Otherwise the API server waits for the controllers' watches, for longer than envtest waits for it.
-	const gracePeriod = "shutdown-watch-termination-grace-period"
-	if flags := p.environment.ControlPlane.GetAPIServer().Configure(); flags.Get(gracePeriod).Get(nil) == nil {
-		flags.Set(gracePeriod, "1s")
-	}
 	return nil
+}
+
+// limitShutdown keeps the API server from waiting for the controllers' watches for longer than envtest waits for it.
+func limitShutdown(server *envtest.APIServer) {
+	name, value := "shutdown-watch-termination-grace-period", "1s"
+	if help, _ := exec.Command(server.Path, "--help").Output(); !bytes.Contains(help, []byte(name)) {
+		// Kubernetes before 1.27 then waits for 2 seconds.
+		name, value = "shutdown-send-retry-after", "true"
+	}
+	// The value is the default unless the suite has set or disabled the flag.
+	if flags := server.Configure(); slices.Equal(flags.Get(name).Get([]string{value}), []string{value}) {
+		flags.Set(name, value)
+	}
 }
 
 // find separates a download from the start, which has a shorter timeout.

@@ -19,9 +19,9 @@ import (
 const (
 	// envtest looks for its CRDs at this interval. Its default is 100 ms, and a CRD needs about 10.
 	crdPoll = 10 * time.Millisecond
-	// The API server sleeps for 2 seconds in a create whose CRD is younger than this, or than 2 seconds in its
-	// later versions. That protects only clusters with several API servers.
-	newCRDAge = 5 * time.Second
+	// The API server delays each create by 2 seconds while its CRD is new, so that other API servers can learn of
+	// the CRD. After this time, no version of Kubernetes does.
+	newCRDAge = 10 * time.Second
 	// Many large CRDs could take longer than the sleep.
 	backdatingMax = time.Second
 )

@@ -78,13 +78,14 @@ func (p *Plane) informersSoFar() int {
 	return p.informerCount
 }
 
-// dropUnstartedInformers is for the managers that a test has created and not started. It keeps the first informers.
-func (p *Plane) dropUnstartedInformers(kept int) {
+// dropUnstartedInformers is for the managers that a test has created and not started. It keeps the informers that
+// existed before the test.
+func (p *Plane) dropUnstartedInformers(countBefore int) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	p.informers = slices.DeleteFunc(p.informers, func(one informer) bool {
 		starter, canTell := one.SharedIndexInformer.(interface{ HasStarted() bool })
-		return one.number >= kept && canTell && !starter.HasStarted()
+		return one.number >= countBefore && canTell && !starter.HasStarted()
 	})
 }
 

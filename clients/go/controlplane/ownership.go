@@ -15,9 +15,12 @@ func (p *Plane) ownManagers(t T) {
 		hasEnded.Store(true)
 		p.testHasEnded.CompareAndSwap(hasEnded, outer)
 		p.dropUnstartedInformers(informers)
-		hasStartedOne := p.starts != starts && p.manager != nil
-		if p.starts = starts; !hasStartedOne {
+		if p.starts == starts {
 			return
+		}
+		p.starts = starts
+		if p.manager != nil && before == nil {
+			t.Logf("the manager ends with this test, which has started it after Reset; start it before Reset if later tests need it")
 		}
 		failure := p.StopManager()
 		if before != nil {

@@ -79,6 +79,9 @@ func (p *Plane) beforeStore() {
 		if script, err := p.supervised(server.Path); err == nil {
 			server.Path, p.apiServerScript = script, script
 		}
+		if p.controllers != nil {
+			limitShutdown(server)
+		}
 	}
 	if store := p.environment.ControlPlane.Etcd; p.environment.DownloadBinaryAssets && store.Path != p.storePath {
 		startInstead(store, p.storePath)

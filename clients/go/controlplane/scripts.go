@@ -19,6 +19,9 @@ const scriptFormat = `#!/bin/sh
 exec %s test-cluster supervise $PPID -- %s "$@"
 `
 
+// A smaller file is a script. The servers have tens of megabytes.
+const programBytesMin = 1 << 20
+
 // supervised returns a script that runs a program until the script's parent ends. envtest can start it again
 // at any time, so it is in the user's cache and not in a temporary directory.
 func (p *Plane) supervised(program string) (string, error) {
@@ -35,16 +38,28 @@ func (p *Plane) supervised(program string) (string, error) {
 	// The errors of envtest have the name of the file.
 	script := filepath.Join(cache, "kvorum", "envtest", fmt.Sprintf("%x", hash[:8]), filepath.Base(program))
 	if _, err := os.Stat(script); err != nil {
-		if help, err := exec.Command(program, "--help").CombinedOutput(); err == nil {
-			// Without the copy, the script asks the program.
-			_ = publish(script+".help", help, 0o600)
-		}
+		copyHelp(program, script+".help")
 		if err := publish(script, []byte(text), 0o700); err != nil {
 			return "", err
 		}
 	}
 	// This fails if the file system allows no programs.
 	return exec.LookPath(script)
+}
+
+// copyHelp makes no copy for a script or a link to a version manager, which can start another version each time.
+// Without the copy, the program is asked.
+func copyHelp(program, file string) {
+	target, err := filepath.EvalSymlinks(program)
+	if err != nil || filepath.Base(target) != filepath.Base(program) {
+		return
+	}
+	if about, err := os.Stat(target); err != nil || about.Size() < programBytesMin {
+		return
+	}
+	if help, err := exec.Command(program, "--help").CombinedOutput(); err == nil {
+		_ = publish(file, help, 0o600)
+	}
 }
 
 // publish lets a file appear complete, because other packages are tested at the same time.

@@ -104,6 +104,11 @@ func TestTheManagerOfTheSuiteReturnsAfterThatOfATest(t *testing.T) {
 		plane.Reset(t)
 		must(t, plane.StartManager(keeping(name)))
 	})
+	t.Run("stops its own", func(t *testing.T) {
+		plane.Reset(t)
+		must(t, plane.StartManager(keeping("kept")))
+		must(t, plane.StopManager())
+	})
 	plane.Reset(t)
 	widget := NewWidget("default", "lamp")
 	must(t, plane.api.Create(t.Context(), widget))

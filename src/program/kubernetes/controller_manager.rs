@@ -44,7 +44,7 @@ fn flags_for(kubeconfig: &Path, of_api_server: &[String]) -> Vec<OsString> {
     if let Some(key) = value("service-account-signing-key-file") {
         all.push(flag("service-account-private-key-file", key));
     }
-    // The certificate that envtest writes is followed by that of its CA.
+    // envtest does not write its CA. Go's clients accept the server's own certificate in its place.
     if let Some(directory) = value("cert-dir") {
         all.push(flag("root-ca-file", Path::new(directory).join("apiserver.crt")));
     }
