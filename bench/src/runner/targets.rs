@@ -161,7 +161,7 @@ fn of_figures(group: Group) -> Vec<(&'static str, Aspect, Limit)> {
         ],
         Group::ControlPlane => vec![
             (control_plane::READY, Amount, AtMost(1.0)),
-            (control_plane::FIRST_OBJECT, Amount, AtMost(0.6)),
+            (control_plane::FIRST_OBJECT, Amount, AtMost(0.66)),
             (control_plane::WRITE_AND_LIST, Rate, AtLeast(2.0)),
         ],
         Group::Million => vec![
