@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
@@ -112,8 +113,7 @@ impl Plane {
         let Some(cache) = DefaultObjects::of(program, &own_flags, &options.api_server_flags) else {
             return Ok(());
         };
-        let restored = cache.restore(&cluster.client(0)).await;
-        if !restored.map_err(|error| format!("cannot write the default roles: {error}"))? {
+        if !cache.restore(&cluster.client(0)).await.map_err(store_failure)? {
             self.empty_cache = Some(cache);
         }
         Ok(())
@@ -128,18 +128,13 @@ impl Plane {
     ) -> Result<(), String> {
         self.wait_for_path(client, "/readyz").await?;
         if let Some((cache, (_, cluster))) = self.empty_cache.take().zip(store.own.as_ref()) {
-            let saved = cache.save(&cluster.client(0)).await;
-            saved.map_err(|error| format!("cannot read the default roles: {error}"))?;
+            cache.save(&cluster.client(0)).await.map_err(store_failure)?;
         }
         // The API server creates its Service only after `/readyz` has succeeded.
         let path = "/api/v1/namespaces/default/services";
+        let is_own = |service: &Value| text(service, "/metadata/name") == "kubernetes";
         let has_service = async || match client.get(path).await {
-            Ok(list)
-                if items(&list, "/items")
-                    .any(|one| text(one, "/metadata/name") == "kubernetes") =>
-            {
-                Ok(())
-            }
+            Ok(list) if items(&list, "/items").any(is_own) => Ok(()),
             Ok(_) => Err(Error::Outdated),
             // It serves no Services.
             Err(Error::Outdated) => Ok(()),
@@ -297,6 +292,10 @@ fn open_log(directory: &Path, server: &str) -> Result<fs::File, String> {
     fs::create_dir_all(directory)
         .and_then(|()| fs::File::options().append(true).create(true).mode(0o600).open(&path))
         .map_err(|error| format!("cannot write {}: {error}; check --log-dir", path.display()))
+}
+
+fn store_failure(error: kvorum::Error) -> String {
+    format!("the new store has failed: {error}; check the load of the machine and its free space")
 }
 
 fn not_ready(cause: &str) -> String {
