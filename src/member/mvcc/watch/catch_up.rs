@@ -20,7 +20,7 @@ pub(super) const READ_CHANGES: usize = 1024;
 const READ_BYTES: usize = 4 << 20;
 
 /// Maximum number of watchers that share one read of history.
-const READ_WATCHERS: usize = 256;
+pub(super) const READ_WATCHERS: usize = 256;
 
 /// Maximum number of watcher ids that a stream remembers after compaction cancelled the watchers,
 /// until the client cancels them too. Beyond this limit, it forgets the lowest ids, and clients can
@@ -155,7 +155,9 @@ impl<O: Outbox> Watchers<O> {
         let on_the_way = (from, Slot::MIN)..=(from.saturating_add(EXAMINED_MAX as i64), Slot::MAX);
         let streams = std::iter::once(&stream).chain(&self.turns);
         let ready = streams.filter_map(|stream| self.streams.get(stream)).filter(|s| !s.blocked);
-        let behind = ready.flat_map(|state| state.behind.range(on_the_way.clone()).copied());
+        let behind = ready.flat_map(|state| {
+            state.behind.range(on_the_way.clone()).take(state.readers_max).copied()
+        });
         let watchers: Vec<(i64, Slot)> = behind.take(READ_WATCHERS).collect();
         let mut index = Index::default();
         for &(_, slot) in &watchers {
@@ -186,6 +188,7 @@ impl<O: Outbox> Watchers<O> {
         let receivers =
             Receivers::Behind { index: &index, through: page.through, large_events: &large };
         let refused: BTreeSet<Slot> = self.fan_out(receivers, &page.changes).into_iter().collect();
+        self.fit_readers_to_outboxes(&group, &refused);
 
         for &(was, slot) in &group {
             let watcher = self.slab.get_mut(slot);
@@ -205,6 +208,26 @@ impl<O: Outbox> Watchers<O> {
             }
         }
         !group.is_empty()
+    }
+
+    /// Sets how many watchers of each stream share the next read. The events of a watcher that finds no room are
+    /// collected in vain. If all took part each time, the work would grow with the square of their number.
+    fn fit_readers_to_outboxes(&mut self, group: &[(i64, Slot)], refused: &BTreeSet<Slot>) {
+        let Watchers { streams, slab, .. } = self;
+        let stream_of = |(_, slot): &(i64, Slot)| slab.get(*slot).stream;
+        for readers in group.chunk_by(|one, next| stream_of(one) == stream_of(next)) {
+            let stream = readers.first().map(stream_of).must("a chunk is not empty");
+            let state = streams.get_mut(&stream).must(HAS_STREAM);
+            // One that has got a part of the page counts too, so that watchers which advance together stay together.
+            let is_served =
+                |(was, slot): &&(i64, Slot)| !refused.contains(slot) || slab.get(*slot).next > *was;
+            let served = readers.iter().filter(is_served).count();
+            state.readers_max = if served < readers.len() {
+                served.max(1)
+            } else {
+                (2 * state.readers_max).min(READ_WATCHERS)
+            };
+        }
     }
 
     /// Cancels the watchers of the stream that need compacted changes.

@@ -132,6 +132,8 @@ struct Stream<O> {
     behind: BTreeSet<(i64, Slot)>,
     /// Whether the outbox was full. The stream gets no turns until there is room.
     blocked: bool,
+    /// The most of its watchers that share the next read of history.
+    readers_max: usize,
     /// Whether the stream is in `turns`.
     in_turns: bool,
     /// An open progress request. It is answered when the position reaches this revision.
@@ -229,6 +231,7 @@ impl<O: Outbox> Watchers<O> {
             next_id: 0,
             behind: BTreeSet::new(),
             blocked: false,
+            readers_max: catch_up::READ_WATCHERS,
             in_turns: false,
             progress: None,
         };

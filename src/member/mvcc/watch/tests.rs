@@ -364,6 +364,8 @@ struct Mail {
     responses: VecDeque<WatchResponse>,
     capacity: usize,
     blocked: bool,
+    /// How often it was asked for room, and had none.
+    refusals: usize,
 }
 
 impl Mailbox {
@@ -389,8 +391,10 @@ impl Mailbox {
 impl Outbox for Mailbox {
     fn has_room(&self) -> bool {
         let mut mail = self.0.borrow_mut();
-        mail.blocked |= mail.responses.len() >= mail.capacity;
-        mail.responses.len() < mail.capacity
+        let is_full = mail.responses.len() >= mail.capacity;
+        mail.blocked |= is_full;
+        mail.refusals += usize::from(is_full);
+        !is_full
     }
 
     fn push(&self, response: WatchResponse) {
@@ -1159,6 +1163,48 @@ fn a_read_of_history_is_shared_by_those_on_the_way() {
     while bench.watchers.catch_up(&history) {}
     assert_eq!(bench.watchers.behind, 0);
     assert_eq!(history.1.get(), 1);
+}
+
+#[test]
+fn many_watchers_of_one_stream_catch_up_without_collecting_events_in_vain() {
+    const WATCHERS: usize = 200;
+    let mut bench = Bench::new();
+    bench.put("a", b"");
+    let (id, mailbox) = (StreamId(2), Mailbox::with_capacity(4));
+    bench.watchers.open(id, mailbox.clone());
+    for _ in 0..WATCHERS {
+        bench.watchers.create(id, watch("a", 1), bench.past.revision, -1);
+        mailbox.take_all();
+    }
+    let mut events = 0;
+    while bench.watchers.behind > 0 {
+        while bench.watchers.catch_up(&bench.past) {}
+        events += mailbox.take_all().iter().flat_map(revisions).count();
+        bench.watchers.room(id);
+    }
+    assert_eq!(events, WATCHERS);
+    let refusals = mailbox.0.borrow().refusals;
+    assert!(refusals <= 3 * WATCHERS, "{refusals}");
+}
+
+#[test]
+fn watchers_of_one_stream_that_are_a_little_behind_get_their_revisions_in_order() {
+    let mut bench = Bench::new();
+    let (id, mailbox) = (StreamId(2), Mailbox::with_capacity(4));
+    bench.watchers.open(id, mailbox.clone());
+    for _ in 0..2 {
+        bench.watchers.create(id, watch("a", 0), bench.past.revision, -1);
+    }
+    mailbox.take_all();
+    let changes = [(); 20].map(|()| bench.past.write(&[("a", Some(b""))])).concat();
+    bench.watchers.deliver(&changes, bench.past.revision);
+    let mut received = Vec::new();
+    while received.len() < 2 * changes.len() {
+        received.extend(mailbox.take_all().iter().flat_map(revisions));
+        bench.watchers.room(id);
+        while bench.watchers.catch_up(&bench.past) {}
+    }
+    assert!(received.is_sorted(), "{received:?}");
 }
 
 #[test]
