@@ -120,7 +120,7 @@ pub(super) trait Sent: 'static {
 impl<M: InPieces> Sent for M {
     fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
         let len = self.encoded_len();
-        if len >= LARGE_BYTES {
+        if len >= FRAME_BYTES {
             return put_prefix(frame, len).map(|()| Some(self.pieces()));
         }
         let start = frame.len();
@@ -384,6 +384,16 @@ mod tests {
             }
             assert_eq!(counts, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn an_event_that_fills_a_frame_is_sent_without_a_copy() {
+        let event = Bytes::from(vec![7; FRAME_BYTES]);
+        let response = WatchResponse { events: vec![event.clone()], ..WatchResponse::default() };
+        let mut body = stream(tokio_stream::once(Ok(response)));
+        body.frame().await.unwrap().unwrap();
+        let frame = body.frame().await.unwrap().unwrap().into_data().unwrap_or_default();
+        assert_eq!(frame.as_ptr_range(), event.as_ptr_range());
     }
 
     #[tokio::test]
