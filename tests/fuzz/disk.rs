@@ -179,7 +179,7 @@ fn checkpoint_records() {
         let mut versions = BTreeMap::new();
         for (table, key, value) in damaged {
             match table {
-                Table::Mvcc => drop(versions.insert(key, value.to_vec())),
+                Table::Mvcc => drop(versions.insert(key, value.to_vec().into())),
                 _ => batch.put(table, key, value),
             }
         }
@@ -200,7 +200,8 @@ fn version_file() {
     let mut storage = SledStorage::open_or_create(&path, Layout::File).unwrap();
     // Each call writes a block.
     for block in 0..5u8 {
-        let record = |number: u8| (Bytes::from(vec![block, number]), vec![number; number.into()]);
+        let record =
+            |number: u8| (Bytes::from(vec![block, number]), vec![number; number.into()].into());
         storage.append_versions(&mut (0..20).map(record)).unwrap();
     }
     let mut batch = Batch::new();

@@ -25,8 +25,8 @@ use parking_lot::Mutex;
 use super::record_file::Directory;
 use super::version_file::{ExtendError, INDEX, VersionFile};
 use super::{
-    Batch, Layout, MemoryStorage, Order, Placed, Storage, StorageError, Table, Usage, Visit,
-    VisitVersion, counted_bytes, in_order,
+    Batch, Layout, MemoryStorage, Order, Placed, Storage, StorageError, Table, Usage, VersionValue,
+    Visit, VisitVersion, counted_bytes, in_order,
 };
 use crate::values::{DataFile, KvFile};
 
@@ -327,14 +327,15 @@ impl Storage for FaultyStorage {
 
     fn append_versions_at(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         self.with_disk(|_| Ok(()))?;
         if !self.uses_file {
             return in_order(records, order, self.last_version()).try_for_each(|record| {
-                record.map(|(key, value)| self.appended.put(Table::Mvcc, key, value))
+                record
+                    .map(|(key, value)| self.appended.put(Table::Mvcc, key, value.parts().concat()))
             });
         }
         let mut records = records.peekable();

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Batch, Order, Placed, Storage, StorageError, Table, Visit, in_order};
+use super::{Batch, Order, Placed, Storage, StorageError, Table, VersionValue, Visit, in_order};
 
 /// A [`Storage`] in memory. All data is lost when it is dropped. A clone is an independent copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,13 +40,13 @@ impl Storage for MemoryStorage {
 
     fn append_versions_at(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         _placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {
         for record in in_order(records, order, self.last_version()) {
             let (key, value) = record?;
-            self.records.insert((Table::Mvcc, key), value.into());
+            self.records.insert((Table::Mvcc, key), value.parts().concat().into());
         }
         Ok(())
     }

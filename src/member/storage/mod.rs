@@ -33,6 +33,7 @@ mod sled_storage;
 pub mod snapshot_stream;
 mod sync_count;
 mod version_file;
+mod version_value;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -59,6 +60,7 @@ pub use sled_storage::SledStorage;
 pub(crate) use sled_storage::salvage::Tables;
 use version_file::VersionFile;
 pub(crate) use version_file::salvage::Found;
+pub use version_value::VersionValue;
 
 /// Maximum number of changes that a batch should hold, if it need not be atomic. While sled applies a batch, the
 /// checkpoints of all other servers in the process wait.
@@ -168,14 +170,14 @@ impl Batch {
 
 /// The records of [`Storage::append_versions_at`] in the order of their keys, which must follow `last`.
 fn in_order(
-    records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+    records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
     order: Order,
     mut last: Option<Bytes>,
-) -> impl Iterator<Item = Result<(Bytes, Vec<u8>), StorageError>> {
+) -> impl Iterator<Item = Result<(Bytes, VersionValue), StorageError>> {
     let mut run = Vec::new();
     if order == Order::Run {
         run.extend(&mut *records);
-        run.sort_unstable();
+        run.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
     }
     let rest = (order == Order::Revisions).then_some(records).into_iter().flatten();
     run.into_iter().chain(rest).map(move |(key, value)| match last.replace(key.clone()) {
@@ -232,7 +234,7 @@ pub trait Storage: Send {
     /// An I/O error; `VersionOrder` if the keys are not in order.
     fn append_versions(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
     ) -> Result<(), StorageError> {
         self.append_versions_at(records, Order::Revisions, &mut drop)
     }
@@ -244,7 +246,7 @@ pub trait Storage: Send {
     /// As for [`Storage::append_versions`].
     fn append_versions_at(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError>;

@@ -263,8 +263,9 @@ impl ReceivedSnapshot {
         let (Some(versions), Some(dir)) = (&self.versions, &self.dir) else {
             let versions = self.records.iter().filter(|(table, ..)| *table == Table::Mvcc);
             let versions = versions.take_while(|_| !is_stopped());
-            storage
-                .append_versions(&mut versions.map(|(_, key, kv)| (key.clone(), kv.to_vec())))?;
+            storage.append_versions(
+                &mut versions.map(|(_, key, kv)| (key.clone(), kv.clone().into())),
+            )?;
             return Ok(!is_stopped());
         };
         if versions.last().is_empty() {

@@ -163,8 +163,8 @@ fn long_values_come_back_whole() {
     });
 }
 
-fn version_records(count: usize) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
-    (0..count).map(|at| (format!("{at:04}").into(), long_value(at * 10, at).to_vec()))
+fn version_records(count: usize) -> impl Iterator<Item = (Bytes, VersionValue)> {
+    (0..count).map(|at| (format!("{at:04}").into(), long_value(at * 10, at).into()))
 }
 
 fn put_head(storage: &mut dyn Storage) {
@@ -186,6 +186,7 @@ fn version_records_are_as_others_but_stay() {
         let found = records(storage, Table::Mvcc);
         assert_eq!(found.len(), 500);
         for ((key, value), (expected_key, expected)) in found.iter().zip(version_records(500)) {
+            let expected = expected.parts().concat();
             assert!(key[..] == expected_key && value[..] == expected);
         }
         assert_eq!(records_between(storage, Table::Mvcc, b"0100", b"0103").len(), 3);
@@ -425,7 +426,11 @@ fn versions_are_compressed_and_a_start_reads_the_index() {
         };
         let kv = prost::Message::encode_to_vec(&kv);
         let mut storage = open();
-        storage.append_versions(&mut [("1".into(), [&[0], &kv[..]].concat())].into_iter()).unwrap();
+        storage
+            .append_versions(
+                &mut [("1".into(), VersionValue::new(0, kv.clone().into()))].into_iter(),
+            )
+            .unwrap();
         put_head(&mut *storage);
         storage.sync().unwrap();
         drop(storage);

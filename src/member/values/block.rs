@@ -11,9 +11,10 @@
 
 use std::io;
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 
 use super::DataFile;
+use crate::invariant::Must as _;
 
 /// The usual size of the content, in bytes. Larger blocks compress better, and make reading one value
 /// slower.
@@ -26,22 +27,66 @@ const COMPRESSED: u32 = 1 << 31;
 const SAVED_PART_MIN: usize = 4;
 /// LZ4 cannot shrink data by a larger factor. This limits the memory for an invalid length.
 const RATIO_MAX: usize = 256;
+const HAS_ROOM: &str = "the buffer of a block has room for its header and its payload";
 
-/// Encodes the block at `offset`. Also returns whether it is compressed.
-pub(crate) fn encode(
-    offset: u64,
-    content: &[u8],
-    may_compress: bool,
-) -> io::Result<(Vec<u8>, bool)> {
-    let len_max = content.len() - content.len() / SAVED_PART_MIN;
-    let compressed = may_compress.then(|| lz4_flex::compress_prepend_size(content));
-    let compressed = compressed.filter(|compressed| compressed.len() <= len_max);
-    let (payload, is_compressed) = (compressed.as_deref().unwrap_or(content), compressed.is_some());
-    let len = u32::try_from(payload.len()).ok().filter(|len| *len < COMPRESSED);
-    let len = len.ok_or_else(|| io::Error::other("a value is too long for the version file"))?;
-    let len = if is_compressed { len | COMPRESSED } else { len };
-    let checksum = checksum(offset, payload, is_compressed);
-    Ok(([&len.to_le_bytes(), &checksum.to_le_bytes(), payload].concat(), is_compressed))
+/// Encodes blocks. It keeps its buffer, because a copy into new memory takes ten times as long as one into used memory.
+#[derive(Debug, Default)]
+pub(crate) struct Encoder {
+    /// Room for a header, and for the payload of a compressed block.
+    compressed: Vec<u8>,
+}
+
+impl Encoder {
+    /// Returns the block at `offset`. `plain` has [`HEADER_BYTES`] of room for the header, and then the content.
+    pub(crate) fn encode<'a>(
+        &'a mut self,
+        offset: u64,
+        plain: &'a mut [u8],
+        may_compress: bool,
+    ) -> io::Result<&'a [u8]> {
+        let content = plain.get(HEADER_BYTES..).must(HAS_ROOM);
+        let compressed = if may_compress { self.compress(content) } else { None };
+        let is_compressed = compressed.is_some();
+        let block = compressed.unwrap_or(plain);
+        let (mut header, payload) = block.split_at_mut_checked(HEADER_BYTES).must(HAS_ROOM);
+        let len = u32::try_from(payload.len()).ok().filter(|len| *len < COMPRESSED);
+        let len =
+            len.ok_or_else(|| io::Error::other("a value is too long for the version file"))?;
+        header.put_u32_le(if is_compressed { len | COMPRESSED } else { len });
+        header.put_u32_le(checksum(offset, payload, is_compressed));
+        Ok(block)
+    }
+
+    /// Returns room for the header and the compressed payload, unless that saves too little.
+    fn compress(&mut self, content: &[u8]) -> Option<&mut [u8]> {
+        let len = u32::try_from(content.len()).ok()?;
+        let start = HEADER_BYTES + size_of_val(&len);
+        let end_max = start + lz4_flex::block::get_maximum_output_size(content.len());
+        if self.compressed.len() < end_max {
+            // Unlike `resize`, this touches no memory that the compressed data will not need.
+            self.compressed = vec![0; end_max];
+        }
+        let mut payload = self.compressed.get_mut(HEADER_BYTES..).must(HAS_ROOM);
+        payload.put_u32_le(len);
+        let end = start + lz4_flex::compress_into(content, payload).ok().must(HAS_ROOM);
+        let payload_bytes_max = content.len() - content.len() / SAVED_PART_MIN;
+        if end - HEADER_BYTES > payload_bytes_max {
+            return None;
+        }
+        self.compressed.get_mut(..end)
+    }
+
+    /// The size of the block with this content.
+    fn block_bytes(&mut self, content: &[u8]) -> u64 {
+        self.compress(content).map_or(HEADER_BYTES + content.len(), |block| block.len()) as u64
+    }
+}
+
+/// The block at `offset` with this content, compressed if that saves space.
+#[cfg(test)]
+pub(crate) fn encoded(offset: u64, content: &[u8]) -> Vec<u8> {
+    let mut plain = [&[0; HEADER_BYTES], content].concat();
+    Encoder::default().encode(offset, &mut plain, true).unwrap().to_vec()
 }
 
 /// About the size of the blocks with these keys and values. Takes as long as encoding them.
@@ -60,6 +105,7 @@ pub(crate) struct StoredSize {
     bytes: u64,
     /// The content of the next block.
     content: Vec<u8>,
+    encoder: Encoder,
 }
 
 impl StoredSize {
@@ -80,8 +126,7 @@ impl StoredSize {
         if self.content.is_empty() {
             return;
         }
-        let encoded = encode(0, &self.content, true);
-        self.bytes += encoded.map_or(self.content.len(), |(block, _)| block.len()) as u64;
+        self.bytes += self.encoder.block_bytes(&self.content);
         self.content.clear();
     }
 }

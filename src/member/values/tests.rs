@@ -77,8 +77,8 @@ fn neighbours_are_read_at_once_and_in_any_order() {
 #[test]
 fn an_empty_version_is_no_part_of_the_compressed_block_after_it() {
     let content = [7; 1000];
-    let (block, is_compressed) = block::encode(0, &content, true).unwrap();
-    assert!(is_compressed);
+    let block = block::encoded(0, &content);
+    assert!(block::is_compressed(&block));
     let within = Location::compressed(0, block.len() as u32, 10, &content[10..]);
     let file = Arc::new(KvFile::simulated(block.into()));
     let kvs = [Location::plain(0, b""), within].map(|at| Kv::Disk(Place::new(&file, at)));
@@ -128,7 +128,7 @@ fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
     let (mut stored, mut locations) = (Vec::new(), Vec::new());
     for block in 0..BLOCKS {
         let content: Vec<u8> = (0..32).flat_map(|number| value(block, number)).collect();
-        let (encoded, _) = block::encode(stored.len() as u64, &content, true).unwrap();
+        let encoded = block::encoded(stored.len() as u64, &content);
         locations.push((stored.len() as u64, encoded.len() as u32));
         stored.extend(encoded);
     }

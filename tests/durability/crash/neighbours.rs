@@ -83,7 +83,7 @@ async fn a_frozen_disk_blocks_no_other_server(layout: Layout) {
 }
 
 fn write_version(storage: &mut SledStorage, number: u64, bytes: usize) -> Result<(), StorageError> {
-    let version = (Bytes::copy_from_slice(&number.to_be_bytes()), vec![7; bytes]);
+    let version = (Bytes::copy_from_slice(&number.to_be_bytes()), vec![7; bytes].into());
     storage.append_versions(&mut std::iter::once(version))?;
     let mut batch = Batch::new();
     batch.put(Table::Head, "head", vec![7; bytes]);

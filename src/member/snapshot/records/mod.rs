@@ -35,7 +35,7 @@ use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb::Lease;
 use crate::state::{AuthRow, AuthStore, AuthTable, Delta, Restored};
 use crate::storage::{
-    Batch, Order, SledStorage, Storage, StorageError, Table, Tables, counted_bytes,
+    Batch, Order, SledStorage, Storage, StorageError, Table, Tables, VersionValue, counted_bytes,
 };
 use crate::values::{Kv, Place, RUN_BYTES, ReadError, block, bytes_in_run};
 
@@ -94,11 +94,8 @@ pub(crate) fn revision(key: &[u8]) -> Option<Revision> {
 }
 
 /// The value of an MVCC record.
-pub(crate) fn value(tombstone: bool, kv: &[u8]) -> Vec<u8> {
-    let mut value = Vec::with_capacity(1 + kv.len());
-    value.push(u8::from(tombstone));
-    value.extend_from_slice(kv);
-    value
+pub(crate) fn value(tombstone: bool, kv: Bytes) -> VersionValue {
+    VersionValue::new(u8::from(tombstone), kv)
 }
 
 /// The checkpoint table for this kind of auth row.
@@ -139,7 +136,7 @@ pub fn write(
     let last_version = storage.last_version().and_then(|key| revision(&key));
     let new = || new_records(delta, held).filter(|(revision, ..)| Some(*revision) > last_version);
     let mut records =
-        new().map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv)));
+        new().map(|(revision, tombstone, kv)| (key(*revision), value(*tombstone, kv.clone())));
     let (mut unplaced, mut written) = (new(), Vec::new());
     storage.append_versions_at(&mut records, Order::Revisions, &mut |place| {
         if let Some((revision, false, kv)) = unplaced.next() {
@@ -223,7 +220,7 @@ pub(crate) fn append(
     records: &mut dyn Iterator<Item = Record>,
 ) -> Result<(), StorageError> {
     let mut records =
-        records.map(|(revision, tombstone, kv)| (key(revision), value(tombstone, &kv)));
+        records.map(|(revision, tombstone, kv)| (key(revision), value(tombstone, kv)));
     storage.append_versions(&mut records)
 }
 
@@ -364,7 +361,7 @@ impl Records {
         let mut run = run.into_iter().map(|((_, revision), (tombstone, kv))| {
             this.borrow_mut().yield_if_due();
             each(kv.len(), this.borrow().yielded());
-            (key(revision), value(tombstone, &kv))
+            (key(revision), value(tombstone, kv))
         });
         storage
             .append_versions_at(&mut run, Order::Run, &mut |_| this.borrow_mut().yield_if_due())?;

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
+
 use super::source::Source;
 use super::{StageError, StagingDirectory, entry_names};
 use crate::etcd_files::decode::{self, DecodeError};
@@ -87,7 +89,10 @@ impl NewMember {
         let mut batch_bytes = 0;
         let mut count = 0;
         let read = decode::read(database, |revision, tombstone, kv| {
-            batch.push((records::key(revision), records::value(tombstone, kv)));
+            batch.push((
+                records::key(revision),
+                records::value(tombstone, Bytes::copy_from_slice(kv)),
+            ));
             batch_bytes += kv.len();
             if batch_bytes >= BATCH_BYTES_MAX || batch.len() >= BATCH_RECORDS_MAX {
                 storage.append_versions(&mut batch.drain(..)).map_err(CopyError::Storage)?;

@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::failpoint::{self, Operation};
 use crate::invariant::Must as _;
@@ -79,8 +79,36 @@ pub(super) struct RecordFile {
     pub(super) syncs_in_background: bool,
     syncing: Syncing,
     compresses: bool,
-    /// The records of the next block.
-    pending: Vec<u8>,
+    buffers: Buffers,
+}
+
+/// The memory that the blocks of one append share.
+#[derive(Debug, Default)]
+struct Buffers {
+    /// Room for the header of the next block, and its records. It is empty without records.
+    pending: BytesMut,
+    /// The last two blocks, the older one first. The caller may still read the newer one when the next block begins.
+    written: [Bytes; 2],
+    encoder: block::Encoder,
+}
+
+impl Buffers {
+    fn begin_block(&mut self, content_bytes: usize) {
+        let [older, _] = &mut self.written;
+        self.pending = std::mem::take(older).try_into_mut().unwrap_or_default();
+        self.pending.clear();
+        self.pending.reserve(block::HEADER_BYTES + content_bytes);
+        self.pending.put_bytes(0, block::HEADER_BYTES);
+    }
+
+    /// Keeps the buffer of a block that was written, and returns its content.
+    fn end_block(&mut self, plain: BytesMut) -> Bytes {
+        let plain = plain.freeze();
+        let content = plain.slice(block::HEADER_BYTES..);
+        let [_, newer] = std::mem::take(&mut self.written);
+        self.written = [newer, plain];
+        content
+    }
 }
 
 /// The thread that syncs the previous step, if there is one. Dropping this waits for it.
@@ -138,7 +166,7 @@ impl RecordFile {
             syncs_in_background: false,
             syncing: Syncing(None),
             compresses,
-            pending: Vec::new(),
+            buffers: Buffers::default(),
         })
     }
 
@@ -173,7 +201,7 @@ impl RecordFile {
             syncs_in_background: false,
             syncing: Syncing(None),
             compresses,
-            pending: Vec::new(),
+            buffers: Buffers::default(),
         })
     }
 
@@ -188,34 +216,47 @@ impl RecordFile {
     pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<Option<Block>> {
         let value_len: usize = value.iter().map(|part| part.len()).sum();
         let record_len = RECORD_HEADER_BYTES + key.len() + value_len;
-        let written =
-            if self.pending.len() + record_len > BLOCK_BYTES { self.flush()? } else { None };
-        if self.pending.is_empty() {
-            self.pending.reserve(record_len.max(BLOCK_BYTES));
-        }
         let too_long = |_| io::Error::other("a key or value is too long for the version file");
-        self.pending.extend_from_slice(&u16::try_from(key.len()).map_err(too_long)?.to_le_bytes());
-        self.pending.extend_from_slice(&u32::try_from(value_len).map_err(too_long)?.to_le_bytes());
-        self.pending.extend_from_slice(key);
-        value.iter().for_each(|part| self.pending.extend_from_slice(part));
+        let key_len = u16::try_from(key.len()).map_err(too_long)?;
+        let value_len = u32::try_from(value_len).map_err(too_long)?;
+        let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + BLOCK_BYTES;
+        let written = if is_full { self.write_pending()? } else { None };
+        if self.buffers.pending.is_empty() {
+            self.buffers.begin_block(record_len.max(BLOCK_BYTES));
+        }
+        let pending = &mut self.buffers.pending;
+        pending.put_u16_le(key_len);
+        pending.put_u32_le(value_len);
+        pending.extend_from_slice(key);
+        value.iter().for_each(|part| pending.extend_from_slice(part));
         Ok(written)
     }
 
-    /// Writes the current block and returns it, unless it is empty.
+    /// Writes the current block and returns it, unless it is empty. Frees the buffers, which can be large.
     pub(super) fn flush(&mut self) -> io::Result<Option<Block>> {
-        if self.pending.is_empty() {
+        let written = self.write_pending();
+        self.buffers = Buffers::default();
+        written
+    }
+
+    /// After an error, the records of the block are gone.
+    fn write_pending(&mut self) -> io::Result<Option<Block>> {
+        if self.buffers.pending.is_empty() {
             return Ok(None);
         }
-        let (offset, content) = (self.len, Bytes::from(std::mem::take(&mut self.pending)));
-        let (stored, is_compressed) = block::encode(offset, &content, self.compresses)?;
+        let offset = self.len;
+        let mut plain = std::mem::take(&mut self.buffers.pending);
+        let stored = self.buffers.encoder.encode(offset, &mut plain, self.compresses)?;
         failpoint::reach(Operation::Write)?;
-        self.file.write_all_at(&stored, offset)?;
-        self.len += stored.len() as u64;
-        self.appended += stored.len() as u64;
+        self.file.write_all_at(stored, offset)?;
+        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
+        let is_compressed = block::is_compressed(stored);
+        self.len += u64::from(stored_bytes);
+        self.appended += u64::from(stored_bytes);
         if self.len - self.synced >= self.steps.write_bytes(self.appended) {
             self.end_step()?;
         }
-        let stored_bytes = u32::try_from(stored.len()).map_err(io::Error::other)?;
+        let content = self.buffers.end_block(plain);
         Ok(Some(Block { offset, stored_bytes, is_compressed, content }))
     }
 
@@ -331,5 +372,25 @@ impl Block {
     /// The space that compression saves.
     pub(super) fn saved_bytes(&self) -> u64 {
         ((block::HEADER_BYTES + self.content.len()) as u64).saturating_sub(self.stored_bytes.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_append_reuses_the_memory_of_its_blocks_and_then_frees_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = RecordFile::create(directory.path(), "file", true).unwrap();
+        let large = vec![7; 1 << 20];
+        file.push(b"a", &[&large]).unwrap();
+        let first = file.push(b"b", &[&large]).unwrap().unwrap();
+        drop(first);
+        let second = file.push(b"c", &[b"small"]).unwrap().unwrap();
+        assert!(file.buffers.pending.capacity() > large.len());
+        assert!(second.content.ends_with(&large));
+        let third = file.flush().unwrap().unwrap();
+        assert!(second.content.is_unique() && third.content.is_unique());
     }
 }

@@ -14,7 +14,7 @@ use super::progress::Progress;
 use super::syncer::Syncer;
 use super::versions::{self, Encoder, Insert};
 use crate::invariant::Must as _;
-use crate::storage::{Order, StorageError, in_order};
+use crate::storage::{Order, StorageError, VersionValue, in_order};
 use crate::values::block::StoredSize;
 
 /// The state between the appends to one checkpoint.
@@ -33,7 +33,7 @@ impl Appender {
         db: &Database,
         syncer: &mut Syncer,
         progress: &mut Progress,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
     ) -> Result<(), StorageError> {
         let mut records = in_order(records, order, progress.last_version.clone()).peekable();
@@ -49,10 +49,13 @@ impl Appender {
         let stamp = Stamp { id, write: progress.writes.saturating_add(1) };
         let mut encoder = Encoder::default();
         let mut compressed = StoredSize::default();
+        let mut joined = Vec::new();
         for record in records {
             let (key, value) = record.inspect_err(|_| db.fail())?;
-            compressed.add(&key, &value);
-            encoder.push(stamp, progress, key, &value);
+            joined.clear();
+            value.parts().into_iter().for_each(|part| joined.extend_from_slice(part));
+            compressed.add(&key, &joined);
+            encoder.push(stamp, progress, key, &joined);
             self.insert(db, syncer, encoder.take_ready())?;
         }
         progress.compressed_bytes += compressed.finish();

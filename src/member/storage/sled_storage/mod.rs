@@ -56,8 +56,8 @@ use super::record::{Head, OWN_TABLE, decode_head, stored_key};
 use super::sync_count::{LogEnd, SyncCount, Synced};
 use super::version_file::{self, ExtendError, VersionFile};
 use super::{
-    Batch, Layout, Order, Placed, Storage, StorageError, Table, Usage, Visit, VisitVersion,
-    counted_bytes,
+    Batch, Layout, Order, Placed, Storage, StorageError, Table, Usage, VersionValue, Visit,
+    VisitVersion, counted_bytes,
 };
 use crate::invariant::invariant;
 use crate::os::{files, large_file};
@@ -391,7 +391,7 @@ impl SledStorage {
     /// error, because versions are still read from it.
     fn extend_version_file(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
@@ -468,7 +468,7 @@ impl Storage for SledStorage {
 
     fn append_versions_at(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), StorageError> {

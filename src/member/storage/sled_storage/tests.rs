@@ -25,7 +25,7 @@ fn write(storage: &mut SledStorage, user: &'static str, value: Option<&[u8]>) {
 }
 
 fn append(storage: &mut SledStorage, numbers: std::ops::Range<u8>) {
-    let version = |number| (Bytes::from(vec![number]), vec![number; 50]);
+    let version = |number| (Bytes::from(vec![number]), vec![number; 50].into());
     storage.append_versions(&mut numbers.map(version)).unwrap();
     write(storage, "last", None);
 }
@@ -175,28 +175,34 @@ fn any_damage_to_synced_data_is_found_before_sled_changes_the_file() {
 fn many_versions(
     numbers: std::ops::Range<u32>,
     seed: u8,
-) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+) -> impl Iterator<Item = (Bytes, VersionValue)> {
     numbers.map(move |number| {
         let len = if number % 100 == 99 { 2 * PIECE_BYTES - 100 } else { 1_000 };
         let value = vec![seed ^ number as u8; len].into();
         let kv = KeyValue { key: "key".into(), value, ..KeyValue::default() };
-        (Bytes::copy_from_slice(&number.to_be_bytes()), [vec![0], kv.encode_to_vec()].concat())
+        (
+            Bytes::copy_from_slice(&number.to_be_bytes()),
+            VersionValue::new(0, kv.encode_to_vec().into()),
+        )
     })
 }
 
-fn commit(storage: &mut SledStorage, mut versions: impl Iterator<Item = (Bytes, Vec<u8>)>) {
+fn commit(storage: &mut SledStorage, mut versions: impl Iterator<Item = (Bytes, VersionValue)>) {
     storage.append_versions(&mut versions).unwrap();
     write(storage, "last", None);
 }
 
-fn has_versions(storage: &SledStorage, expected: impl Iterator<Item = (Bytes, Vec<u8>)>) -> bool {
+fn has_versions(
+    storage: &SledStorage,
+    expected: impl Iterator<Item = (Bytes, VersionValue)>,
+) -> bool {
     let mut found = Vec::new();
     let scanned = storage.scan(Table::Mvcc, b"", b"", &mut |key, value| {
         found.push((Bytes::copy_from_slice(key), value.to_vec()));
         ControlFlow::Continue(())
     });
     scanned.unwrap();
-    found.into_iter().eq(expected)
+    found.into_iter().eq(expected.map(|(key, value)| (key, value.parts().concat())))
 }
 
 #[test]

@@ -42,7 +42,7 @@ use self::in_order::InOrder;
 use super::failpoint::{self, Operation};
 use super::record::STORED_COUNT_MAX;
 use super::record_file::{self, Block, Directory, FILE_HEADER_BYTES, RecordFile};
-use super::{Order, Placed, VERSION_FLAGS_BYTES, Visit, VisitVersion};
+use super::{Order, Placed, VERSION_FLAGS_BYTES, VersionValue, Visit, VisitVersion};
 use crate::invariant::Must as _;
 use crate::os::files;
 use crate::os::large_file::ShortSteps;
@@ -161,7 +161,7 @@ impl VersionFile {
     /// gets the place of each.
     pub(super) fn extend(
         &mut self,
-        records: &mut dyn Iterator<Item = (Bytes, Vec<u8>)>,
+        records: &mut dyn Iterator<Item = (Bytes, VersionValue)>,
         order: Order,
         placed: &mut Placed<'_>,
     ) -> Result<(), ExtendError> {
@@ -173,7 +173,7 @@ impl VersionFile {
             if order == Order::Run && run_bytes > RUN_BYTES && !is_first {
                 return Err(ExtendError::OutOfOrder);
             }
-            blocks.extend(self.data.push(&key, &[&value])?);
+            blocks.extend(self.data.push(&key, &value.parts())?);
             if order == Order::Revisions && !blocks.is_empty() {
                 self.note_written(&std::mem::take(&mut blocks), order, placed)?;
             }

@@ -21,7 +21,10 @@ fn version(number: u32, len: usize) -> KeyValue {
 fn write(dir: &Path, versions: &[KeyValue], is_plain: bool) -> (VersionFile, Vec<Place>) {
     let mut file = VersionFile::create(dir, is_plain).unwrap();
     let mut records = (0_u32..).zip(versions).map(|(number, kv)| {
-        (Bytes::copy_from_slice(&number.to_be_bytes()), [vec![0], kv.encode_to_vec()].concat())
+        (
+            Bytes::copy_from_slice(&number.to_be_bytes()),
+            VersionValue::new(0, kv.encode_to_vec().into()),
+        )
     });
     let mut places = Vec::new();
     assert!(file.extend(&mut records, Order::Revisions, &mut |place| places.push(place)).is_ok());
@@ -113,10 +116,10 @@ fn a_damaged_index_loses_nothing() {
 }
 
 /// The versions with these numbers, in this order.
-fn numbered(numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+fn numbered(numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (Bytes, VersionValue)> {
     numbers.map(|number| {
         let key = Bytes::copy_from_slice(&u128::from(number).to_be_bytes());
-        (key, [vec![0], version(number, 1000).encode_to_vec()].concat())
+        (key, VersionValue::new(0, version(number, 1000).encode_to_vec().into()))
     })
 }
 
