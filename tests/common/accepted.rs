@@ -26,7 +26,7 @@ pub const KEYS_ONLY_LEASE: Accepted = Accepted {
 /// Both keep the hashes of compactions for corruption checks.
 pub const HASH_KV_AFTER_RESTART: Accepted = Accepted {
     name: "hashkv-after-restart",
-    reason: "`HashKV` at the revision of one of the last ten compactions returns the hash that \
+    reason: "In a small store, `HashKV` at the revision of one of the last ten compactions returns the hash that \
              was computed at that compaction. kvorum loses these hashes at a restart. etcd keeps \
              those that it had written to its file by then, so no client can rely on them.",
 };

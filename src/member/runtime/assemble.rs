@@ -32,6 +32,7 @@ use super::watch_hub::{HubHandle, WatchConfig, WatchHub};
 use crate::log::{self, LogError, LogId, LogStore, Span};
 use crate::pb::etcdserverpb::ResponseHeader;
 use crate::raft::{self, Node, Start};
+pub use crate::snapshot::hashes::HashedCompactions;
 use crate::snapshot::hashes::{self, CompactionHashes};
 use crate::snapshot::outline::Outline;
 use crate::storage::{Generations, SledLimit, Storage};
@@ -52,6 +53,8 @@ pub struct Settings {
     pub max_request_bytes: usize,
     /// `--compaction-batch-limit`, `--compaction-sleep-interval`.
     pub compaction: CompactionPace,
+    /// The feature gate `CompactHashCheck`.
+    pub hashed_compactions: HashedCompactions,
     /// `--warning-apply-duration`.
     pub slow_apply: Duration,
     /// Settings of the watch hub.
@@ -171,7 +174,8 @@ pub fn assemble(
         StateHistory::new(&shared.state, read_cache, move |error| fatal.raise("watch", error));
     let (hub, hub_handle, feed) = WatchHub::new(history, header_source(&shared), settings.watch);
     let hashes = Arc::new(CompactionHashes::default());
-    let (hash_queue, hasher) = hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes));
+    let (hash_queue, hasher) =
+        hashes::hasher(Arc::clone(&shared.state), Arc::clone(&hashes), settings.hashed_compactions);
     let proposer = Arc::new(Proposer {
         mailbox: to_raft.clone(),
         waiters: Arc::clone(&shared.waiters),

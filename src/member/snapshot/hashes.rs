@@ -5,6 +5,9 @@
 //! them with each other. `HashKV` for such a revision returns the stored hash, even if the revision
 //! was compacted since.
 //!
+//! The hash reads the whole store, whereas a compaction reads only what it removes. So a large store has these hashes
+//! only if the members compare them. Without one, `HashKV` answers as after a restart.
+//!
 //! The hash is computed in steps in the background. Physical compaction waits for it, because the
 //! hash reads the versions that compaction is about to remove.
 
@@ -24,6 +27,8 @@ use crate::os::time_slice::TimeSlice;
 const HASHES_MAX: usize = 10;
 /// Maximum compactions queued for hashing. Further ones are not hashed.
 const QUEUE_MAX: usize = 4;
+/// The compactions of a store up to this size always get a hash, which takes a few milliseconds.
+const SMALL_STORE_BYTES: u64 = 4 << 20;
 /// Maximum keys visited per hold of the state's lock.
 const KEYS_PER_STEP: usize = 256;
 
@@ -36,6 +41,15 @@ pub(crate) struct KeyValueHash {
     pub compact_revision: i64,
     /// The revision at which it ends.
     pub revision: i64,
+}
+
+/// Which compactions get a hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HashedCompactions {
+    /// With the feature gate `CompactHashCheck`.
+    All,
+    /// The default.
+    OfSmallStore,
 }
 
 /// A hash to compute. A compaction's hash is prepared before the compaction takes effect.
@@ -122,9 +136,15 @@ impl Drop for UnderWay {
 pub struct HashQueue {
     jobs: mpsc::Sender<(HashJob, UnderWay)>,
     hashes: Arc<CompactionHashes>,
+    hashed: HashedCompactions,
 }
 
 impl HashQueue {
+    /// Whether a compaction gets a hash, if the records of the store have this size.
+    pub(crate) fn wants(&self, store_bytes: u64) -> bool {
+        self.hashed == HashedCompactions::All || store_bytes <= SMALL_STORE_BYTES
+    }
+
     /// Queues the hash of a compaction that took effect. Never blocks. If the queue is full, the
     /// compaction gets no hash and its versions are removed earlier.
     pub(crate) fn push(&self, job: HashJob) {
@@ -138,9 +158,13 @@ impl HashQueue {
 pub(crate) type Hasher = std::pin::Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A queue of hashes to compute, and the task that computes them.
-pub(crate) fn hasher(state: Arc<StateLock>, hashes: Arc<CompactionHashes>) -> (HashQueue, Hasher) {
+pub(crate) fn hasher(
+    state: Arc<StateLock>,
+    hashes: Arc<CompactionHashes>,
+    hashed: HashedCompactions,
+) -> (HashQueue, Hasher) {
     let (sender, mut jobs) = mpsc::channel(QUEUE_MAX);
-    let queue = HashQueue { jobs: sender, hashes: Arc::clone(&hashes) };
+    let queue = HashQueue { jobs: sender, hashes: Arc::clone(&hashes), hashed };
     let work = async move {
         while let Some((job, under_way)) = jobs.recv().await {
             let state = Arc::clone(&state);
@@ -224,7 +248,7 @@ mod tests {
     async fn nobody_waits_for_a_hash_that_was_given_up() {
         let hashes = Arc::new(CompactionHashes::default());
         let (jobs, receiver) = mpsc::channel(1);
-        let queue = HashQueue { jobs, hashes: Arc::clone(&hashes) };
+        let queue = HashQueue { jobs, hashes: Arc::clone(&hashes), hashed: HashedCompactions::All };
         let pins = Arc::new(Pins::default());
         for revision in [1, 2] {
             let hash = Store::new().compaction_hash_begin(revision);

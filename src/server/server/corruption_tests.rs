@@ -8,8 +8,8 @@ use kvorum_member::error::Error;
 use kvorum_member::mvcc::{Revision, Store};
 use kvorum_member::pb::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_member::pb::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    MemberAddRequest, PutRequest,
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, HashKvRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, MemberAddRequest, PutRequest,
 };
 use kvorum_member::pb::kvorumpb::Command;
 use kvorum_member::pb::kvorumpb::command::Request;
@@ -282,6 +282,28 @@ async fn compactions_are_compared() {
     servers[good].engine().compact(compaction).await.unwrap();
     wait_for_alarm(&servers[good], servers[bad].engine().member_id()).await;
     for server in servers {
+        let _ = shut_down(server).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_compaction_of_a_large_store_is_hashed_only_for_the_gate() {
+    for (has_gate, puts, is_hashed) in [(false, 3, true), (false, 5, false), (true, 5, true)] {
+        let mut configs = configs(1);
+        configs[0].feature_gates.set(Gate::CompactHashCheck, has_gate);
+        let server = start(&configs).await.remove(0);
+        for key in 0..puts {
+            server.client().put(key.to_string(), vec![7; 1 << 20]).await.unwrap();
+        }
+        let revision = puts + 1;
+        server.engine().compact(CompactionRequest { revision, physical: true }).await.unwrap();
+        let hash = server.engine().hash_kv(HashKvRequest { revision }).await.unwrap();
+        // The hash of a compaction begins at the compaction before it.
+        assert_eq!(
+            hash.compact_revision,
+            if is_hashed { -1 } else { revision },
+            "{has_gate} {puts}"
+        );
         let _ = shut_down(server).await;
     }
 }

@@ -459,8 +459,10 @@ impl ApplyThread {
             self.shared.published.set_members(state);
         }
         for hash in std::mem::take(&mut effects.compactions) {
-            // Pin the revision before compaction can remove anything that the hash reads.
-            self.hashes.push(HashJob::new(hash, &self.shared.pins));
+            if self.hashes.wants(state.store().size_bytes()) {
+                // Pin the revision before compaction can remove anything that the hash reads.
+                self.hashes.push(HashJob::new(hash, &self.shared.pins));
+            }
         }
     }
 

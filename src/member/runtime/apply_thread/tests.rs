@@ -8,7 +8,7 @@ use crate::pb::etcdserverpb::CompactionRequest;
 use crate::pb::kvorumpb::command::Request;
 use crate::runtime::watch_history::StateHistory;
 use crate::runtime::watch_hub::{WatchConfig, WatchHub};
-use crate::snapshot::hashes::{Hasher, hasher};
+use crate::snapshot::hashes::{HashedCompactions, Hasher, hasher};
 
 /// The number of compactions that are hashed when these entries are applied. The entries up to
 /// `recovered_index` were in the log when the member started.
@@ -36,7 +36,7 @@ fn new_thread(recovered_index: u64) -> (ApplyThread, Inbox<RaftInput>, Hasher) {
         });
     let (_hub, _handle, feed) =
         WatchHub::new(history, Arc::new(|_| Default::default()), watch_config);
-    let (hashes, work) = hasher(Arc::clone(&shared.state), Arc::default());
+    let (hashes, work) = hasher(Arc::clone(&shared.state), Arc::default(), HashedCompactions::All);
     let (raft, reports) = mailbox::mailbox();
     let (checkpoint, _checkpoints) = mpsc::channel();
     let thread = ApplyThread {

@@ -256,6 +256,7 @@ impl Life {
                 keys_per_step: random.between(1, 20) as usize,
                 pause: Duration::from_millis(random.between(1, 200)),
             },
+            hashed_compactions: crate::runtime::assemble::HashedCompactions::All,
             slow_apply: Duration::from_secs(3600),
             watch: WatchConfig {
                 progress_interval: Duration::from_millis(random.between(100, 1000)),

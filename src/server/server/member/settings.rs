@@ -6,7 +6,7 @@ use kvorum_member::engine::Limits;
 use kvorum_member::metrics::Metrics;
 use kvorum_member::os::memory;
 use kvorum_member::runtime::apply_thread::CompactionPace;
-use kvorum_member::runtime::assemble::Settings;
+use kvorum_member::runtime::assemble::{HashedCompactions, Settings};
 use kvorum_member::runtime::auto_compact::Retention;
 use kvorum_member::runtime::checkpoint_thread::FULL_RETRY;
 use kvorum_member::runtime::watch_hub::WatchConfig;
@@ -86,6 +86,11 @@ pub(super) fn settings(
         compaction: CompactionPace {
             keys_per_step: usize::try_from(config.compaction_batch()).unwrap_or(usize::MAX),
             pause: config.compaction_sleep(),
+        },
+        hashed_compactions: if config.feature_gates.enabled(Gate::CompactHashCheck) {
+            HashedCompactions::All
+        } else {
+            HashedCompactions::OfSmallStore
         },
         slow_apply: config.warning_apply_duration,
         watch: WatchConfig {

@@ -27,7 +27,7 @@ use crate::runtime::shared::MemberHandles;
 use crate::runtime::waiters::Answer;
 use crate::runtime::watch_history::StateHistory;
 use crate::runtime::watch_hub::{HubHandle, Responses, WatchConfig, WatchHub};
-use crate::snapshot::hashes::hasher;
+use crate::snapshot::hashes::{HashedCompactions, hasher};
 use crate::state::StateMachine;
 use crate::state::auth::store::tests::history;
 
@@ -97,7 +97,8 @@ impl Bench {
         });
         let (task, hub, feed) = WatchHub::new(history, header, config);
         task::spawn(task.run());
-        let (hashes, _work) = hasher(Arc::clone(&shared.state), Arc::default());
+        let (hashes, _work) =
+            hasher(Arc::clone(&shared.state), Arc::default(), HashedCompactions::All);
         let (tasks, receiver) = mailbox();
         let (checkpoint, checkpoints) = mpsc::channel();
         let thread = ApplyThread {
