@@ -5,7 +5,7 @@
 name: kvorum
 
 x-member: &member
-  image: kvorum:0.1.0
+  image: kvorum:0.3.0
   restart: unless-stopped
   environment:
   - ETCD_DATA_DIR=/var/lib/etcd

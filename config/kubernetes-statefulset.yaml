@@ -104,7 +104,7 @@ spec:
             app: kvorum
       containers:
       - name: kvorum
-        image: kvorum:0.1.0
+        image: kvorum:0.3.0
         command:
         - kvorum
         - --name=$(POD_NAME)

@@ -22,7 +22,7 @@ spec:
       type: RuntimeDefault
   containers:
   - name: etcd
-    image: kvorum:0.1.0
+    image: kvorum:0.3.0
     command:
     - kvorum
     - --name=node1

@@ -130,7 +130,6 @@ def npm(version: str, platform: str, binary: bytes, licences: Files, level: int)
         )
 
     main = json.loads((ROOT / "clients/node/package.json").read_text())
-    main["version"] = version
     binaries = {f"@kvorum/{name}": version for name, _ in PLATFORMS.values()}
     # From a registry, npm takes the binary of the platform by itself. But `npm ci` then needs all four in
     # the lock file, and one machine has built only some. It does not look for optional peers.

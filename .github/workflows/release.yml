@@ -1,4 +1,4 @@
-# Publishes a release for each tag such as v0.1.0: the files of `just release` for each system, a container
+# Publishes a release for each tag such as v0.3.0: the files of `just release` for each system, a container
 # image for two architectures, and the tag of the Go module. A version with a `-` is a release candidate.
 # If the repository variable PUBLISH_PYPI is `true`, it also publishes the wheels. If PUBLISH_NPM is `true`,
 # it publishes the npm packages. Both registries must have this workflow as a trusted publisher, so there is

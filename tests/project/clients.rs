@@ -35,3 +35,22 @@ fn all_packages_hide_the_same_variables_of_real_clusters() {
         assert_eq!(kubeconfig(file), kubeconfig(OF_PROGRAM), "{file}");
     }
 }
+
+/// Users find their upgrade steps by the version, however they have installed kvorum.
+#[test]
+fn all_packages_and_samples_have_the_version_of_the_program() {
+    let version = env!("CARGO_PKG_VERSION");
+    for (file, line) in [
+        ("CHANGELOG.md", format!("## {version}")),
+        ("clients/node/package.json", format!(r#""version": "{version}","#)),
+        ("clients/python/pyproject.toml", format!(r#"version = "{version}""#)),
+        ("clients/rust/Cargo.toml", format!(r#"version = "{version}""#)),
+        ("config/compose.yaml", format!("image: kvorum:{version}")),
+        ("config/kubernetes-statefulset.yaml", format!("image: kvorum:{version}")),
+        ("config/kubernetes-static-pod.yaml", format!("image: kvorum:{version}")),
+        ("package.json", format!(r#""version": "{version}","#)),
+    ] {
+        let text = fs::read_to_string(root().join(file)).unwrap();
+        assert!(text.lines().any(|found| found.trim() == line), "{file} lacks the line {line}");
+    }
+}

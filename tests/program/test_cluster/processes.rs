@@ -185,7 +185,10 @@ fn a_report_names_the_program(judges: Option<judge::Judges>) {
     let directory = tempfile::tempdir().unwrap();
     let programs = match judges {
         Some(judges) => vec![(Some(judges.etcd), "etcd 3.7.")],
-        None => vec![(Some(kvorum()), "kvorum "), (None, "kvorum 0.1.0 in one process")],
+        None => vec![
+            (Some(kvorum()), "kvorum "),
+            (None, concat!("kvorum ", env!("CARGO_PKG_VERSION"), " in one process")),
+        ],
     };
     for (program, title) in programs {
         let mut command = std::process::Command::new(kvorum());
