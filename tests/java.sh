@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests of examples/java outside the checkout, and checks that docs/java.md shows their code.
+# Runs the tests of examples/java outside the checkout, and checks that the section "Java" of docs/clients.md shows their code.
 #
 #     tests/java.sh BINARY
 #
@@ -23,12 +23,15 @@ trap 'rm -rf "$work"' EXIT
 cp -R "$root"/examples/java/{pom.xml,src} "$work"
 cd "$work"
 
-# Each block of Java or XML in the manual becomes a file.
-awk '/^```/ { file = /java|xml/ ? "block-at-line-" NR : ""; next } file { print >file }' "$root/docs/java.md"
+# Each block of Java or XML in that section becomes a file.
+awk '
+    /^## / { in_section = $0 == "## Java" }
+    in_section && /^```/ { file = /java|xml/ ? "block-at-line-" NR : ""; next }
+    file { print >file }' "$root/docs/clients.md"
 example=$(cat pom.xml src/*/java/example/*.java)
 for block in block-*; do
-    [ -f "$block" ] || fail "docs/java.md shows no code"
-    [[ $example == *"$(<"$block")"* ]] || fail "docs/java.md: $block is not in examples/java: copy it from there"
+    [ -f "$block" ] || fail "docs/clients.md shows no code in a section \"Java\""
+    [[ $example == *"$(<"$block")"* ]] || fail "docs/clients.md: $block is not in examples/java: copy it from there"
 done
 
 # These flags reduce the processor time of a short run.
