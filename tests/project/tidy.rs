@@ -362,10 +362,14 @@ fn documents_name_flags_and_constants_that_exist() {
     let flags: Vec<_> = kvorum_server::config::help::flags().collect();
     let flags: Vec<&str> = flags.iter().map(|flag| flag.name.as_str()).collect();
     // The other pages also name the flags of commands and of other programs.
-    let of_kvorum =
-        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs/limits.md", "docs/flags.md"];
+    let of_kvorum = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "docs/limits.md"];
     let found = of_kvorum.iter().flat_map(|name| dead_names(name, &document(name), &flags, &known));
     none(&found.collect::<Vec<_>>());
+
+    let name = "docs/compatibility.md";
+    let page = document(name);
+    let section = page.split("\n## ").find(|section| section.starts_with("Flags\n"));
+    none(&dead_names(name, section.expect("the page has a section on flags"), &flags, &known));
 }
 
 #[test]
@@ -450,7 +454,7 @@ fn dead_documents_are_found() {
     let paths = |text| dead_paths("README.md", text).len();
     assert_eq!(
         paths(
-            "[a](docs/flags.md) [b](docs/none.md#x) [c](https://x.y/z) [d](#here) [e](#none)\n# Here"
+            "[a](docs/limits.md) [b](docs/none.md#x) [c](https://x.y/z) [d](#here) [e](#none)\n# Here"
         ),
         2
     );

@@ -144,13 +144,18 @@ async fn the_comparison_sees_that_etcd_3_4_differs() {
 fn accepted_differences_are_those_the_documentation_lists() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/compatibility.md");
     let text = std::fs::read_to_string(&path).expect("docs/compatibility.md is readable");
-    let table = text.split("<!-- accepted differences -->").nth(1);
-    let table = table.expect("docs/compatibility.md marks the table of accepted differences");
-    let documented: BTreeMap<&str, &str> = table
-        .lines()
-        .filter_map(|line| line.strip_prefix("| `")?.strip_suffix(" |")?.split_once("` | "))
+    // Such a list item ends with `<!-- name -->`, which readers do not see.
+    let documented: BTreeMap<&str, String> = text
+        .split("\n- ")
+        .filter_map(|item| {
+            let (reason, rest) = item.split_once(" <!-- ")?;
+            let (name, _) = rest.split_once(" -->")?;
+            Some((name, reason.split_whitespace().collect::<Vec<_>>().join(" ")))
+        })
         .collect();
-    let accepted: BTreeMap<&str, &str> =
-        accepted::ACCEPTED.iter().map(|difference| (difference.name, difference.reason)).collect();
+    let accepted: BTreeMap<&str, String> = accepted::ACCEPTED
+        .iter()
+        .map(|difference| (difference.name, difference.reason.to_owned()))
+        .collect();
     assert_eq!(documented, accepted, "left: docs/compatibility.md, right: common/accepted.rs");
 }

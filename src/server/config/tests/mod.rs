@@ -1523,7 +1523,7 @@ fn ready_made_configurations_are_valid() {
 /// `--help` does not show the keys of a file, so the page must have each one that differs from its flag.
 #[test]
 fn the_documentation_has_each_key_that_is_not_the_name_of_its_flag() {
-    let page = include_str!("../../../../docs/flags.md");
+    let page = include_str!("../../../../docs/compatibility.md");
     let line_with = |text: &str| page.lines().find(|line| line.contains(text));
     for flag in flag::all() {
         let Some(path) = flag.yaml_path() else {
@@ -1536,7 +1536,7 @@ fn the_documentation_has_each_key_that_is_not_the_name_of_its_flag() {
             continue;
         };
         let row = line_with(&format!("| `{section}` |")).unwrap_or_else(|| panic!("{section}"));
-        assert!(row.contains(&format!("`{key}`")), "docs/flags.md lacks the key {path}");
+        assert!(row.contains(&format!("`{key}`")), "docs/compatibility.md lacks the key {path}");
     }
 }
 
