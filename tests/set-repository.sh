@@ -79,7 +79,7 @@ pass "a second run changes nothing"
 old='^(import |[[:space:]]+)"kvorum"$|[ "`]kvorum/(controlplane|internal|\.\.\.)|(require|replace)="?kvorum|kvorum => \.|[[:space:]]kvorum v0\.0\.0'
 ! git grep -nIE "$old" -- ':!CHANGELOG.md' ':!packaging/README.md' ':!packaging/set_repository.py' ':!tests/set-repository.sh' ||
     fail "these lines still have the old name of the Go module"
-git grep -qF "go get $module@latest" README.md || fail "README.md has no line with go get"
+git grep -qF "go get $module@latest" docs/installation.md || fail "docs/installation.md has no line with go get"
 git ls-files '*Cargo.toml' '*pyproject.toml' '*package.json' | "$python" -c '
 import json, pathlib, sys, tomllib
 
