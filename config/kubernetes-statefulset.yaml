@@ -134,7 +134,7 @@ spec:
           containerPort: 2380
         - name: metrics
           containerPort: 2381
-        # A node that waits for the others is live, but not ready.
+        # A pod that waits for the others is live, but not ready.
         livenessProbe:
           httpGet:
             path: /livez

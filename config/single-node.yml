@@ -25,7 +25,7 @@ initial-cluster-token: kvorum-single
 # Metrics and health checks use a separate port, so probes need no certificate.
 listen-metrics-urls: http://127.0.0.1:2381
 
-# The size of the data in bytes above which the server refuses writes. 0 means 2 GiB.
+# The size of the data in bytes above which the server rejects writes. 0 means 2 GiB.
 # To free quota, delete keys and compact.
 quota-backend-bytes: 0
 

@@ -38,7 +38,7 @@ heartbeat-interval: 300
 election-timeout: 3000
 
 # A member that cannot serve for this time sends its clients to the others. Remove the key if a
-# client knows only one member: see docs/cluster.md.
+# client knows only one member: see docs/tuning.md.
 drain-after-leader-loss: 6s
 
 # A member that was partitioned gets the entries that it has missed, if the leader still has them.

@@ -26,7 +26,7 @@ heartbeat-interval: 100
 election-timeout: 1000
 
 # A member that cannot serve for this time sends its clients to the others. Remove the key if a
-# client knows only one member: see docs/cluster.md.
+# client knows only one member: see docs/tuning.md.
 drain-after-leader-loss: 2s
 
 client-transport-security:

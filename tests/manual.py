@@ -9,7 +9,13 @@ With --update, it writes the outputs and the pictures into the manual instead. A
     <!-- run CODE | FILTER -->  runs the next block, which must exit with CODE. In a `console` block, the lines
                               after each `$ command` are its output, after the shell command FILTER. Both are optional
     <!-- picture FILE -->     the last output, in colour, is this picture
-    <!-- start -->            starts the server of the next block, as in another terminal; <!-- stop --> ends it
+    <!-- export -->           sets the variables of the next block for all later steps
+    <!-- start -->            starts the server of the next block, as in another terminal, and waits for port 2379
+    <!-- spawn -->            starts each command of the next block in that way, and does not wait
+    <!-- retry -->            repeats the next block until it succeeds
+    <!-- until COMMAND -->    the same for a command that the page does not show
+    <!-- stop WORD -->        stops the servers, or only those whose command has the optional WORD
+    <!-- steps PAGE#ANCHOR -->  does the steps of a section and its subsections, which can be on another page
     <!-- hidden COMMAND -->   runs a command that the reader does by hand, or has done before
     <!-- update COMMAND -->   the same, only with --update
 
@@ -36,6 +42,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import tty
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -45,6 +52,7 @@ ROOT = Path(__file__).resolve().parent.parent
 COLUMNS = 80
 PAGES_AT_A_TIME = 2
 COMMAND_SECS_MAX = 600
+UNTIL_SECS_MAX = 120
 PACKAGES = ["pytest==9.2.0", "pytest-xdist==3.9.0", "etcd3gw==2.8.0", "kopf==1.45.2", "kubernetes==37.0.3"]
 # A page has no network, so it uses the dependencies that `just build-operator` has compiled.
 CARGO = {
@@ -57,7 +65,8 @@ TERMINAL = {"TERM": "xterm", "NO_COLOR": "", "PY_COLORS": "0"}
 ZSH = ["zsh", "-f", "-i", "-e", "+Z", "+m", "+o", "promptsp", "+o", "promptcr"]
 CLIENT_PORT = 2379
 STEP = re.compile(
-    r"^<!-- (?:(file|run|start)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```|(picture|stop|hidden|update)\b ?(.*?) ?-->)$",
+    r"^<!-- (?:(file|run|retry|export|start|spawn)\b ?(.*?) ?-->\n```(\w*)\n((?s:.*?))^```"
+    r"|(picture|until|stop|steps|hidden|update)\b ?(.*?) ?-->)$",
     re.MULTILINE,
 )
 # A line of progress that was erased.
@@ -187,11 +196,21 @@ def picture(text: str) -> str:
     )
 
 
+def section(page: Path, anchor: str) -> str:
+    """The text below a heading, up to the next heading of the same or a higher level."""
+    text = page.read_text()
+    for heading in re.finditer(r"(?m)^(##+) (.*)", text):
+        if re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-") == anchor:
+            return re.split(rf"(?m)^#{{2,{len(heading[1])}}} ", text[heading.end() :])[0]
+    sys.exit(f"{page} has no heading for #{anchor}")
+
+
 class Page:
     def __init__(self, path: Path, updates: bool, is_zsh: bool) -> None:
         self.path, self.updates, self.is_zsh = path, updates, is_zsh
         self.last = ""
-        self.server: subprocess.Popen[bytes] | None = None
+        # The command of each server, and the file with its output.
+        self.servers: dict[subprocess.Popen[bytes], tuple[str, Path]] = {}
 
     def run(self, command: str, code: int = 0, is_shown: bool = True) -> str:
         found, output = in_terminal(command, self.is_zsh and is_shown)
@@ -200,6 +219,29 @@ class Page:
                 f"{self.path}: this command exits with {found}, and not with {code}:\n{command}\n{output}"
             )
         return output
+
+    def spawn(self, command: str) -> None:
+        descriptor, log = tempfile.mkstemp(prefix=".log-", dir=".")
+        self.servers[start_shell(f"exec {command}", self.is_zsh, descriptor)] = command, Path(log).resolve()
+        os.close(descriptor)
+
+    def until(self, command: str) -> None:
+        deadline = time.monotonic() + UNTIL_SECS_MAX
+        while (result := in_terminal(command, is_zsh=False))[0] != 0:
+            if time.monotonic() > deadline:
+                logs = (f"$ {name}\n{log.read_text()[-3000:]}" for name, log in self.servers.values())
+                sys.exit("\n".join([*logs, f"{self.path}: this command keeps failing:", command, result[1]]))
+            time.sleep(0.2)
+
+    def stop(self, word: str) -> None:
+        servers = [server for server, (command, _) in self.servers.items() if word in command]
+        for server in servers:
+            server.send_signal(signal.SIGINT)
+        for server in servers:
+            code = server.wait()
+            command, log = self.servers.pop(server)
+            if code != 0:
+                sys.exit(f"{log.read_text()[-3000:]}\n{self.path}: this server exits with {code}:\n{command}")
 
     def compare(self, shown: str, found: str) -> None:
         if not self.updates and words(shown) != words(found):
@@ -240,12 +282,21 @@ class Page:
                     port.bind(("127.0.0.1", CLIENT_PORT))
                 except OSError:
                     sys.exit(f"{self.path} would write to the server on port {CLIENT_PORT}; stop it first")
-            self.server = start_shell(f"exec {block}", self.is_zsh, subprocess.DEVNULL)
+            self.spawn(block)
             self.run("kvorum etcdctl --command-timeout=60s endpoint health")
-        elif kind == "stop" and self.server:
-            self.server.send_signal(signal.SIGINT)
-            if self.server.wait() != 0:
-                sys.exit(f"{self.path}: the server has failed at its end")
+        elif kind == "spawn":
+            for command in block.replace("\\\n", "").splitlines():
+                self.spawn(command)
+        elif kind == "export":
+            variables = subprocess.check_output(["bash", "-ec", f"{block}env -0"], text=True)
+            os.environ.update(variable.split("=", 1) for variable in variables.split("\0")[:-1])
+        elif kind in ("retry", "until"):
+            self.until(block or argument)
+        elif kind == "stop":
+            self.stop(argument)
+        elif kind == "steps":
+            page, _, anchor = argument.partition("#")
+            STEP.sub(self.step, section(self.path.parent / page, anchor))
         elif kind == "hidden" or (kind == "update" and self.updates):
             self.run(argument, is_shown=False)
         return found[0]
@@ -257,8 +308,8 @@ class Page:
         try:
             text = STEP.sub(self.step, self.path.read_text())
         finally:
-            if self.server:
-                self.server.kill()
+            for server in self.servers:
+                server.kill()
         if self.updates:
             self.path.write_text(text)
         print(f"ok: {os.path.relpath(self.path, ROOT)}")
@@ -316,6 +367,9 @@ def main() -> None:
     if not pages:
         sys.exit("these pages have no steps to run")
     if options.zsh:
+        # Such a page adds addresses to its network, which must not be that of the machine.
+        if spawning := [page for page in pages if re.search(r"(?m)^<!-- (spawn|steps)\b", page.read_text())]:
+            sys.exit(f"{spawning[0]} needs a network of its own, which --zsh does not give it")
         paste_into_zsh(pages, options.kvorum.resolve())
         return
     with tempfile.TemporaryDirectory() as directory:

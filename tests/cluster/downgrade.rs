@@ -1,7 +1,7 @@
 //! Downgrades to etcd 3.6: the same steps on etcd and kvorum, with one member and with three. The
 //! answers, the error texts and the versions that clients see must be the same.
 //!
-//! The last tests take the data to etcd 3.6 and back to 3.7, as `docs/snapshots.md` describes.
+//! The last tests take the data to etcd 3.6 and back to 3.7, as `docs/replace-etcd.md` describes.
 
 #[allow(dead_code, unused_imports, reason = "these tests need a part of it")]
 use std::path::Path;

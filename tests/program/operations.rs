@@ -13,7 +13,11 @@ use crate::shell::Shell;
 
 /// The scripts of a section. A test names all of them, so none is left out.
 fn scripts<const N: usize>(title: &str) -> [&'static str; N] {
-    let mut sections = include_str!("../../docs/operations.md").split("\n## ");
+    scripts_of(include_str!("../../docs/operations.md"), title)
+}
+
+fn scripts_of<const N: usize>(page: &'static str, title: &str) -> [&'static str; N] {
+    let mut sections = page.split("\n## ");
     let section = sections.find(|section| section.starts_with(title)).unwrap();
     let scripts = section.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     scripts.collect::<Vec<_>>().try_into().unwrap()
@@ -165,7 +169,7 @@ const DAMAGE: &str = "dd if=/dev/urandom of=$(ls $DATA_DIR/member/wal/*.segment 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_member_is_replaced() {
-    let [replace, _] = scripts("A member is damaged");
+    let [replace] = scripts("A member is damaged");
     let (mut cluster, mut shell) = three(&[]).await;
     let at = cluster.follower().await;
     let member = &mut cluster.members[at];
@@ -190,14 +194,16 @@ async fn a_damaged_member_is_replaced() {
 
 #[test]
 fn a_damaged_single_member_is_rescued() {
-    let [_, rescue] = scripts("A member is damaged");
+    let [rescue, restore] =
+        scripts_of(include_str!("../../docs/backup.md"), "Rescue a data directory");
     let (mut server, mut shell) = single(&[]);
     shell.ok("etcdctl put k v; etcdctl defrag");
     server.terminate();
     shell.ok(DAMAGE);
     server.spawn();
     assert!(!server.ended().success());
-    shell.set("NAME", &server.name).set("PEER_URL", server.peer_url()).ok(rescue);
+    shell.ok(rescue);
+    shell.set("NAME", &server.name).set("PEER_URL", server.peer_url()).ok(restore);
     server.serve();
     assert_eq!(shell.ok("etcdctl get k"), "k\nv\n");
 }
@@ -232,7 +238,7 @@ fn an_earlier_value_is_found_and_written_again(judges: Option<judge::Judges>) {
     let changes: Value = changes.map(|line| json!([line["revision"], line["change"]])).collect();
     assert_eq!(changes, json!([[3, "added"], [7, "deleted"], [9, "added"]]));
     assert_eq!(shell.ok("kvorum history $KEY --rev=7").matches("revision").count(), 2);
-    shell.expect("kvorum history /app/", 0, "No versions found");
+    shell.expect("kvorum history /app/", 0, "No revisions found");
 }
 
 judge::also_with_etcd!(top_finds_the_same_keys_and_writes_on_kvorum_and_etcd);

@@ -1,4 +1,4 @@
-//! The procedures of docs/statefulset.md, and its recovery in docs/operations.md. Their flags are read from these pages.
+//! The procedures of docs/statefulset.md. Their flags are read from that page.
 
 use std::fs;
 use std::path::Path;
@@ -8,8 +8,8 @@ use test_support::wait::until_blocking;
 
 use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, template_with};
 
-fn section(page: &str, title: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page);
+fn section(title: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/statefulset.md");
     let guide = fs::read_to_string(path).unwrap();
     guide.split("\n## ").find(|section| section.starts_with(title)).unwrap().to_owned()
 }
@@ -20,7 +20,7 @@ fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
 
 /// The template with the flags that a section of the guide adds. `mount` is their directory in a pod, and `local` here.
 fn template_of_section(title: &str, mount: &str, local: &Path) -> Vec<String> {
-    let section = section("statefulset.md", title);
+    let section = section(title);
     let flags = section.lines().filter_map(|line| line.trim().strip_prefix("- --"));
     let flags = flags.map(|flag| {
         format!("--{}", flag.replace(&format!("={mount}/"), &format!("={}/", local.display())))
@@ -76,7 +76,7 @@ fn a_backup_is_restored_in_all_pods_or_in_one() {
     roll(&mut nodes, &template());
 
     nodes.iter_mut().for_each(Node::lose_volume);
-    let steps = section("statefulset.md", "Restore a backup");
+    let steps = section("Restore a backup");
     let restore = steps.lines().find(|line| line.starts_with("kvorum snapshot restore")).unwrap();
     nodes[0].run(&restore.replace("/backup/backup.db", backup.to_str().unwrap()));
     nodes.iter_mut().for_each(|node| node.start(&template()));
@@ -100,7 +100,7 @@ fn the_steps_after_a_lost_quorum_keep_the_last_write_before_a_crash() {
     nodes.iter_mut().for_each(|node| node.start(&template()));
     nodes[2].process.wait_for_log("`kvorum snapshot save` works");
 
-    let steps = section("operations.md", "A StatefulSet has lost its quorum");
+    let steps = section("Recover from a lost quorum");
     let commands = steps.lines().filter_map(|line| line.split_once("kubectl exec kvorum-2 -- "));
     let commands = Vec::from_iter(commands.map(|(_, command)| command));
     assert_eq!(commands.len(), 2);
