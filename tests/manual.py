@@ -289,7 +289,7 @@ class Page:
                 self.spawn(command)
         elif kind == "export":
             variables = subprocess.check_output(["bash", "-ec", f"{block}env -0"], text=True)
-            os.environ.update(variable.split("=", 1) for variable in variables.split("\0")[:-1])
+            os.environ.update(re.findall(r"([^=\0]+)=([^\0]*)", variables))
         elif kind in ("retry", "until"):
             self.until(block or argument)
         elif kind == "stop":
