@@ -19,9 +19,17 @@
 //!
 //! # Your real cluster
 //!
-//! A program that uses this crate cannot reach the cluster of your kubeconfig, or that of the pod in which it runs.
 //! Before `main`, the crate points `KUBECONFIG` to a file whose server does not exist, and removes
-//! `KUBERNETES_SERVICE_HOST` and similar variables. Put tests that need a real cluster into another file of `tests`.
+//! `KUBERNETES_SERVICE_HOST` and similar variables. So code that finds its cluster through the environment, as
+//! `kube::Client::try_default()` does, finds none. Put tests that need a real cluster into another file of `tests`.
+//!
+//! **The crate changes only the environment, and blocks no connection.** Code that opens `~/.kube/config` by its path,
+//! or that has the address and the credentials of a cluster, still reaches that cluster.
+//!
+//! # Proxies
+//!
+//! If the environment names a proxy, the crate adds 127.0.0.1 and localhost to `NO_PROXY` before `main`, so that clients
+//! connect to the control plane directly. kube reads that variable only with its feature `http-proxy` or `socks5`.
 //!
 //! # Blocking
 //!
@@ -31,7 +39,7 @@
 //! # Errors and warnings
 //!
 //! A failure is a panic, which fails the test. kvorum writes to the standard error of the test process, which
-//! `cargo test` does not capture. A control plane ends with that process, so its last warnings follow the test results.
+//! `cargo test` does not capture. A control plane stops with that process, so its last warnings follow the test results.
 
 mod control_plane;
 mod http;
@@ -40,6 +48,7 @@ mod manifests;
 mod pool;
 mod process;
 mod program;
+mod proxy;
 mod real_cluster;
 mod server;
 mod slots;

@@ -12,6 +12,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{self, Path, PathBuf};
 use std::{env, process};
 
+use crate::proxy;
+
 /// A kubeconfig whose server cannot exist. After a missing file, some clients would read `~/.kube/config`.
 const NO_CLUSTER: &str = r#"
 apiVersion: v1
@@ -76,6 +78,10 @@ extern "C" fn hide() {
     }
     // SAFETY: the same.
     unsafe { env::set_var("KUBECONFIG", kubeconfig) };
+    for (name, hosts) in proxy::exemptions(|name| env::var(name).ok()) {
+        // SAFETY: the same.
+        unsafe { env::set_var(name, hosts) };
+    }
 }
 
 /// Returns the path of [`NO_CLUSTER`]. It is in the cache, because nothing could remove a temporary file.

@@ -164,9 +164,25 @@ fn the_tests_find_no_cluster_except_a_control_plane_that_has_started_them() {
 }
 
 #[test]
+fn the_tests_reach_this_machine_without_their_proxy() {
+    let proxy = "http://proxy.invalid";
+    for (variables, expected) in [
+        (&[("NO_PROXY", "shop")][..], "NO_PROXY=shop\nno_proxy=\n"),
+        (&[("HTTPS_PROXY", proxy)], "NO_PROXY=127.0.0.1,localhost\nno_proxy=127.0.0.1,localhost\n"),
+        (&[("https_proxy", proxy), ("no_proxy", "shop")], "NO_PROXY=shop,127.0.0.1,localhost\n"),
+        (&[("HTTPS_PROXY", proxy), ("NO_PROXY", "*")], "NO_PROXY=*\nno_proxy=*\n"),
+    ] {
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(["--ignored", "--exact", "--nocapture", "print_variables"]);
+        let seen = output(command.env_clear().envs(variables.iter().copied()));
+        assert!(seen.contains(expected), "{variables:?}: {seen}");
+    }
+}
+
+#[test]
 #[ignore = "started by another test"]
 fn print_variables() {
-    for name in ["KUBECONFIG", "KUBE_CONFIG", "KUBERNETES_SERVICE_HOST"] {
+    for name in ["KUBECONFIG", "KUBE_CONFIG", "KUBERNETES_SERVICE_HOST", "NO_PROXY", "no_proxy"] {
         println!("{name}={}", env::var(name).unwrap_or_default());
     }
 }

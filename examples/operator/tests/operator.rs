@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams};
 use kube::config::{Config, Kubeconfig};
+use kube::runtime::watcher::{Event, watcher};
 use kube::{Client, CustomResourceExt};
 use kvorum_kubernetes::{ControlPlane, Pool};
 use shop::{Widget, WidgetSpec};
@@ -40,11 +42,30 @@ async fn a_lost_response_creates_no_duplicate() {
     assert_eq!(config_maps(&client).await.len(), 1, "a widget must have one ConfigMap");
 }
 
-/// The operator ends with the runtime of the test.
+/// After a compaction, a watcher that is behind must list all objects again, and never gets the events that it has missed.
+#[tokio::test]
+async fn a_relist_hides_a_deletion() {
+    let plane = PLANES.take();
+    let client = start_operator(&plane).await;
+    create_widget(&client, "lamp").await;
+    let widgets = Api::<Widget>::default_namespaced(client);
+    let mut events = watcher(widgets.clone(), Default::default()).boxed();
+    while !matches!(events.next().await, Some(Ok(Event::InitDone))) {}
+
+    plane.fault("hold-watch --prefix /registry/shop.example/widgets/");
+    widgets.delete("lamp", &Default::default()).await.unwrap();
+    plane.fault("advance-revision"); // A compaction keeps the events of the last revision.
+    plane.fault("compact");
+    plane.fault("heal");
+
+    let mut events = events.filter_map(async |event| event.ok()).boxed();
+    assert!(matches!(events.next().await, Some(Event::Init)), "a new list, and no Delete");
+}
+
+/// The operator stops with the runtime of the test.
 async fn start_operator(plane: &ControlPlane<'_>) -> Client {
     let kubeconfig = Kubeconfig::read_from(plane.kubeconfig()).unwrap();
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap();
-    config.proxy_url = None; // kube would use HTTPS_PROXY even for 127.0.0.1.
+    let config = Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap();
     let client = Client::try_from(config).unwrap();
     tokio::spawn(shop::run(client.clone()));
     client
