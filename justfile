@@ -43,9 +43,9 @@ features:
 check-macos:
     tests/check-macos.sh
 
-# Compile the code and its tests with the `rust-version` of Cargo.toml, which rustup installs.
+# Compile the code and its tests with the `rust-version` of their Cargo.toml, which rustup installs.
 oldest-rust:
-    for directory in . clients/rust examples/operator; do rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" cargo check --manifest-path $directory/Cargo.toml {{target_dir}} --locked --workspace --all-targets --keep-going || exit 1; done
+    for directory in . clients/rust examples/operator; do rustup run --install "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' $directory/Cargo.toml)" cargo check --manifest-path $directory/Cargo.toml {{target_dir}} --locked --workspace --all-targets --keep-going || exit 1; done
 
 # Build the documentation and check its links.
 doc:
@@ -138,11 +138,11 @@ fix:
     cargo fmt {{rust_client}}
     cargo fmt {{operator}}
 
-# Install kvorum in a new clone, and run a guide with it. Needs root, Go and Python.
+# Install kvorum in a new clone, and run a guide with it. Needs root, Go, Python and openssl.
 readme:
     tests/readme.sh
 
-# Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, Node.js, helm and Kubernetes.
+# Run the commands of the guides. --update writes their outputs and pictures. Needs root, Go, Python, Node.js, curl, openssl, patch, helm and Kubernetes.
 manual *arguments: build-tests build-operator
     {{go_settings}} tests/manual.py {{kvorum}} "$@"
 

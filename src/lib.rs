@@ -72,7 +72,7 @@
 //!   (named `kvorum-…` and, with a log on disk, `log-spares`), sockets and metrics. Only one server
 //!   at a time can use a data directory. Servers in one process share some internals of sled, the
 //!   database that stores the checkpoints. So in rare cases, a hung disk of one server delays the
-//!   checkpoints, the start and the stop of the others; `docs/embedding.md` lists these cases.
+//!   checkpoints, the start and the stop of the others.
 //! - Call [`Server::start`] within a tokio runtime of either flavor, with I/O and time enabled. The
 //!   server's tasks run on that runtime, and end with it. Only the traffic between members has threads of
 //!   its own, so that a busy program causes no election.

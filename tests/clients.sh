@@ -4,7 +4,7 @@
 #
 #     tests/clients.sh BINARY       builds the packages with this kvorum
 #     tests/clients.sh DIRECTORY    takes them from the files of packaging/release.sh
-#     tests/clients.sh --git        installs HEAD with the README's commands, and also tests Rust and Java
+#     tests/clients.sh --git        installs HEAD with the commands of docs/installation.md, and also tests Rust and Java
 #
 # Needs Python 3.10 with venv, Node.js 18 with npm, and Go. It downloads pytest and an etcd client for each.
 # --git also needs kube-apiserver and kubectl.
@@ -62,10 +62,10 @@ block() {
         END { exit !found }' "$root/$1" || fail "$1 has no code in $2 with $3"
 }
 
-# as_in_readme START: runs the command in the README's table that begins so, with the address of this clone.
-as_in_readme() {
+# as_in_manual START: runs the command in the table of docs/installation.md that begins so, with the address of this clone.
+as_in_manual() {
     local command began=$SECONDS
-    command=$(grep '^|' "$root/README.md" | grep -o "\`$1[^\`]*" | cut -c2-) || fail "README.md has no command like $1"
+    command=$(grep '^|' "$root/docs/installation.md" | grep -o "\`$1[^\`]*" | cut -c2-) || fail "docs/installation.md has no command like $1"
     bash -ec "$(sed -E "s#REPOSITORY_URL|https://[^ ]*#file://$root#" <<<"$command")"
     pass "$command takes $((SECONDS - began)) s"
 }
@@ -97,7 +97,7 @@ fi
 pip+=(install --quiet --disable-pip-version-check --no-compile)
 if [ -n "$from_git" ]; then
     python3 -m venv .venv
-    PATH=$PWD/.venv/bin:$PATH as_in_readme 'pip install git'
+    PATH=$PWD/.venv/bin:$PATH as_in_manual 'pip install git'
     "${pip[@]}" maturin
     (cd "$root" && "$OLDPWD/.venv/bin/maturin" sdist --out "$OLDPWD")
     tar -xzf "kvorum-$version.tar.gz"
@@ -128,7 +128,7 @@ echo '{}' >package.json
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 npm install etcd3@1.1.2
 if [ -n "$from_git" ]; then
-    as_in_readme printf
+    as_in_manual printf
 else
     npm install --save-dev "$files/kvorum-$version-any-npm.tgz" "$files/kvorum-$version-$platform-npm.tgz"
     # The lock file lacks the binaries of the other platforms.
@@ -149,9 +149,9 @@ go mod init example.com/empty 2>/dev/null
 # The oldest Go that the manual names.
 go mod edit -go=1.24
 if [ -n "$from_git" ]; then
-    as_in_readme 'cargo install --locked --git'
+    as_in_manual 'cargo install --locked --git'
     export PATH=$CARGO_INSTALL_ROOT/bin:$PATH
-    as_in_readme '\(git clone\|go get\)'
+    as_in_manual '\(git clone\|go get\)'
 else
     export PATH=$work/python/.venv/bin:$PATH
     mkdir third_party
@@ -178,7 +178,7 @@ pass Java
 
 project rust
 cargo init --quiet --lib --name service
-as_in_readme 'cargo add --dev kvorum '
+as_in_manual 'cargo add --dev kvorum '
 cargo add --dev tokio --features macros
 block docs/embedding.md toml patch | sed -E "s#REPOSITORY_URL|https://[^\"]*#file://$root#" >>Cargo.toml
 mkdir tests
@@ -190,9 +190,10 @@ pass Rust
 project operator
 mkdir src tests
 block docs/kube-rs.md toml '[package]' | grep -v '^kvorum-kubernetes' >Cargo.toml
-block docs/kube-rs.md rust 'fn reconcile' >src/lib.rs
-block docs/kube-rs.md rust 'static PLANES' >tests/operator.rs
-as_in_readme 'cargo add --dev kvorum-kubernetes'
+cp "$root/examples/operator/src/lib.rs" src
+cp "$root/examples/operator/tests/operator.rs" tests
+block docs/kube-rs.md diff generate_name | patch -R src/lib.rs
+as_in_manual 'cargo add --dev kvorum-kubernetes'
 ! cargo test lost_response >"$work/output" 2>&1 || fail "the operator passes with its bug"
 grep -q 'failed: a widget must have one ConfigMap' "$work/output" || fail "the test does not find the bug: $(cat "$work/output")"
 cp "$root/examples/operator/src/lib.rs" src

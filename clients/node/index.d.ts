@@ -76,7 +76,7 @@ export interface KubernetesOptions {
   apply?: string | readonly string[];
   /** Also runs kube-controller-manager. */
   controllers?: boolean;
-  /** The number of imitated nodes. It implies `controllers`. */
+  /** The number of simulated nodes. It implies `controllers`. */
   nodes?: number;
   /** The number of members of the store. The default is 1. */
   members?: number;
@@ -96,8 +96,8 @@ export interface KubernetesOptions {
 /**
  * Starts a Kubernetes control plane and saves its objects. It ends with `close`, or with this process.
  *
- * From then on, this process cannot reach your real cluster. KUBECONFIG names the control plane while it is the only
- * one, and otherwise no cluster.
+ * From then on, this process cannot connect directly to your real cluster, but its child processes can.
+ * KUBECONFIG names the control plane while it is the only one, and otherwise no cluster.
  */
 export function startKubernetes(options?: KubernetesOptions): Promise<Kubernetes>;
 

@@ -32,7 +32,7 @@ const temporaryPrefix = "k8s_test_framework_"
 // delays each create by 2 seconds while its CRD is new.
 //
 // Code that looks for a cluster by itself, as ctrl.GetConfig does, gets a server that does not exist after New, unless
-// the environment uses an existing cluster. So it cannot reach your real one.
+// the environment uses an existing cluster. Code that names ~/.kube/config itself still reaches your real one.
 func New(environment *envtest.Environment) *Plane {
 	hideRealCluster(environment)
 	plane := &Plane{environment: environment, program: command.Binary()}

@@ -41,8 +41,8 @@ class KubernetesOptions(TypedDict, total=False):
 def start_kubernetes(**options: Unpack[KubernetesOptions]) -> Kubernetes:
     """Starts a control plane and saves its objects. It ends with `close`, `with`, or this process.
 
-    From then on, this process cannot reach your real cluster. KUBECONFIG names the control plane while it is
-    the only one, and otherwise no cluster.
+    From then on, this process cannot connect directly to your real cluster, but its child processes can.
+    KUBECONFIG names the control plane while it is the only one, and otherwise no cluster.
     """
     may_download = options.get("kubernetes_version") or os.environ.get("KVORUM_KUBERNETES_VERSION")
     start_timeout = options.get("timeout", TIMEOUT_SECS + (DOWNLOAD_SECS if may_download else 0))
