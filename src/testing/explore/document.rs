@@ -161,7 +161,7 @@ impl Exploration {
                 ", but --strict allows no plan that is undecided or not tried",
             ),
             0 if self.undecided.is_empty() => (Tone::Good, NO_BUG, ""),
-            0 => (Tone::Caution, NO_BUG, ", but read how the undecided runs have ended"),
+            0 => (Tone::Caution, NO_BUG, ", but check the results of the undecided runs"),
             1 => return Line::prose("1 bug was found"),
             count => return Line::prose(format!("{count} bugs were found")),
         };
@@ -235,9 +235,17 @@ impl Exploration {
         Block::Section(Section { title, fields, ..Section::default() })
     }
 
+    /// The table of plans begins with those that found a bug.
     fn all_plans(&self) -> Block {
+        let mut sorted = Vec::from_iter(&self.plans);
+        sorted.sort_by_key(|(_, verdict)| match verdict {
+            PlanVerdict::Reported(index) => (0, *index),
+            PlanVerdict::PassedOn | PlanVerdict::Trouble => (1, 0),
+            _ if verdict.is_tried() => (2, 0),
+            _ => (3, 0),
+        });
         let mut rows = Vec::new();
-        for (schedule, verdict) in &self.plans {
+        for (schedule, verdict) in sorted {
             let result = match *verdict {
                 PlanVerdict::Reported(index) => Cell {
                     link: Some(anchor(index)),

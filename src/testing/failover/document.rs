@@ -32,17 +32,23 @@ impl fmt::Display for Summary {
 impl Summary {
     /// The table with what each pass has checked, and the sentences about the other scenarios.
     pub fn lines(&self) -> Vec<Line> {
-        terminal::lines(&self.document().blocks)
+        terminal::lines(&self.document(self.outcomes.iter().collect()).blocks)
     }
 
     /// The result as JUnit XML, with a test case for each scenario.
     pub fn to_junit(&self) -> String {
-        self.document().to_junit()
+        self.document(self.outcomes.iter().collect()).to_junit()
     }
 
-    /// The result as one HTML page that needs no other file, with the timeline of each scenario.
+    /// The result as one HTML page that needs no other file, with the timeline of each scenario. Failures come first.
     pub fn to_html(&self) -> String {
-        self.document().to_html()
+        let mut outcomes = Vec::from_iter(&self.outcomes);
+        outcomes.sort_by_key(|outcome| match outcome.verdict.word().0 {
+            Tone::Bad => 0,
+            Tone::Caution => 1,
+            Tone::Good => 2,
+        });
+        self.document(outcomes).to_html()
     }
 
     /// The result as JSON, for CI and other programs.
@@ -77,7 +83,7 @@ impl Summary {
         all.into()
     }
 
-    fn document(&self) -> Document {
+    fn document(&self, outcomes: Vec<&Outcome>) -> Document {
         let method = format!(
             "Each scenario had a new cluster of {}. The time to recover counts from the moment at which the service \
              could reach a majority with a leader again.",
@@ -85,17 +91,17 @@ impl Summary {
         );
         let mut blocks = vec![
             Block::OnPage(vec![Block::Output(format!("$ {}", self.command))]),
-            Block::Table(self.table()),
+            Block::Table(table(&outcomes)),
             Block::OnPage(vec![Block::prose(method)]),
         ];
-        blocks.extend(self.outcomes.iter().map(|outcome| self.section(outcome)));
+        blocks.extend(outcomes.iter().map(|outcome| self.section(outcome)));
         blocks.push(Block::Conclusion(self.tone(), Line::prose(self.conclusion())));
         Document {
             tool: "failover",
             command: self.command.clone(),
             length: self.length,
             blocks,
-            cases: self.outcomes.iter().map(|outcome| self.case(outcome)).collect(),
+            cases: outcomes.iter().map(|outcome| self.case(outcome)).collect(),
         }
     }
 
@@ -107,17 +113,6 @@ impl Summary {
         } else {
             Tone::Caution
         }
-    }
-
-    fn table(&self) -> Table {
-        let columns = vec![
-            Column { width_min: NAME_WIDTH, ..Column::text("Scenario") },
-            Column { width_min: FAULT_WIDTH, ..Column::text("Fault") },
-            Column::number("Recovery"),
-            Column::number("Failed requests"),
-            Column::text("Verdict"),
-        ];
-        Table { columns, rows: self.outcomes.iter().map(row).collect() }
     }
 
     /// The sentences about a scenario, without the one that the table has.
@@ -138,13 +133,12 @@ impl Summary {
     }
 
     fn section(&self, outcome: &Outcome) -> Block {
-        let mut blocks = vec![
-            Block::Picture(chart::svg(&outcome.timeline, &blamed_watches(&outcome.verdict))),
-            Block::Folded(
-                "The end of the output".to_owned(),
-                vec![Block::Output(outcome.output.clone())],
-            ),
-        ];
+        let mut blocks =
+            vec![Block::Picture(chart::svg(&outcome.timeline, &blamed_watches(&outcome.verdict)))];
+        if !outcome.output.trim().is_empty() {
+            let output = vec![Block::Output(outcome.output.clone())];
+            blocks.push(Block::Folded("The end of the output".to_owned(), output));
+        }
         // For these causes, only the service itself can tell what has happened.
         if let Some(Cause::Exit(_) | Cause::Silent | Cause::Invariant(_) | Cause::Probe { .. }) =
             outcome.verdict.cause()
@@ -180,6 +174,17 @@ impl Summary {
         }
         TestCase { length: outcome.timeline.length(), output: outcome.output.clone(), ..case }
     }
+}
+
+fn table(outcomes: &[&Outcome]) -> Table {
+    let columns = vec![
+        Column { width_min: NAME_WIDTH, ..Column::text("Scenario") },
+        Column { width_min: FAULT_WIDTH, ..Column::text("Fault") },
+        Column::number("Recovery"),
+        Column::number("Failed requests"),
+        Column::text("Verdict"),
+    ];
+    Table { columns, rows: outcomes.iter().copied().map(row).collect() }
 }
 
 fn row(outcome: &Outcome) -> Row {

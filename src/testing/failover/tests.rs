@@ -10,7 +10,7 @@ use super::survey::{is_warm, profile};
 use crate::model::hints::Circumstances;
 use crate::model::tests::{STEP, events};
 use crate::model::{MissingEvidence, ServiceModel};
-use crate::rules::failover::{Cause, verdict};
+use crate::rules::failover::{Cause, ScenarioVerdict, verdict};
 use crate::state::State;
 use crate::timeline::Timeline;
 use crate::trace::seen::Library;
@@ -199,4 +199,24 @@ fn a_failed_check_has_its_time_its_last_lines_and_a_mark_in_the_picture() {
 
     let text = summary_of("list 2, kill 1, list 2", "bad").to_string();
     assert!(text.contains("UTC, 0.5 s after `kill m1`. It last failed at"), "{text}");
+}
+
+#[test]
+fn the_page_lists_failures_first_and_the_terminal_keeps_the_order_of_the_run() {
+    let mut summary = summary_of("list 2, holds, kill 1, holds", "violated");
+    let passed = summary_of("list 2, kill 1, list 2", "good").outcomes.remove(0).verdict;
+    assert!(matches!(passed, ScenarioVerdict::Passed(_)), "{passed:?}");
+    let untested = ScenarioVerdict::Untested("no reason".to_owned());
+    for (group, verdict) in [("isolate", untested), ("pause", passed)] {
+        summary.outcomes.insert(0, Outcome::of(Scenario::select(group).unwrap()[0], verdict));
+    }
+    let places = |text: &str, before: &str| {
+        ["kill", "isolate", "pause"]
+            .map(|name| text.find(&format!("{before}{name}-leader")).unwrap())
+    };
+    let page = summary.to_html();
+    assert!(places(&page, "<a href=\"#").is_sorted(), "{page}");
+    assert!(places(&page, "<h2 id=\"").is_sorted(), "{page}");
+    assert!(!page.contains("<pre></pre>"), "{page}");
+    assert!(places(&summary.to_string(), "\n").iter().rev().is_sorted(), "{summary}");
 }

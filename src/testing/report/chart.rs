@@ -184,6 +184,9 @@ impl Chart<'_> {
         let mut row = self.name(&name, "name", ROW);
         row.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
         let outages = self.timeline.outages(kind);
+        if outages.is_empty() {
+            row.push_str(&self.remark("no outage"));
+        }
         for (index, outage) in outages.iter().enumerate() {
             let text = length(outage.length());
             let title = format!("{kind} unavailable for {text} from {}", seconds(outage.from));
@@ -301,6 +304,9 @@ impl Chart<'_> {
     fn client(&mut self, client: &Client) -> String {
         let mut rows = self.name(&client.name, "name", ROW);
         rows.push_str(&self.bar("calm", Duration::ZERO, self.timeline.length(), ROW, ""));
+        if client.failures.is_empty() {
+            rows.push_str(&self.remark("no failed requests"));
+        }
         for one in &client.failures {
             let class = if one.is_ambiguous { "ambiguous" } else { "failed" };
             let title = format!("{} of {}, {class}: {}", one.count, one.method, one.error);
@@ -415,6 +421,12 @@ impl Chart<'_> {
             return format!("<rect class=\"{class}\" {place}/>");
         }
         format!("<rect class=\"{class}\" {place}><title>{}</title></rect>", escaped(title))
+    }
+
+    /// A text in the current row, which would otherwise look as if its data were missing.
+    fn remark(&self, text: &str) -> String {
+        let (x, y) = (NAMES + 4.0, self.y + 13.0);
+        format!("<text class=\"quiet\" x=\"{x}\" y=\"{y:.1}\">{text}</text>")
     }
 
     /// The name of the current row.

@@ -1,4 +1,4 @@
-//! The document of a run: its verdict, its chart, its actions with the times without answers, and its clients.
+//! The document of a run: its verdict, its bugs, its chart, its actions with the times without answers, and its clients.
 
 use std::fmt;
 use std::time::Duration;
@@ -73,12 +73,12 @@ fn document(timeline: &Timeline) -> Document {
         if verdict.has_passed { (Tone::Good, "Passed") } else { (Tone::Bad, "Failed") };
     let mut blocks =
         vec![Block::Conclusion(tone, Line::prose(format!("{word}: {}.", verdict.reason)))];
+    blocks.extend(timeline.findings().into_iter().map(finding));
     if let Some((command, output)) = &timeline.command {
         blocks.push(Block::Output(format!("$ {command}\n{output}")));
     }
     blocks.extend(overview(timeline));
     blocks.push(Block::Picture(timeline.to_svg()));
-    blocks.extend(timeline.findings().into_iter().map(finding));
     blocks.push(Block::section("Actions", vec![Block::Table(actions(timeline))]));
     blocks.extend(timeline.clients().iter().map(|one| client(timeline, one)));
     blocks.extend(probes(timeline));

@@ -130,3 +130,20 @@ fn a_blamed_watch_has_a_row_of_its_own_even_after_thousands_of_others() {
     assert!(picture.contains(">watch &quot;jobs/&quot;<"), "{picture}");
     assert!(picture.contains("&quot;jobs/&quot;: gets no events"), "{picture}");
 }
+
+#[test]
+fn a_client_without_failed_requests_has_no_empty_row() {
+    let picture = timeline_of("list 1, wait").to_svg();
+    assert!(picture.contains(">command</text>"), "{picture}");
+    assert!(picture.contains(">no failed requests</text>"), "{picture}");
+}
+
+#[test]
+fn the_page_of_a_run_has_its_bugs_before_the_output_and_the_chart() {
+    let mut timeline =
+        timeline_of("watch 1 1, kill 1, closed 1 1, unnamed: change 2, watch-present 2 2, wait");
+    timeline.set_command("./service", "its output");
+    let page = timeline.to_html();
+    let places = ["<h2>Bug ", "its output", "<svg"].map(|part| page.find(part).expect(part));
+    assert!(places.is_sorted(), "{page}");
+}

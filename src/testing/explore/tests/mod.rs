@@ -223,6 +223,21 @@ fn a_line_with_a_name_covers_only_that_test() {
 }
 
 #[test]
+fn the_page_lists_the_plans_with_a_bug_first() {
+    let plans = vec![
+        ("4th".into(), PlanVerdict::Left),
+        ("3rd".into(), PlanVerdict::Passed),
+        ("2nd".into(), PlanVerdict::PassedOn),
+        ("1st".into(), PlanVerdict::Reported(0)),
+    ];
+    let page =
+        Exploration { reports: vec![report("n")], plans, ..Exploration::default() }.to_html();
+    let places =
+        ["1st", "2nd", "3rd", "4th"].map(|plan| page.find(&format!("<td>{plan}<")).unwrap());
+    assert!(places.is_sorted(), "{page}");
+}
+
+#[test]
 fn the_text_of_a_test_stays_text() {
     let text = "<script>\u{1b}]]>&";
     let (reports, plans) = (vec![report(text)], vec![(text.into(), PlanVerdict::Reported(0))]);
