@@ -21,7 +21,7 @@ use std::ffi::OsString;
 
 use clap::{Arg, CommandFactory as _, Parser};
 use kvorum::config::{self, Outcome};
-use kvorum_server::config::help::flags_help;
+use kvorum_server::config::help::{ABOUT, flags_help};
 use kvorum_server::config::{closest, help as server_flags};
 
 use super::cli::arguments::{Arguments, did_you_mean};
@@ -41,28 +41,29 @@ const ETCDUTL: &str = "etcdutl";
 #[derive(Parser)]
 #[command(name = "kvorum")]
 enum Command {
-    #[command(about = COMMANDS[0].1, override_usage = "kvorum explore [flags] -- COMMAND")]
+    #[command(about = COMMANDS[0].1, override_usage = "kvorum explore [options] -- COMMAND")]
+    #[command(before_help = help::EXPLORE)]
     Explore(flags::Explore),
-    #[command(about = COMMANDS[1].1, override_usage = "kvorum failover [flags] -- COMMAND")]
+    #[command(about = COMMANDS[1].1, override_usage = "kvorum failover [options] -- COMMAND")]
+    #[command(before_help = help::FAILOVER)]
     Failover(flags::Failover),
-    #[command(about = COMMANDS[2].1, override_usage = "kvorum run [flags] -- COMMAND")]
+    #[command(about = COMMANDS[2].1, override_usage = "kvorum run [options] -- COMMAND")]
+    #[command(before_help = help::RUN)]
     Run(flags::Run),
-    /// Starts a cluster with faults on demand, or causes a fault
-    #[command(override_usage = "kvorum test-cluster [flags] [ACTION]")]
+    /// Starts a cluster for tests, or causes a fault in it
+    #[command(override_usage = "kvorum test-cluster [options] [ACTION]")]
+    #[command(before_help = help::TEST_CLUSTER)]
     TestCluster(flags::TestCluster),
     /// Starts a Kubernetes control plane for tests
-    #[command(
-        before_help = "Example:\n  kvorum kubernetes --nodes 1 -- helm install shop ./chart --wait"
-    )]
-    #[command(override_usage = "kvorum kubernetes [flags] [-- COMMAND]")]
-    #[command(after_help = kubernetes::MORE_HELP)]
+    #[command(override_usage = "kvorum kubernetes [options] [-- COMMAND]")]
+    #[command(before_help = kubernetes::DETAILS)]
     Kubernetes(kubernetes::Flags),
     /// Shows the members, the largest keys and the busiest clients
-    #[command(before_help = "Example:\n  kvorum top --endpoints 127.0.0.1:2379")]
+    #[command(before_help = "On a terminal, the screen is refreshed until you press q.\n\n\
+        Example:\n  kvorum top --endpoints 127.0.0.1:2379")]
     #[command(override_usage = "kvorum top [options]")]
-    #[command(after_help = "On a terminal, it repeats this until you press q.")]
     Top(top::Flags),
-    /// Shows the versions of a key, with their differences
+    /// Shows the revisions of a key, with their differences
     #[command(before_help = "Example:\n  kvorum history /config/mode")]
     #[command(override_usage = "kvorum history <key> [options]")]
     History(history::Flags),
@@ -78,9 +79,9 @@ enum Command {
     )]
     #[command(override_usage = "kvorum completion bash|fish|zsh")]
     Completion,
-    /// Shows the version of kvorum, and of the etcd that it follows
+    /// Shows the version of kvorum, and the etcd version it matches
     Version,
-    /// Shows this text, or the flags of a command
+    /// Shows the help of the server or of a command
     #[command(before_help = "Example:\n  kvorum help snapshot restore")]
     #[command(override_usage = "kvorum help [command]")]
     Help,
@@ -144,7 +145,7 @@ fn parse(line: &Line<'_>) -> Result<Request<Command>, Failure> {
         Ok(Request::Help(_)) if test_cluster::words().iter().any(|(name, _)| *name == word) => {
             Ok(Request::Help(help::of_actions()))
         }
-        Ok(Request::Help(_)) => Ok(Request::Help(help::of(mode))),
+        Ok(Request::Help(text)) => Ok(Request::Help(text + &help::list_of(mode))),
         Ok(request) => Ok(request),
         Err(Mistake::UnknownFlag(flag, failure)) => {
             Err(Failure::usage(advice(line, mode, &flag).unwrap_or(failure.message)))
@@ -228,12 +229,15 @@ fn rows() -> Rows {
     rows
 }
 
-/// The text of `kvorum --help`: the flags of the server, and then the commands, which stay on the screen.
+/// The text of `kvorum --help`: the usage and the commands, which fit one screen, and then the flags of the server.
 pub(crate) fn overview() -> String {
     format!(
-        "{}\nUsage:\n  kvorum [flags]              Starts a server, with the flags above\n  kvorum <command> [--help]\n\nCommands:\n{}",
-        flags_help(),
-        columns(rows().into_iter())
+        "{ABOUT}\n\n\
+         Usage: kvorum [flags]              Starts a server, with the flags below\n       \
+         kvorum <command> [options]  Runs a command; each has its own --help\n\n\
+         Commands:\n{}\n{}",
+        columns(rows().into_iter()),
+        flags_help()
     )
 }
 
@@ -313,7 +317,6 @@ fn without_line_end(argument: &OsString) -> Result<OsString, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cli::help as layout;
     use super::super::failure::{EXIT_BAD_FEATURE, EXIT_USAGE};
     use super::*;
 
@@ -334,7 +337,7 @@ mod tests {
         assert_eq!(printed("help test-cluster"), printed("test-cluster --help"));
         assert!(
             printed("test-cluster actions -h")
-                .contains("\n  delay-disk MEMBER DURATION        delays each sync")
+                .contains("\n  delay-disk MEMBER DURATION        delays each fsync")
         );
         for (text, expected, code) in [
             ("help snapshto", "Did you mean this?\n\tsnapshot", EXIT_ERROR),
@@ -418,42 +421,62 @@ mod tests {
         assert!(failure.is_some(), "it is no server");
     }
 
+    /// The words and the help text of the server, and of each command.
+    fn all_help() -> Vec<(String, String)> {
+        let all = contexts().into_iter().map(|context| context.words);
+        let help = |words: String| {
+            let arguments = Vec::from_iter(words.split_whitespace().map(OsString::from));
+            // etcdctl prints its help itself.
+            let text = if words.starts_with(ETCDCTL) {
+                let program = definition();
+                let line = Line::new(&program, arguments, Words::Whole);
+                super::super::cli::help::of(&words, line.command())
+            } else {
+                help_on(&arguments).unwrap()
+            };
+            (words, text)
+        };
+        all.chain(["test-cluster actions".to_owned()]).map(help).collect()
+    }
+
     #[test]
-    fn each_command_is_listed_suggested_and_explained_within_the_terminal() {
+    fn each_help_begins_with_a_description_and_the_usage_and_fits_the_terminal() {
+        for (words, text) in all_help() {
+            let (description, rest) = text.split_once("\n\n").unwrap();
+            assert!(description.contains(' ') && description.lines().count() <= 2, "{text}");
+            assert!(!description.starts_with("Example") && rest.starts_with("Usage: "), "{text}");
+            assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+            assert!(!text.contains("(default "), "write [default: …] in {words}");
+        }
+    }
+
+    #[test]
+    fn the_help_shows_which_flags_take_a_value_and_has_the_connection_flags_apart() {
+        let help =
+            |words: &str| help_on(&Vec::from_iter(words.split(' ').map(OsString::from))).unwrap();
+        let explore = help("explore");
+        assert!(explore.contains(" --budget <TIME>\n") && explore.contains(" --strict\n"));
+        assert!(explore.contains("+KIND") && explore.contains("  kill\n"), "{explore}");
+        for words in ["top", "history", "state save", "state diff", "state reset", "snapshot save"]
+        {
+            let text = help(words);
+            let (own, connection) = text.split_once("\nConnection options:\n").expect(words);
+            assert!(own.contains("--write-out <FORMAT>\n") && !own.contains("--cacert"), "{text}");
+            assert!(connection.starts_with("      --endpoints <URLS>\n"), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_command_is_listed_on_the_first_screen_and_suggested() {
         let overview = overview();
-        let screen: Vec<&str> = overview.lines().rev().take(23).collect();
-        let mut texts = vec![overview.clone(), help::of(Mode::Serve), help::of_actions()];
+        let screen: Vec<&str> = overview.lines().take(25).collect();
         for (words, text) in rows() {
             let is_listed = |line: &&str| line.trim().starts_with(&words) && line.ends_with(&text);
-            assert!(screen.iter().any(is_listed), "{words} is not on the last screen, in one line");
-        }
-        for name in ["explore", "failover", "run"] {
             assert!(
-                screen.iter().any(|line| line.trim().starts_with(name)),
-                "{name} is not listed"
+                screen.iter().any(is_listed),
+                "{words} is not on the first screen, in one line"
             );
-            let text = answer(&[name.into(), "--help".into()]).unwrap().unwrap();
-            assert_eq!(text, help_on(&[name.into()]).unwrap());
-            assert!(
-                text.starts_with(&format!("Example:\n  kvorum {name} "))
-                    && text.lines().count() <= 42,
-                "{text}"
-            );
-            texts.push(text);
         }
-        let program = definition();
-        for completion::Context { words, .. } in contexts().iter().skip(1) {
-            let line =
-                Line::new(&program, words.split(' ').map(OsString::from).collect(), Words::Whole);
-            assert!(!about(line.command()).is_empty(), "{words}");
-            texts.push(layout::of(words, line.command()));
-        }
-        let wide: Vec<_> = texts
-            .iter()
-            .flat_map(|text| text.lines())
-            .filter(|line| line.chars().count() > 80)
-            .collect();
-        assert_eq!(wide, [""; 0]);
         for (written, expected) in [
             ("histroy", Some("the command history?")),
             ("--name a snapshto", Some("the command snapshot?")),

@@ -45,7 +45,7 @@ const OTHER_VARIABLES: [&str; 4] =
 /// The flags that select a server and a user.
 #[derive(Args, Clone)]
 pub(crate) struct Connection {
-    /// gRPC endpoints, separated by commas (default 127.0.0.1:2379)
+    /// gRPC endpoints, separated by commas [default: 127.0.0.1:2379]
     #[arg(long, value_name = "URLS")]
     pub(crate) endpoints: Vec<String>,
     /// Verify the server's certificate with this CA bundle
@@ -69,14 +69,14 @@ pub(crate) struct Connection {
     /// JWT token, instead of --user and --password
     #[arg(long, env = "ETCDCTL_AUTH_JWT_TOKEN", value_name = "TOKEN")]
     pub(crate) auth_jwt_token: Option<String>,
-    /// Time to connect; a longer one than --command-timeout waits for a server that is down (default 2s)
+    /// Timeout for connecting. If it is longer than --command-timeout, the command waits for a server that is down [default: 2s]
     #[arg(long, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "TIME", value_parser = parse_duration)]
     pub(crate) dial_timeout: Option<Duration>,
-    /// Timeout for a command; commands that take long have none unless it is set (default 5s)
+    /// Timeout for the command. Long-running commands have a timeout only if this flag is set [default: 5s]
     #[arg(long, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "TIME")]
     #[arg(value_parser = parse_duration)]
     pub(crate) command_timeout: Option<Duration>,
-    /// Time between two pings to the server; less than 10s counts as 10s
+    /// Time between two pings to the server. As in etcdctl, values below 10s, including the default, are raised to 10s
     #[arg(long, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "TIME")]
     #[arg(default_value = "2s", value_parser = parse_duration)]
     pub(crate) keepalive_time: Duration,
@@ -90,10 +90,10 @@ pub(crate) struct Connection {
     /// Suffix of the service name in these SRV records
     #[arg(long, env = "ETCDCTL_DISCOVERY_SRV_NAME", value_name = "NAME")]
     pub(crate) discovery_srv_name: Option<String>,
-    /// Accept SRV records of endpoints without TLS (default true)
+    /// Accept SRV records of endpoints without TLS [default: true]
     #[arg(long, env = "ETCDCTL_INSECURE_DISCOVERY", default_value_t = true)]
     pub(crate) insecure_discovery: bool,
-    /// Connect without TLS if no TLS flag is set and the endpoint has no scheme (default true)
+    /// Connect without TLS if no TLS flag is set and the endpoint has no scheme [default: true]
     #[arg(long, env = "ETCDCTL_INSECURE_TRANSPORT", default_value_t = true)]
     pub(crate) insecure_transport: bool,
     /// Size limit for requests; 0 means 2 MiB
@@ -109,17 +109,18 @@ pub(crate) struct Connection {
 /// The flags that all commands of etcdctl have.
 #[derive(Args)]
 pub(crate) struct Common {
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = super::help::CONNECTION)]
     pub(crate) connection: Connection,
     /// Format of the results
     #[arg(long, short, env = "ETCDCTL_WRITE_OUT", value_name = "FORMAT", default_value = "simple")]
     #[arg(value_parser = Choice(&["fields", "json", "protobuf", "simple", "table"], format))]
+    #[arg(help_heading = None)]
     pub(crate) write_out: Format,
     /// Print keys, values and IDs in hexadecimal
-    #[arg(long, env = "ETCDCTL_HEX")]
+    #[arg(long, env = "ETCDCTL_HEX", help_heading = None)]
     pub(crate) hex: bool,
-    /// Print the values of these flags
-    #[arg(long, env = "ETCDCTL_DEBUG")]
+    /// Print the values of the connection and output flags
+    #[arg(long, env = "ETCDCTL_DEBUG", help_heading = None)]
     pub(crate) debug: bool,
 }
 

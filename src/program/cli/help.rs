@@ -1,15 +1,31 @@
 //! The layout of help texts. They fit a terminal of 80 columns.
 
-use clap::{Arg, Command};
+use clap::Command;
 use kvorum::version::ETCD_VERSION;
 use kvorum_server::config::help::wrapped;
 
 /// Names with what they do.
 pub(crate) type Rows = Vec<(String, String)>;
 
+/// The order of the parts of each help text. A command's `before_help` has its details and its example.
+const TEMPLATE: &str = "{about}\n\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}";
+
+/// The heading of the flags that select a server and a user.
+pub(crate) const CONNECTION: &str = "Connection options";
+
 /// The help text of the command that is called by these words.
 pub(crate) fn of(words: &str, command: &Command) -> String {
-    let command = command.clone().mut_args(|flag| flag.hide_env(true));
+    render(words, command.clone().help_template(TEMPLATE))
+}
+
+/// Only the flags of a command.
+pub(crate) fn options_of(words: &str, command: Command) -> String {
+    render(words, command.help_template("{options}"))
+}
+
+fn render(words: &str, command: Command) -> String {
+    // Otherwise clap chooses between two layouts, by the length of the texts.
+    let command = command.mut_args(|flag| flag.hide_env(true).next_line_help(true));
     let mut command = command.bin_name(words).disable_help_subcommand(true).term_width(80);
     command.render_help().to_string()
 }
@@ -28,21 +44,6 @@ pub(crate) fn columns<N: AsRef<str>, T: AsRef<str>>(
         wrapped(&format!("  {:<width$}  ", name.as_ref()), width + 4, text.as_ref())
     })
     .collect()
-}
-
-/// Describes flags with as much room for their texts as there is. Unlike clap, it leaves out the names of their values.
-pub(crate) fn narrow(flags: &[Arg]) -> String {
-    columns(flags.iter().map(|flag| {
-        let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
-        let default = flag.get_default_values().first();
-        let default = default.map(|value| format!(" (default {})", value.display()));
-        (format!("--{}", flag.get_long().unwrap_or_default()), help + &default.unwrap_or_default())
-    }))
-}
-
-/// The beginning of a help text.
-pub(crate) fn example(commands: &str) -> String {
-    format!("Example:\n  {}\n\n", commands.replace('\n', "\n  "))
 }
 
 /// The output of `etcdctl version` or `etcdutl version`.

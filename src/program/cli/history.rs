@@ -25,7 +25,7 @@ use crate::program::stdout;
 
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Show all keys that begin with the key
+    /// Treat the key as a prefix, and show all keys that begin with it
     #[arg(long)]
     prefix: bool,
     /// Leave out the changes before this revision
@@ -35,7 +35,7 @@ pub(crate) struct Flags {
     secrets: Secrets,
     #[command(flatten)]
     format: TextOrJson,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = super::help::CONNECTION)]
     connection: Connection,
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
     client.block_on(list(&client, range, flags.rev.max(1), &mut print))?;
     if is_empty {
         let hint = if flags.prefix { "" } else { ". For the keys below a prefix, add --prefix" };
-        let _ = writeln!(io::stderr(), "No versions found{hint}");
+        let _ = writeln!(io::stderr(), "No revisions found{hint}");
     }
     Ok(String::new())
 }

@@ -18,49 +18,54 @@ const WEBHOOK_PORT: u16 = 9443;
 
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Download this version of Kubernetes once, such as 1.36 or 1.36.2, and use it
+    /// Version of Kubernetes, such as 1.36 or 1.36.2. kvorum downloads its binaries unless they are in its cache or
+    /// installed [default: the binaries in $KUBEBUILDER_ASSETS or $PATH]
     #[arg(long, value_name = "VERSION", env = "KVORUM_KUBERNETES_VERSION")]
     kubernetes_version: Option<String>,
-    /// Also run kube-controller-manager, which collects garbage and ends namespaces
+    /// Also run kube-controller-manager, which collects garbage and finalizes deleted namespaces
     #[arg(long)]
     controllers: bool,
-    /// Number of imitated nodes, on which kube-scheduler places pods and they become ready; implies --controllers
+    /// Number of simulated nodes. kube-scheduler places pods on them, and the pods become ready, but no container runs.
+    /// Implies --controllers
     #[arg(long, value_name = "N", default_value = "0", value_parser = nodes)]
     nodes: usize,
-    /// Number of members of the store; 3 can lose their leader
+    /// Number of members of the store; use 3 to test the loss of the leader
     #[arg(long, value_name = "N", default_value = "1", value_parser = members)]
     members: usize,
     /// Files or directories with manifests to apply first, in this order
     #[arg(long, value_name = "PATHS", value_hint = AnyPath)]
     apply: Vec<String>,
-    /// The API server reaches this Service at a local port, by default 9443
+    /// Send the API server's calls of this Service to a port of this machine; without =PORT, the port is 9443
     #[arg(long, value_name = "NAMESPACE/SERVICE=PORT")]
     webhook: Vec<String>,
-    /// The command has only the rights of this service account
+    /// Give COMMAND only the permissions of this service account
     #[arg(long, value_name = "NAMESPACE/NAME")]
     service_account: Option<String>,
-    /// The store demands a client certificate, so other users of this machine cannot read it
+    /// Connect the API server to the store with TLS and a client certificate. On macOS, other users of the machine can
+    /// read the store without this flag
     #[arg(long)]
     tls: bool,
-    /// More flags for kube-apiserver, such as "--feature-gates=AllBeta=true"; all servers get the gates
+    /// More flags for kube-apiserver, such as "--feature-gates=AllBeta=true". The controller manager and the scheduler
+    /// get the same feature gates
     #[arg(long, value_name = "FLAGS")]
     api_server_flags: Vec<String>,
-    /// Directory that keeps the logs of kube-apiserver, the controller manager and the scheduler
+    /// Directory in which to keep the logs of kube-apiserver, the controller manager and the scheduler
     #[arg(long, value_name = "DIR", value_hint = AnyPath)]
     log_dir: Option<String>,
     #[command(flatten)]
     format: TextOrJson,
 }
 
-pub(crate) const MORE_HELP: &str = "COMMAND gets KUBECONFIG, and has kubectl and kvorum in its PATH. Without a \
-    command, kvorum prints the variables, in the format of --write-out. Without a version, the programs of \
-    Kubernetes come from $KUBEBUILDER_ASSETS or $PATH. The exit code is that of COMMAND, or 125 if Kubernetes does not run.";
+pub(crate) const DETAILS: &str = "COMMAND gets $KUBECONFIG, and has kubectl and kvorum in its $PATH. Without a COMMAND, \
+    kvorum prints the environment variables in the format of --write-out. The exit code is that of COMMAND, or 125 if \
+    Kubernetes does not run.\n\n\
+    Example:\n  kvorum kubernetes --nodes 1 -- helm install shop ./chart --wait";
 
 fn nodes(text: &str) -> Result<usize, Failure> {
     let nodes = parse_int(text.trim()).ok().and_then(|count| usize::try_from(count).ok());
     nodes.filter(|count| *count <= NODES_MAX).ok_or_else(|| {
         Failure::usage(format!(
-            "--nodes={text}: give a number from 0 to {NODES_MAX}; kwok imitates more"
+            "--nodes={text}: give a number from 0 to {NODES_MAX}; kwok can simulate more"
         ))
     })
 }

@@ -18,10 +18,10 @@ use super::rescue::Source;
 /// The flags, without `--write-out`.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Path to the output data directory; NAME.etcd when not set
+    /// Path to the output data directory [default: NAME.etcd]
     #[arg(long, value_name = "DIR", value_hint = AnyPath)]
     data_dir: Option<String>,
-    /// Path to the WAL directory (use --data-dir if none given)
+    /// Path to the WAL directory [default: inside --data-dir]
     #[arg(long, value_name = "DIR", value_hint = AnyPath)]
     wal_dir: Option<String>,
     /// Human-readable name for this member
@@ -39,7 +39,8 @@ pub(crate) struct Flags {
     /// Ignore snapshot integrity hash value (required if copied from data directory)
     #[arg(long)]
     skip_hash_check: bool,
-    /// Raise the revision by at least this much. When not set, it rises above all that clients can have seen; 0 keeps it
+    /// Raise the revision by at least this much. Without this flag, the revision is raised above every revision that clients
+    /// can have seen. 0 keeps the snapshot's revision
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Discard the history before the raised revision (required if --bump-revision > 0, disallowed otherwise)

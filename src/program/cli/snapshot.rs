@@ -15,7 +15,7 @@ pub(crate) enum Command {
     Save(Common),
     /// Shows the hash, revision, keys and size of a snapshot
     #[command(before_help = "Example:\n  kvorum snapshot status backup.db -w table")]
-    #[command(override_usage = "kvorum snapshot status <filename or data-dir>")]
+    #[command(override_usage = "kvorum snapshot status <filename or data-dir> [options]")]
     Status(WriteOut),
     /// Creates a member of a new cluster from a snapshot
     #[command(
@@ -31,9 +31,11 @@ pub(crate) enum Command {
         format: WriteOut,
     },
     /// Saves what is intact in a damaged data directory
-    #[command(before_help = "Example:\n  kvorum snapshot rescue default.etcd rescued.db")]
+    #[command(
+        before_help = "The member must be stopped. The command writes a snapshot, and lists what is missing from it.\n\n\
+        Example:\n  kvorum snapshot rescue default.etcd rescued.db"
+    )]
     #[command(override_usage = "kvorum snapshot rescue <data-dir> <filename> [options]")]
-    #[command(after_help = "The member must be stopped. The command lists what is missing.")]
     Rescue {
         /// The member's --wal-dir, if it has one
         #[arg(long, value_name = "DIR", value_hint = AnyPath)]

@@ -28,18 +28,18 @@ pub(crate) enum Command {
     #[command(before_help = "Example:\n  kvorum state save clean.state")]
     #[command(override_usage = "kvorum state save <filename> [options]")]
     Save {
-        /// Wait until no key has changed for this time, because controllers write late
+        /// Wait until no key has changed for this time, so that delayed writes of controllers are included
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
         settle: Duration,
         #[command(flatten)]
         flags: Flags,
     },
     /// Shows the keys that differ from a saved state
-    #[command(before_help = "Example:\n  kvorum state diff clean.state")]
-    #[command(override_usage = "kvorum state diff <filename> [options]")]
     #[command(
-        after_help = "Exits with 0 if no key differs, with 1 if some do, and with 2 after an error."
+        before_help = "The exit code is 0 if no key differs, 1 if some do, and 2 after an error.\n\n\
+        Example:\n  kvorum state diff clean.state"
     )]
+    #[command(override_usage = "kvorum state diff <filename> [options]")]
     Diff {
         #[command(flatten)]
         secrets: Secrets,
@@ -53,7 +53,7 @@ pub(crate) enum Command {
         /// Replace the keys although the file was saved from another cluster
         #[arg(long)]
         allow_other_cluster: bool,
-        /// Repeat the reset until nothing has differed for this time, because controllers write late
+        /// Repeat the reset until no key has differed for this time, so that delayed writes of controllers are undone too
         #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
         // `kvorum kubernetes --controllers` sets this variable.
         #[arg(env = "KVORUM_STATE_SETTLE")]
@@ -74,14 +74,14 @@ pub(crate) struct Flags {
     exclude: Vec<String>,
     #[command(flatten)]
     format: TextOrJson,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = super::help::CONNECTION)]
     connection: Connection,
 }
 
 /// A flag of `diff` and of `kvorum history`.
 #[derive(Args)]
 pub(crate) struct Secrets {
-    /// Show the values of Kubernetes Secrets, and of keys whose names have secret, password or token
+    /// Show the values of Kubernetes Secrets, and of keys whose names contain secret, password or token
     #[arg(long)]
     pub(super) show_secrets: bool,
 }

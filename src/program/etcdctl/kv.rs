@@ -100,7 +100,7 @@ pub(super) struct Get {
 
 #[derive(Args)]
 pub(super) struct Put {
-    /// Delete the key when the lease with this hexadecimal ID ends
+    /// Delete the key when the lease with this hexadecimal ID expires or is revoked
     #[arg(long, value_name = "ID", default_value = "0", value_parser = lease)]
     lease: i64,
     /// Print the previous value

@@ -52,7 +52,7 @@ pub(super) struct Flags {
     /// --password for the destination
     #[arg(long, value_name = "TEXT")]
     dest_password: Option<String>,
-    /// --insecure-transport for the destination (default true)
+    /// --insecure-transport for the destination [default: true]
     #[arg(long, default_value_t = true)]
     dest_insecure_transport: bool,
 }

@@ -181,9 +181,7 @@ impl Command {
             Command::Lock { ttl } => lock::lock(call, ttl),
             Command::MakeMirror(flags) => mirror::mirror(call, &flags),
             Command::Version => output::write(help::version_of("etcdctl")),
-            Command::Options => {
-                output::write(help::of("etcdctl", &definition().help_template("{options}")))
-            }
+            Command::Options => output::write(help::options_of("etcdctl", definition())),
             Command::Completion => {
                 let script = completion::script(
                     "etcdctl",

@@ -20,7 +20,7 @@ use crate::program::cli::password;
 
 #[derive(Args)]
 pub(super) struct Prompt {
-    /// Ask for the password on the terminal; with =false it is read from standard input (default true)
+    /// Ask for the password on the terminal; with =false it is read from standard input [default: true]
     #[arg(long, short, default_value_t = true)]
     interactive: bool,
 }

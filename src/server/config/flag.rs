@@ -132,7 +132,8 @@ pub(crate) const PROCESS_FLAGS: &[Flag] = &[
         group: "General",
         help: &[
             "Path to the configuration file, in YAML. When it is given, every other flag and",
-            "environment variable is ignored, or refused if it restricts access or names the data.",
+            "environment variable is ignored, but the server fails to start if it would",
+            "have to ignore a TLS or authentication setting, --data-dir or --wal-dir.",
         ],
         yaml: YamlKey::Absent,
         effect: Effect::Works,
@@ -252,11 +253,11 @@ flags! {
         "listen-client-http-urls" listen_client_http_urls: Vec<Url> = Vec::new(), Same, Works;
         /// Number of old raft log files to keep.
         "max-wals" max_wals: u64 = 5, Same,
-            Nothing("the raft log keeps what the checkpoint and lagging followers need, and recycles the rest");
+            Nothing("the raft log keeps what the database and lagging followers need, and recycles the rest");
         /// Lock the server's memory, so that it is never swapped out. Needs Linux, and an unlimited
         /// `ulimit -l` or CAP_IPC_LOCK.
         "memory-mlock" memory_mlock: bool = false, Same, Works;
-        /// Size of the data in bytes above which writes are refused and an alarm is raised.
+        /// Size of the data in bytes above which writes are rejected and an alarm is raised.
         /// 0 means 2 GiB, a negative number no limit.
         "quota-backend-bytes" quota_backend_bytes: i64 = 0, Same, Works;
         /// Free list of the bbolt database: array or map.
@@ -267,7 +268,7 @@ flags! {
         "backend-batch-limit" backend_batch_limit: u64 = 0, Same, Nothing(NO_BBOLT);
         /// Number of operations a transaction may have.
         "max-txn-ops" max_txn_ops: u64 = 128, Same, Works;
-        /// Size of a request in bytes above which it is refused.
+        /// Size of a request in bytes above which it is rejected.
         "max-request-bytes" max_request_bytes: u64 = 1_572_864, Same, Works;
         /// Number of streams a client may have open at a time on one connection.
         "max-concurrent-streams" max_concurrent_streams: u32 = u32::MAX, Same, Works;
@@ -298,23 +299,24 @@ flags! {
         /// This member's peer URLs, as published to the cluster. When it listens on 0.0.0.0, the
         /// machine's address takes the place of the default.
         "initial-advertise-peer-urls" initial_advertise_peer_urls: Vec<Url> = urls(PEER_URL), Same, Works;
-        /// Members of the cluster that is to be made, as name=peer-url pairs. Ignored once the
+        /// Members of the cluster to create, as name=peer-url pairs. Ignored once the
         /// data directory holds a member.
         "initial-cluster" initial_cluster: BTreeMap<String, Vec<Url>> = BTreeMap::from([(DEFAULT_NAME.to_owned(), urls(PEER_URL))]),
             Same, Works;
-        /// 'new' to make a cluster, 'existing' to join one after `member add`, or 'auto' to make it if all
-        /// nodes are empty and to join it otherwise. A member that has data keeps it.
+        /// 'new' creates a cluster, and 'existing' joins a cluster after `member add`. 'auto' creates the cluster if
+        /// no server in `--initial-cluster` has data, and joins it otherwise. A member never discards existing
+        /// data because of this flag.
         "initial-cluster-state" initial_cluster_state: ClusterState = ClusterState::New, Same, Works;
-        /// Distinguishes clusters made from the same `--initial-cluster`: their ids differ.
+        /// Token that gives different IDs to clusters created from the same `--initial-cluster`.
         "initial-cluster-token" initial_cluster_token: String = "etcd-cluster".to_owned(), Same, Works;
         /// This member's client URLs, as published to clients. Required when
         /// `--listen-client-urls` is set, except with port 0; with 0.0.0.0 there, the machine's
         /// address takes the place of the default.
         "advertise-client-urls" advertise_client_urls: Vec<Url> = urls(CLIENT_URL), Same, Works;
-        /// Refuse changes of membership that would lose the quorum.
+        /// Reject membership changes that would cause a loss of quorum.
         "strict-reconfig-check" strict_reconfig_check: bool = true, Same, Works;
-        /// Ask for votes before an election, so that a member that was cut off does not disturb
-        /// when it comes back.
+        /// Ask for votes before an election, so that a member that returns from a partition does not
+        /// disrupt the cluster.
         "pre-vote" pre_vote: bool = true, Same, Works;
         /// How much history to keep. 0 means all of it; see `--auto-compaction-mode`.
         "auto-compaction-retention" auto_compaction_retention: String = "0".to_owned(), Same, Works;
@@ -338,10 +340,11 @@ flags! {
         /// Time limit for a request to a discovery service, after connecting.
         "discovery-request-timeout" discovery_request_timeout: Duration = Duration::from_secs(5),
             At("discovery-config.client.request-timeout"), Works;
-        /// Time between two pings to a discovery service; at least 10s.
+        /// Time between two pings to a discovery service. As in etcd, values below 10s, including the
+        /// default, are raised to 10s.
         "discovery-keepalive-time" discovery_keepalive_time: Duration = Duration::from_secs(2),
             At("discovery-config.client.keepalive-time"), Works;
-        /// Time limit for the answer to such a ping.
+        /// Time limit for the response to a ping to a discovery service.
         "discovery-keepalive-timeout" discovery_keepalive_timeout: Duration = Duration::from_secs(6),
             At("discovery-config.client.keepalive-timeout"), Works;
         /// Connect without TLS to endpoints without http:// or https://, unless another of these
@@ -369,7 +372,7 @@ flags! {
     }
 
     "Security" {
-        /// Path to the certificate clients are shown.
+        /// Path to the server's TLS certificate for client connections.
         "cert-file" cert_file: Option<PathBuf> = None, At("client-transport-security.cert-file"), Works;
         /// Path to the key of `--cert-file`.
         "key-file" key_file: Option<PathBuf> = None, At("client-transport-security.key-file"), Works;
@@ -386,11 +389,12 @@ flags! {
         /// Host names. A client's certificate must contain one of these names.
         "client-cert-allowed-hostname" client_cert_allowed_hostname: Vec<String> = Vec::new(),
             At("client-transport-security.allowed-hostname"), Works;
-        /// Path to the CA certificates that sign clients' certificates. Clients then need one.
+        /// Path to the CA certificates that sign clients' certificates. Every client then needs
+        /// a certificate.
         "trusted-ca-file" trusted_ca_file: Option<PathBuf> = None, At("client-transport-security.trusted-ca-file"), Works;
         /// Generate a self-signed certificate for clients if `--cert-file` is not set.
         "auto-tls" auto_tls: bool = false, At("client-transport-security.auto-tls"), Works;
-        /// Path to the certificate peers are shown.
+        /// Path to the server's TLS certificate for peer connections.
         "peer-cert-file" peer_cert_file: Option<PathBuf> = None, At("peer-transport-security.cert-file"), Works;
         /// Path to the key of `--peer-cert-file`.
         "peer-key-file" peer_key_file: Option<PathBuf> = None, At("peer-transport-security.key-file"), Works;
@@ -427,7 +431,7 @@ flags! {
         /// TLS 1.3 are always offered.
         "cipher-suites" cipher_suites: Vec<String> = Vec::new(), Same, Works;
         /// Origins whose web pages may use the HTTP API, such as `https://example.com`; * means all.
-        /// Requests of other pages are refused.
+        /// Requests from other origins are rejected.
         "cors" cors: Vec<String> = vec![SAME_ORIGIN.to_owned()], Same, Works;
         /// Host names by which HTTP clients may address a server without TLS; empty or * means all.
         "host-whitelist" host_whitelist: Vec<String> = vec!["*".to_owned()], Same, Works;
@@ -460,9 +464,9 @@ flags! {
         "logger" logger: String = "zap".to_owned(), Same, Works;
         /// Where the log goes: 'default' and 'stderr' to standard error, 'stdout' to standard
         /// output, 'systemd/journal' to standard error, anything else to the file of that name. When
-        /// another program such as logrotate moves the file, a new one is begun.
+        /// another program such as logrotate moves the file, the server creates a new file.
         "log-outputs" log_outputs: Vec<LogOutput> = vec![LogOutput::Default], Same, Works;
-        /// Least level to log: debug, info, warn, error, panic or fatal.
+        /// Lowest level to log: debug, info, warn, error, panic or fatal.
         "log-level" log_level: LogLevel = LogLevel::Info, Same, Works;
         /// Format of the log: json or console.
         "log-format" log_format: LogFormat = LogFormat::Json, Same, Works;
@@ -515,8 +519,8 @@ flags! {
     }
 
     "Unsafe feature" {
-        /// Make a cluster of one out of the data of a larger one, when its quorum is lost. All
-        /// other members are removed; start without it afterwards.
+        /// Create a single-member cluster from this member's data, after its cluster has lost quorum.
+        /// All other members are removed. Use the flag for one start only.
         "force-new-cluster" force_new_cluster: bool = false, Same, Works;
         /// Do not wait for the disk: faster, and a power cut loses data. For tests.
         "unsafe-no-fsync" unsafe_no_fsync: bool = false, Same, Works;
@@ -524,37 +528,41 @@ flags! {
 
     "Not in etcd" {
         /// Keep all data in memory, for tests. It is lost when the server stops. --data-dir is
-        /// refused, unless --auto-tls or --peer-auto-tls needs it for a certificate.
+        /// rejected, unless --auto-tls or --peer-auto-tls needs it for a certificate.
         "in-memory" in_memory: bool = false, Same, Works;
-        /// Memory for values that are also on disk, in bytes: half for the newest ones, half for those
-        /// that are read most often. The others are read when they are needed. sled keeps no more than that first half. 0 means a part of the machine's or container's memory.
+        /// Size of the cache for values, in bytes. Half of it holds the newest values, and half the values
+        /// that are read most often. Other values are read from disk. sled, which keeps its values in memory,
+        /// stores at most half of this size. 0 derives the size from the memory of the machine or container.
         "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
-        /// Send clients to the other members after being unable to serve for this time, such as 2s. Set it only if
-        /// the clients have several endpoints. 0 means never.
+        /// Send clients to the other members after this member has been unable to serve for this time,
+        /// such as 2s. Set it only if the clients have several endpoints. 0 means never.
         "drain-after-leader-loss" drain_after_leader_loss: Duration = Duration::ZERO, Same, Works;
         /// Write the URLs that the server listens on to this file, as JSON, when it is ready. Port 0
         /// is replaced by the actual port. The file is removed when the server stops.
         "listen-urls-file" listen_urls_file: Option<PathBuf> = None, Same, Works;
-        /// Stop when the process that started the server ends, in whatever way.
+        /// Stop when the process that started the server exits or is killed.
         "exit-with-parent" exit_with_parent: bool = false, Same, Works;
-        /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. It causes
-        /// faults in this server, without authentication. With port 0, it refuses other users on Linux.
+        /// For tests only: serve the HTTP API of `kvorum test-cluster` at this URL of 127.0.0.1. The API
+        /// causes faults in this server, and has no authentication. With port 0 on Linux, it rejects
+        /// connections from other users of the machine.
         "listen-control-url" listen_control_url: String = String::new(), Same, Works;
-                /// For tests only: be a cluster of so many members with etcd's errors behind the one client URL,
-        /// without a data directory. Inside `kvorum run`, use the cluster of that command. 0 means an ordinary server.
+        /// For tests only: run a test cluster with this number of members behind a single client URL. It
+        /// has no data directory, and its requests fail as etcd's do when the leader changes. Under
+        /// `kvorum run`, the server uses that command's cluster instead. 0 means an ordinary server.
         "test-members" test_members: u64 = 0, Same, Works;
-        /// Start a member without data from this snapshot file, also with --in-memory. All members of a
+        /// Snapshot file from which a member without data starts, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
-        /// Like --bump-revision of a restore, for --initial-snapshot. Without it, the revision rises above all that
-        /// clients can have seen. 0 keeps the snapshot's revision. A higher number is a minimum, and discards the history.
+        /// Like --bump-revision of a restore, for --initial-snapshot. Without this flag, the revision is raised
+        /// above every revision that clients can have seen. 0 keeps the snapshot's revision. A higher number
+        /// raises the revision by at least that much, and discards the history.
         "initial-snapshot-bump-revision" initial_snapshot_bump_revision: Option<u64> = None, Same, Works;
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.
         "join" join: Vec<Url> = Vec::new(), Same, Works;
         /// A user with the role root, as name:password, to join a cluster with authentication.
         "join-user" join_user: String = String::new(), Same, Works;
-        /// Accepted, and not needed: the data directory of a stopped etcd is opened without it.
+        /// Accepted for compatibility with earlier versions of kvorum.
         "import-etcd-data" import_etcd_data: bool = false, Same,
             Nothing("the data directory of a stopped etcd is opened without it");
     }

@@ -49,6 +49,10 @@ pub fn flags() -> impl Iterator<Item = FlagHelp> {
     })
 }
 
+/// The first line of the help text.
+pub const ABOUT: &str =
+    "kvorum is an etcd-compatible key-value store, with tools to test etcd clients";
+
 /// The usage text, printed after an error in the command line.
 pub(super) const USAGE: &str =
     "Usage:\n  kvorum [flags]\n\n`kvorum --help` lists the commands and the flags.\n";
@@ -75,8 +79,8 @@ pub fn flags_help() -> String {
     let mut text = wrapped(
         "",
         0,
-        "Every flag has an environment variable: ETCD_ and the flag in capitals, with _ for -. In the file of \
-         --config-file, durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".",
+        "The flags of the server follow, each with its default. Every flag has an environment variable: for example, \
+         ETCD_DATA_DIR sets --data-dir. In the file of --config-file, durations are integer nanoseconds (600000000000 for 10m) or texts such as \"10m\".",
     );
     let mut group = "";
     for flag in flag::all() {

@@ -91,7 +91,8 @@ pub(super) fn parse_with(
     let line = match scan(&texts) {
         Ok(line) => line,
         Err(ScanEnd::Help) => {
-            return Outcome::Print(format!("Usage:\n  kvorum [flags]\n\n{}", help::flags_help()));
+            let (about, flags) = (help::ABOUT, help::flags_help());
+            return Outcome::Print(format!("{about}\n\nUsage: kvorum [flags]\n\n{flags}"));
         }
         Err(ScanEnd::Errors(errors)) => return usage_error(&errors),
     };

@@ -37,14 +37,17 @@ pub struct Selector {
 impl Selector {
     /// The names of the options in an action, with an explanation of each.
     pub const OPTIONS: [(&str, &str); 5] = [
-        ("prefix", "only requests and watchers for keys with one of these prefixes"),
-        ("client", "only those of these named clients"),
+        ("prefix", "Affect only requests and watchers for keys with one of these prefixes"),
+        ("client", "Affect only the clients with these names"),
         (
             "method",
-            "only these kinds of requests: write (default), read, any, put, txn, lease-grant, …",
+            "Affect only these kinds of requests: write, read, any, put, txn, lease-grant, … [default: write]",
         ),
-        ("count", "so many requests; the default is 1, or all until heal with a probability"),
-        ("probability", "each request with this probability, such as 0.1 or 10%"),
+        (
+            "count",
+            "Number of requests to affect [default: 1, or with --probability all until heal]",
+        ),
+        ("probability", "Affect each request with this probability, such as 0.1 or 10%"),
     ];
 
     /// Only those that concern a key with this prefix.

@@ -109,68 +109,68 @@ macro_rules! actions {
 }
 
 actions! {
-    Kill(who: Target) = "kill MEMBER", "ends it at once, as SIGKILL does", Restart, Connections, Temporary;
-    Stop(who: Target) = "stop MEMBER", "shuts it down gracefully", Restart, Connections, Temporary;
-    Restart(who: Target) = "restart MEMBER", "starts it again; all: those that are down", Done, Nothing, Temporary;
-    Pause(who: Target) = "pause MEMBER", "lets it hang with open connections, as SIGSTOP does", Heal, Connections, Temporary;
-    Resume(who: Target) = "resume MEMBER", "ends a pause", Done, Nothing, Temporary;
+    Kill(who: Target) = "kill MEMBER", "kills the member, as SIGKILL does", Restart, Connections, Temporary;
+    Stop(who: Target) = "stop MEMBER", "shuts the member down gracefully", Restart, Connections, Temporary;
+    Restart(who: Target) = "restart MEMBER", "starts the member again; all starts the members that are down", Done, Nothing, Temporary;
+    Pause(who: Target) = "pause MEMBER", "freezes the member with its connections open, as SIGSTOP does", Heal, Connections, Temporary;
+    Resume(who: Target) = "resume MEMBER", "resumes a paused member", Done, Nothing, Temporary;
     Cut {
         /// The sender.
         from: Target,
         /// The receiver, which no longer gets anything from the sender.
         to: Target,
-    } = "cut FROM TO", "lets nothing pass from one member to another", Heal, Traffic, Temporary;
-    Isolate(who: Target) = "isolate MEMBER", "cuts it off from the other members", Heal, Traffic, Temporary;
+    } = "cut FROM TO", "blocks traffic from one member to another, in that direction only", Heal, Traffic, Temporary;
+    Isolate(who: Target) = "isolate MEMBER", "partitions the member from the other members", Heal, Traffic, Temporary;
     Partition(groups: Vec<Vec<Target>>) = "partition MEMBER,MEMBER MEMBER",
-        "cuts the network between groups of members; the others are one more group", Heal, Traffic, Temporary;
+        "partitions the network between these groups; members that are not named form another group", Heal, Traffic, Temporary;
     DelayNetwork(who: Target, by: Duration) = "delay-network MEMBER DURATION",
-        "delays what it sends to members and gets from them", Heal, Traffic, Temporary;
-    NoLeader(length: Duration) = "no-leader DURATION", "keeps the cluster without a leader for so long", Done, Traffic, Temporary;
-    Heal = "heal", "ends all faults, but restarts no member", Done, Nothing, Temporary;
-    DelayDisk(who: Target, by: Duration) = "delay-disk MEMBER DURATION", "delays each sync of its log", Heal, Traffic, Temporary;
-    FailDisk(who: Target) = "fail-disk MEMBER", "lets its next sync fail, so that it stops", Restart, Traffic, Temporary;
-    FillDisk(who: Target) = "fill-disk MEMBER", "lets it refuse writes, as with a full disk", Heal, Traffic, Temporary;
-    FreeDisk(who: Target) = "free-disk MEMBER", "ends fill-disk", Done, Nothing, Temporary;
-    MoveLeader(to: Target) = "move-leader MEMBER", "transfers leadership to it", Done, Traffic, Temporary;
+        "delays traffic between the member and its peers", Heal, Traffic, Temporary;
+    NoLeader(length: Duration) = "no-leader DURATION", "keeps the cluster without a leader for this time", Done, Traffic, Temporary;
+    Heal = "heal", "removes all faults, but restarts no member", Done, Nothing, Temporary;
+    DelayDisk(who: Target, by: Duration) = "delay-disk MEMBER DURATION", "delays each fsync of the member's log", Heal, Traffic, Temporary;
+    FailDisk(who: Target) = "fail-disk MEMBER", "makes the member's next fsync fail, so that it stops", Restart, Traffic, Temporary;
+    FillDisk(who: Target) = "fill-disk MEMBER", "makes the member reject writes, as with a full disk", Heal, Traffic, Temporary;
+    FreeDisk(who: Target) = "free-disk MEMBER", "undoes fill-disk", Done, Nothing, Temporary;
+    MoveLeader(to: Target) = "move-leader MEMBER", "transfers leadership to the member", Done, Traffic, Temporary;
     AddMember = "add-member", "adds a member and starts it", Done, Traffic, Permanent;
-    RemoveMember(who: Target) = "remove-member MEMBER", "removes it from the cluster", Done, Traffic, Permanent;
-    AdvanceClock(by: Duration) = "advance-clock DURATION", "lets leases expire as if so much time had passed", Done, Traffic, Permanent;
+    RemoveMember(who: Target) = "remove-member MEMBER", "removes the member from the cluster", Done, Traffic, Permanent;
+    AdvanceClock(by: Duration) = "advance-clock DURATION", "makes leases expire as if this time had passed", Done, Traffic, Permanent;
 
-    AddClient(name: String) = "add-client NAME", "answers with endpoints for this client only", Done, Nothing, Temporary;
+    AddClient(name: String) = "add-client NAME", "returns separate endpoints for a client with this name", Done, Nothing, Temporary;
     IsolateClient(name: String) = "isolate-client NAME|all",
-        "lets nothing pass between the client and the members", Heal, Connections, Temporary;
+        "partitions the client from all members", Heal, Connections, Temporary;
     DelayClient(name: String, by: Duration) = "delay-client NAME|all DURATION",
-        "delays what the client sends and gets", Heal, Traffic, Temporary;
+        "delays the client's traffic in both directions", Heal, Traffic, Temporary;
     DropConnections(name: String) = "drop-connections NAME|all", "breaks the client's connections", Done, Connections, Temporary;
 
     LoseResponse(requests: Selector) = "lose-response [OPTIONS]",
-        "applies a write, and answers that it timed out", Heal, Selected, Temporary;
+        "applies a write, but returns a timeout error", Heal, Selected, Temporary;
     FailRequest(error: kvorum_member::error::Error, requests: Selector) = "fail-request ERROR [OPTIONS]",
-        "refuses a request with words of an error of etcd, such as leader-changed", Heal, Selected, Temporary;
+        "rejects a request with an etcd error; ERROR is a part of its message, such as leader-changed", Heal, Selected, Temporary;
     DelayRequest(by: Duration, requests: Selector) = "delay-request DURATION [OPTIONS]",
         "applies a write late, even if its client has given up", Heal, Selected, Temporary;
     LateWrite(requests: Selector) = "late-write [OPTIONS]",
-        "answers that a write timed out, and applies it after the next one to its key", Heal, Selected, Temporary;
+        "returns a timeout error for a write, and applies it after the next write to its key", Heal, Selected, Temporary;
     HoldResponse(requests: Selector) = "hold-response [OPTIONS]",
-        "applies a write, and stays silent until its client gives up, or for 7 seconds", Heal, Selected, Temporary;
+        "applies a write, and withholds the response until the client gives up, for at most 7 seconds", Heal, Selected, Temporary;
     FailRead(requests: Selector) = "fail-read [OPTIONS]",
-        "refuses a read and its repetitions, until its client gives up", Heal, Selected, Temporary;
-    HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "lets watchers get no events until heal", Heal, Selected, Temporary;
+        "rejects a read and its retries, until the client gives up", Heal, Selected, Temporary;
+    HoldWatch(watchers: Selector) = "hold-watch [OPTIONS]", "withholds events from watchers until heal", Heal, Selected, Temporary;
     DelayWatch(by: Duration, watchers: Selector) = "delay-watch DURATION [OPTIONS]",
         "delays the events of watchers", Heal, Selected, Temporary;
     CancelWatch(watchers: Selector) = "cancel-watch [OPTIONS]",
-        "ends the streams of watchers with an error; count=2: again when they are back", Done, Selected, Temporary;
-    Compact = "compact", "compacts up to now; held watchers lose their place", Done, Selected, Temporary;
+        "closes watch streams with an error; with --count 2, again after they reconnect", Done, Selected, Temporary;
+    Compact = "compact", "compacts up to the current revision; watchers that hold-watch has left behind are cancelled", Done, Selected, Temporary;
     AdvanceRevision = "advance-revision", "puts and deletes a key, as another client could", Done, Nothing, Temporary;
     CompactWatch(watchers: Selector) = "compact-watch [OPTIONS]",
-        "holds watchers until they lack events, compacts, and ends all holds", Done, Selected, Temporary;
+        "withholds events until watchers are behind, compacts, and releases all watchers", Done, Selected, Temporary;
     HoldRenewals(lease: Bytes) = "hold-renewals ID|KEY|one|all",
-        "answers no renewal of a lease until it has expired", Heal, Selected, Temporary;
-    ExpireTokens = "expire-tokens", "lets all tokens of logins expire", Done, Selected, Temporary;
+        "withholds the keep-alives of a lease until it has expired", Heal, Selected, Temporary;
+    ExpireTokens = "expire-tokens", "makes all authentication tokens expire", Done, Selected, Temporary;
     ExpireLease(lease: Bytes) = "expire-lease ID|KEY|one|all",
         "revokes a lease that has time left, as only an operator can", Done, Selected, Permanent;
     SaveSnapshot = "save-snapshot", "saves a snapshot for restore-snapshot", Done, Nothing, Permanent;
-    RestoreSnapshot = "restore-snapshot", "restores it on all members, so that the revision goes back", Done, Connections, Permanent;
+    RestoreSnapshot = "restore-snapshot", "restores the saved snapshot on all members, so that the revision goes back", Done, Connections, Permanent;
     RestartCommand = "restart-command", "kills the command of run or explore, and starts it again", Done, Selected, Permanent;
-    Quiet = "quiet", "ends all faults and schedules, and restarts the members that are down", Done, Nothing, Temporary;
+    Quiet = "quiet", "stops all faults and schedules, and restarts the members that are down", Done, Nothing, Temporary;
 }

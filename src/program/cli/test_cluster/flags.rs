@@ -16,17 +16,20 @@ use crate::program::test_cluster::store::DEFAULT_INSTANCE;
 /// The most runs at a time. Each has a cluster.
 const PARALLEL_MAX: u64 = 256;
 
+/// The heading of the flags for a new cluster.
+const CLUSTER: &str = "Cluster options";
+
 #[derive(Args)]
 pub(crate) struct TestCluster {
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = CLUSTER)]
     pub(super) shape: Shape,
     #[command(flatten)]
     pub(super) cluster: Cluster,
     #[command(flatten)]
     pub(super) output: Output,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Schedule options")]
     pub(super) schedule: OfSchedule,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Action options")]
     pub(super) control: Control,
     #[command(flatten)]
     action: OfAction,
@@ -34,47 +37,50 @@ pub(crate) struct TestCluster {
 
 #[derive(Args)]
 pub(crate) struct Run {
-    /// try so many seeds, until COMMAND fails
-    #[arg(long, default_value = "1", value_parser = number(1..=u64::MAX))]
+    /// Number of runs, each with another seed; stops at the first failure
+    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1..=u64::MAX))]
     pub(super) runs: u64,
-    /// the seed of the first run (default random)
-    #[arg(long, value_parser = number(0..=u64::MAX))]
+    /// Seed for the faults of the first run [default: random]
+    #[arg(long, value_name = "N", value_parser = number(0..=u64::MAX))]
     pub(super) seed: Option<u64>,
-    /// after a failure, find the few faults that cause it
+    /// After a failure, repeat the run with fewer and fewer faults, to find the faults that cause it
     #[arg(long)]
     pub(super) shrink: bool,
-    /// the file of accepted bugs (default kvorum-explore.txt)
-    #[arg(long, value_hint = AnyPath)]
+    /// File that lists the accepted bugs [default: kvorum-explore.txt]
+    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
     pub(super) known: Option<String>,
-    /// only these groups or kinds; -KIND leaves one out
-    #[arg(long)]
+    /// Use only these groups or kinds of faults, separated by commas. To change the default selection instead, write
+    /// +KIND to add a kind or group, and -KIND to remove it
+    #[arg(long, value_name = "KINDS")]
     pub(super) faults: Vec<String>,
-    /// end the faults after this time, and expect an exit
-    #[arg(long, value_parser = time)]
+    /// Stop the faults after this time. If COMMAND does not exit within --quiet-time after that, it counts as hanging.
+    /// With --duration, this limits only --ready and --check
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
-    /// COMMAND is a service: cause faults for this time
-    #[arg(long, value_parser = time)]
+    /// Treat COMMAND as a service that does not exit, and cause faults for this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) duration: Option<Duration>,
-    /// the time to recover after the faults
-    #[arg(long, default_value = "15s", value_parser = time)]
+    /// Time that COMMAND gets to recover after the last fault
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = time)]
     pub(super) quiet_time: Duration,
-    /// a shell command that succeeds when COMMAND is ready
-    #[arg(long, value_parser = script)]
+    /// Shell command that succeeds when COMMAND is ready; faults begin after that
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) ready: Option<String>,
-    /// a shell command that checks the result at the end
-    #[arg(long, value_parser = script)]
+    /// Shell command that checks the result at the end of a run
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) check: Option<String>,
-    /// with request, faults begin after `kvorum test-cluster start` (default first-request)
-    #[arg(long, value_parser = Choice(&["first-request", "request"], start))]
+    /// When faults begin: at the first request of COMMAND (first-request), or when COMMAND runs
+    /// `kvorum test-cluster start` (request) [default: first-request]
+    #[arg(long, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
     pub(super) start: Option<Start>,
-    /// runs at a time; above 1, only failures show their output
-    #[arg(long, default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
+    /// Number of parallel runs; with more than 1, only the output of failed runs is shown
+    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: u64,
     #[command(flatten)]
     pub(super) instances: Instances,
     #[command(flatten)]
     pub(super) schedule: OfSchedule,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = CLUSTER)]
     pub(super) shape: Shape,
     #[command(flatten)]
     pub(super) cluster: Cluster,
@@ -82,42 +88,44 @@ pub(crate) struct Run {
 
 #[derive(Args)]
 pub(crate) struct Explore {
-    /// try no further fault after this time
-    #[arg(long, default_value = "5m", value_parser = time)]
+    /// Start no further run after this time
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = time)]
     pub(super) budget: Duration,
-    /// a shell command that checks the store after each run
-    #[arg(long, value_parser = script)]
+    /// Shell command that checks the store after each run
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) check: Option<String>,
-    /// also fail if a run is undecided, or a fault untried
+    /// Also fail if a run is undecided (it went wrong, but kvorum cannot tell that this is a bug), or if a fault was not tried
     #[arg(long)]
     pub(super) strict: bool,
-    /// only these groups or kinds; -KIND leaves one out
-    #[arg(long)]
+    /// Use only these groups or kinds of faults, separated by commas. To change the default selection instead, write
+    /// +KIND to add a kind or group, and -KIND to remove it
+    #[arg(long, value_name = "KINDS")]
     pub(super) faults: Vec<String>,
-    /// try only this fault, as a `repeat` line names it
-    #[arg(long)]
+    /// Try only this fault; copy it from the `repeat` line of a result
+    #[arg(long, value_name = "SCHEDULE")]
     pub(super) schedule: Option<String>,
-    /// write the result to .html, .json or .xml (JUnit) files
-    #[arg(long, value_hint = AnyPath)]
+    /// Write the result to these .html, .json or .xml (JUnit) files
+    #[arg(long, value_name = "FILES", value_hint = AnyPath)]
     pub(super) report: Vec<String>,
-    /// the file of accepted bugs (default kvorum-explore.txt)
-    #[arg(long, value_hint = AnyPath)]
+    /// File that lists the accepted bugs [default: kvorum-explore.txt]
+    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
     pub(super) known: Option<String>,
-    /// add this name to `accept` and `failed` lines
-    #[arg(long)]
+    /// Name of the test, so that the `accept` and `failed` lines in the file of --known can apply to this test only
+    #[arg(long, value_name = "NAME")]
     pub(super) test_name: Option<String>,
-    /// a run that takes longer counts as hanging
-    #[arg(long, value_parser = time)]
+    /// A run that takes longer counts as hanging [default: twice the time of a run without faults, plus 10s]
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
-    /// runs at a time (default two for each processor)
-    #[arg(long, value_parser = number(1..=PARALLEL_MAX))]
+    /// Number of parallel runs [default: two for each CPU]
+    #[arg(long, value_name = "N", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: Option<u64>,
-    /// with request, faults begin after `kvorum test-cluster start` (default first-request)
-    #[arg(long, value_parser = Choice(&["first-request", "request"], start))]
+    /// When faults begin: at the first request of COMMAND (first-request), or when COMMAND runs
+    /// `kvorum test-cluster start` (request) [default: first-request]
+    #[arg(long, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
     pub(super) start: Option<Start>,
     #[command(flatten)]
     pub(super) instances: Instances,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = CLUSTER)]
     pub(super) shape: Shape,
     #[command(flatten)]
     pub(super) cluster: Cluster,
@@ -125,129 +133,132 @@ pub(crate) struct Explore {
 
 #[derive(Args)]
 pub(crate) struct Failover {
-    /// a shell command that uses the service once; kvorum repeats it
-    #[arg(long, value_parser = script)]
+    /// Shell command that uses the service once, and succeeds if the service works; kvorum repeats it
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) probe: Option<String>,
-    /// a shell command that must succeed even during a fault
-    #[arg(long, value_parser = script)]
+    /// Shell command that must succeed at all times, even during a fault
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) invariant: Option<String>,
-    /// a shell command that fills the store before each start
-    #[arg(long, value_parser = script)]
+    /// Shell command that fills the store in each scenario, before the service starts
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) setup: Option<String>,
-    /// the time that the service has to recover
-    #[arg(long, default_value = "30s", value_parser = time)]
+    /// Time in which the service must recover
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = time)]
     pub(super) within: Duration,
-    /// accept an exit, and start the service again
+    /// Restart the service if it exits, as a supervisor would, instead of reporting a failure
     #[arg(long)]
     pub(super) supervised: bool,
-    /// only these groups or scenarios; -NAME leaves one out
-    #[arg(long)]
+    /// Run only these groups or scenarios, separated by commas. To change the default selection instead, write
+    /// +NAME to add a scenario or group, and -NAME to remove it
+    #[arg(long, value_name = "NAMES")]
     pub(super) faults: Vec<String>,
-    /// write the result to .html, .json or .xml (JUnit) files
-    #[arg(long, value_hint = AnyPath)]
+    /// Write the result to these .html, .json or .xml (JUnit) files
+    #[arg(long, value_name = "FILES", value_hint = AnyPath)]
     pub(super) report: Vec<String>,
-    /// a shell command that succeeds when COMMAND is ready
-    #[arg(long, value_parser = script)]
+    /// Shell command that succeeds when COMMAND is ready; faults begin after that
+    #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) ready: Option<String>,
-    /// the time that the service has to start (default 2m)
-    #[arg(long, value_parser = time)]
+    /// Time in which the service must start [default: 2m]
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
-    /// runs at a time; above 1, only failures show their output
-    #[arg(long, default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
+    /// Number of parallel runs; with more than 1, only the output of failed runs is shown
+    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: u64,
     #[command(flatten)]
     pub(super) instances: Instances,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = CLUSTER)]
     pub(super) cluster: Cluster,
 }
 
 /// `failover` lacks these, because it always has three members, with etcd's errors.
 #[derive(Args, Default)]
 pub(super) struct Shape {
-    /// number of members (default 3, and 1 for explore)
-    #[arg(long, value_parser = members)]
+    /// Number of members [default: 3, or 1 for explore]
+    #[arg(long, value_name = "N", value_parser = members)]
     pub(super) members: Option<usize>,
-    /// etcd (the default): requests fail at a change of leader, as in etcd; kvorum: the members retry them
-    #[arg(long, value_parser = Choice(&["etcd", "kvorum"], errors))]
+    /// What happens to requests when the leader changes: they fail as in etcd (etcd), or the members retry them (kvorum)
+    /// [default: etcd]
+    #[arg(long, value_name = "MODE", value_parser = Choice(&["etcd", "kvorum"], errors))]
     pub(super) errors: Option<Errors>,
 }
 
 /// For a new cluster.
 #[derive(Args)]
 pub(super) struct Cluster {
-    /// run each member as a process of this program, such as etcd
-    #[arg(long)]
+    /// Run each member as a separate process of this binary, such as etcd
+    #[arg(long, value_name = "BINARY")]
     pub(super) program: Option<String>,
-    /// flags for each member, such as "--max-txn-ops=10"
-    #[arg(long)]
+    /// Flags for each member, such as "--max-txn-ops=10"
+    #[arg(long, value_name = "FLAGS")]
     pub(super) member_flags: Vec<String>,
-    /// ports of the first members, such as 2379,22379
-    #[arg(long)]
+    /// Client ports of the first members, such as 2379,22379 [default: free ports]
+    #[arg(long, value_name = "PORTS")]
     pub(super) client_ports: Vec<String>,
-    /// demand TLS, with generated certificates
+    /// Require TLS and a client certificate; kvorum generates the certificates
     #[arg(long)]
     pub(super) tls: bool,
-    /// enable authentication, with this password for root
-    #[arg(long)]
+    /// Enable authentication, with this password for the user root
+    #[arg(long, value_name = "PASSWORD")]
     pub(super) root_password: Option<String>,
-    /// debug, info, warn or error
-    #[arg(long)]
+    /// Lowest level to log
+    #[arg(long, value_name = "LEVEL")]
     #[arg(default_value = "error", value_parser = Choice(&["debug", "info", "warn", "error"], log_level))]
     pub(super) log_level: LogLevel,
-    /// record all events in this directory, for a bug report
-    #[arg(long, value_hint = AnyPath)]
+    /// Record all events in this directory, for a report of a bug in kvorum
+    #[arg(long, value_name = "DIR", value_hint = AnyPath)]
     pub(super) save_traces: Option<String>,
 }
 
 #[derive(Args)]
 pub(super) struct Output {
-    /// write the addresses to this file, as JSON
-    #[arg(long, value_hint = AnyPath)]
+    /// Write the cluster's addresses to this file, as JSON
+    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
     pub(super) output: Option<String>,
 }
 
 #[derive(Args)]
 pub(super) struct OfSchedule {
-    /// cause these faults, or those in this file, such as "at 5s: kill leader, after 2s restart all"
-    #[arg(long)]
+    /// Cause the faults of this schedule, such as "at 5s: kill leader, after 2s restart all", or of the schedule in this file
+    #[arg(long, value_name = "SCHEDULE")]
     pub(super) schedule: Option<String>,
-    /// write the result to .html, .json, .svg or .xml files
-    #[arg(long, value_hint = AnyPath)]
+    /// Write the result to these .html, .json, .svg or .xml (JUnit) files
+    #[arg(long, value_name = "FILES", value_hint = AnyPath)]
     pub(super) report: Vec<String>,
-    /// fail if reads or writes are unavailable for longer
-    #[arg(long, value_parser = time)]
+    /// Fail if reads or writes are unavailable for longer than this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) max_unavailable: Option<Duration>,
 }
 
 #[derive(Args)]
 pub(super) struct Control {
-    /// the URL of a running cluster, or the file of its --output; the default is $KVORUM_TEST_CLUSTER
-    #[arg(long, value_hint = AnyPath)]
+    /// URL of a running cluster, or the file that its --output has written [default: $KVORUM_TEST_CLUSTER]
+    #[arg(long, value_name = "URL|FILE", value_hint = AnyPath)]
     pub(super) control: Option<String>,
 }
 
 /// They are sent to the cluster as they were written.
 #[derive(Args)]
 pub(super) struct OfAction {
-    #[arg(long, help = Selector::OPTIONS[0].1)]
+    #[arg(long, value_name = "PREFIXES", help = Selector::OPTIONS[0].1)]
     prefix: Vec<String>,
-    #[arg(long, help = Selector::OPTIONS[1].1)]
+    #[arg(long, value_name = "NAMES", help = Selector::OPTIONS[1].1)]
     client: Vec<String>,
-    #[arg(long, help = Selector::OPTIONS[2].1)]
+    #[arg(long, value_name = "METHODS", help = Selector::OPTIONS[2].1)]
     method: Vec<String>,
-    #[arg(long, help = Selector::OPTIONS[3].1)]
+    #[arg(long, value_name = "N", help = Selector::OPTIONS[3].1)]
     count: Option<String>,
-    #[arg(long, help = Selector::OPTIONS[4].1)]
+    #[arg(long, value_name = "P", help = Selector::OPTIONS[4].1)]
     probability: Option<String>,
 }
 
 #[derive(Args)]
 pub(super) struct Instances {
-    /// start COMMAND for each name
-    #[arg(long, default_value = DEFAULT_INSTANCE)]
+    /// Start one instance of COMMAND for each of these names, separated by commas. An instance finds its name in
+    /// $KVORUM_TEST_CLIENT
+    #[arg(long, value_name = "NAMES", default_value = DEFAULT_INSTANCE)]
     pub(super) clients: Vec<String>,
-    /// variable for the endpoints
-    #[arg(long, default_value = "ETCDCTL_ENDPOINTS")]
+    /// Environment variable in which COMMAND gets the endpoints
+    #[arg(long, value_name = "NAME", default_value = "ETCDCTL_ENDPOINTS")]
     pub(super) endpoints_variable: String,
 }
 

@@ -1,101 +1,87 @@
-//! The help texts of `kvorum test-cluster`, `run`, `explore` and `failover`. In clap's layout, they would be twice as long.
+//! The parts of the help of `kvorum test-cluster`, `run`, `explore` and `failover` that do not describe a flag.
 
 use std::collections::BTreeMap;
 
-use clap::Arg;
+use clap::{Args as _, Command};
 use kvorum::testing::schedule::Faults;
 use kvorum::testing::{Action, Explorer};
 use kvorum_server::config::help::wrapped;
 use kvorum_testing::failover::Scenario;
 
-use super::super::arguments::flags_of;
-use super::super::help::{columns, example, narrow};
-use super::flags::{Cluster, Control, Explore, Failover, OfAction, OfSchedule, Output, Run, Shape};
+use super::super::help::{self, columns};
+use super::flags::{Control, OfAction};
 use super::{COMMANDS, Mode};
 use crate::program::test_cluster::request;
 
-pub(crate) fn of(mode: Mode) -> String {
-    let of_start = [flags_of::<Shape>(), flags_of::<Cluster>()].concat();
+pub(crate) const EXPLORE: &str = "Runs COMMAND many times, each time with one fault at one request, and compares the result with \
+    runs without faults. COMMAND finds the cluster in $ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a \
+    wrong answer, or duplicates or loses a write, and 125 if nothing could be tested.\n\n\
+    Example:\n  kvorum explore -- ./my-test";
+
+pub(crate) const FAILOVER: &str = "Runs the service COMMAND against a cluster of three members, once for each scenario. For example, \
+    the leader is killed, hangs or is partitioned from the other members. COMMAND finds the cluster in $ETCDCTL_ENDPOINTS. The \
+    exit code is 1 if the service does not recover, and 125 if kvorum could not tell whether it did.\n\n\
+    Example:\n  kvorum failover --probe ./probe.sh -- ./my-service";
+
+pub(crate) const RUN: &str = "Starts a cluster, and runs COMMAND while random faults happen. COMMAND finds the cluster in \
+    $ETCDCTL_ENDPOINTS. The exit code is that of COMMAND. It is 1 if the requests of COMMAND show a bug, 124 if COMMAND hangs, \
+    and 125 if no fault affected it.\n\n\
+    Example:\n  kvorum run --runs 5 --shrink -- go test ./...";
+
+pub(crate) const TEST_CLUSTER: &str = "Without an ACTION, starts a cluster on free ports. The cluster stops when the process that \
+    started it exits. With an ACTION, such as `kill leader`, applies that action to a running cluster.\n\n\
+    Example:\n  \
+    rm -f cluster.json\n  \
+    kvorum test-cluster --output cluster.json &\n  \
+    until [ -e cluster.json ] || ! kill -0 $!; do sleep 0.01; done\n  \
+    kvorum test-cluster --control cluster.json kill leader";
+
+/// The list that follows the flags of a command.
+pub(crate) fn list_of(mode: Mode) -> String {
     let groups = |kinds: &[(&'static str, &'static str)]| {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         kinds.iter().for_each(|(kind, group)| groups.entry(*group).or_default().push(*kind));
         columns(groups.iter().map(|(group, kinds)| (*group, kinds.join(", "))))
     };
-    let page = |line, text: &str, mut flags: Vec<Arg>, faults: String| {
-        flags.retain(|flag| !of_start.contains(flag));
-        format!(
-            "{}{}\nFlags:\n{}\n{faults}\n`kvorum test-cluster --help` has the flags of the cluster, such as --tls.\n",
-            example(line),
-            wrapped("", 0, text),
-            narrow(&flags)
-        )
-    };
-    match mode {
-        Mode::Explore => page(
-            "kvorum explore -- ./my-test",
-            "Runs the COMMAND after -- many times, each time with one fault at one request, and compares it with runs without \
-             faults. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a wrong answer or \
-             doubles or loses a write, and 125 if nothing could be tested.",
-            flags_of::<Explore>(),
-            format!(
-                "Faults (all but restart-command are in the default):\n{}",
-                groups(&Explorer::FAULTS)
-            ),
+    let (title, rows, note) = match mode {
+        Mode::Explore => (
+            "Groups and kinds for --faults",
+            groups(&Explorer::FAULTS),
+            "The default is every kind except restart-command.",
         ),
-        Mode::Failover => page(
-            "kvorum failover --probe ./probe.sh -- ./my-service",
-            "Runs the service COMMAND after -- on three members, while the leader is killed, hangs or is cut off. COMMAND gets ETCDCTL_ENDPOINTS. \
-             The exit code is 1 if the service does not recover, and 125 if it could not be judged.",
-            flags_of::<Failover>(),
-            format!(
-                "Scenarios (a group selects its first scenario; stale runs with all or by name,\nand restore only by name):\n{}",
-                groups(&Scenario::names())
-            ),
+        Mode::Failover => (
+            "Groups and scenarios for --faults",
+            groups(&Scenario::names()),
+            "The name of a group selects its first scenario. The default is every group except stale and restore. \
+             `--faults=all` includes stale, but restore runs only if you name it.",
         ),
-        Mode::Run => page(
-            "kvorum run --runs 5 --shrink -- go test ./...",
-            "Runs the COMMAND after -- while random faults happen. COMMAND gets ETCDCTL_ENDPOINTS. The exit code is that of \
-             COMMAND, 1 after a bug in its requests, 124 if it hangs, and 125 if no fault affected it.",
-            flags_of::<Run>(),
-            format!(
-                "Faults (all but the group operator are in the default):\n{}",
-                columns(
-                    Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))
-                )
-            ),
+        Mode::Run => (
+            "Groups and kinds for --faults",
+            columns(Faults::groups().into_iter().map(|(group, kinds)| (group, kinds.join(", ")))),
+            "The default is every group except operator.",
         ),
-        Mode::Serve => format!(
-            "{}Starts a cluster for tests on free ports, or causes a fault in one that runs.\n\
-             The cluster ends with the process that started it.\n\n\
-             To test a program, use one of these commands. Each has its own --help.\n{}\n\
-             Flags of a new cluster:\n{}\nFlags of a schedule:\n{}\nFlags of an action:\n{}\n\
-             `kvorum test-cluster actions --help` lists the faults and the other actions.\n",
-            example(
-                "rm -f cluster.json\n\
-                 kvorum test-cluster --output cluster.json &\n\
-                 until [ -e cluster.json ] || ! kill -0 $!; do sleep 0.01; done\n\
-                 kvorum test-cluster --control cluster.json kill leader"
-            ),
+        Mode::Serve => (
+            "Commands that start a cluster and test your code against it",
             columns(COMMANDS.into_iter().map(|(name, text)| (format!("kvorum {name}"), text))),
-            narrow(&[of_start.clone(), flags_of::<Output>()].concat()),
-            narrow(&flags_of::<OfSchedule>()),
-            flags_of_actions(),
+            "`kvorum test-cluster actions --help` lists the faults and the other actions.",
         ),
-    }
+    };
+    format!("\n{title}:\n{rows}\n{}", wrapped("", 0, note))
 }
 
 /// The text of `kvorum test-cluster actions --help`.
 pub(crate) fn of_actions() -> String {
+    let command = OfAction::augment_args(Control::augment_args(Command::new("actions")))
+        .about("Causes a fault in a running test cluster, or applies another action to it")
+        .override_usage("kvorum test-cluster [options] ACTION")
+        .before_help(
+            "In an action, MEMBER is leader, follower, all, or a name such as m1. OPTIONS are the options that select \
+             requests, from --prefix to --probability.\n\n\
+             Example:\n  kvorum test-cluster --control cluster.json kill leader",
+        );
     format!(
-        "{}Flags of an action:\n{}\n\
-         Actions (MEMBER is leader, follower, all, or a name such as m1; OPTIONS are the\n\
-         flags of an action):\n{}",
-        example("kvorum test-cluster --control cluster.json kill leader"),
-        flags_of_actions(),
+        "{}\nActions:\n{}",
+        help::of("kvorum test-cluster", &command),
         columns(request::QUESTIONS.iter().copied().chain(Action::explanations()))
     )
-}
-
-fn flags_of_actions() -> String {
-    narrow(&[flags_of::<Control>(), flags_of::<OfAction>()].concat())
 }

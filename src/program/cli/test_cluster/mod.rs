@@ -33,7 +33,7 @@ pub(crate) enum Mode {
 /// The commands that test a program, and what they do.
 pub(crate) const COMMANDS: [(&str, &str); 3] = [
     ("explore", "Finds bugs in a short test, one fault at a time"),
-    ("failover", "Tests a service for the loss of the leader"),
+    ("failover", "Tests whether a service recovers from failures of members"),
     ("run", "Runs a long test or service with random faults"),
 ];
 

@@ -32,21 +32,21 @@ use crate::program::stdout;
 
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Count only the keys that begin with this
+    /// Count only the keys that begin with this prefix
     #[arg(long)]
     prefix: Option<String>,
-    /// Rows in each list (default 10; on a terminal, as many as fit)
+    /// Rows in each list [default: 10, or on a terminal as many as fit]
     #[arg(long, value_name = "N", value_parser = parse_int)]
     limit: Option<i64>,
-    /// How long writes and clients are counted, up to 1m
+    /// Time during which writes and client requests are counted, at most 1m
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     interval: Duration,
-    /// Print once, also on a terminal
+    /// Print once and exit, even on a terminal
     #[arg(long)]
     once: bool,
     #[command(flatten)]
     format: TextOrJson,
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = super::help::CONNECTION)]
     connection: Connection,
 }
 
