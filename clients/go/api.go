@@ -98,7 +98,7 @@ func (c *Cluster) request(method, path, body string, timeout time.Duration) (str
 	case os.IsTimeout(err):
 		return "", fmt.Errorf("%s has no answer after %v; raise the timeout", name, timeout)
 	case err != nil:
-		return "", fmt.Errorf("%w; the cluster has probably ended, see its log", err)
+		return "", fmt.Errorf("%w; the cluster has probably stopped, see its log", err)
 	case response.StatusCode != http.StatusOK:
 		// An answer that is not JSON is shown as it is.
 		answer := struct{ Error string }{string(text)}

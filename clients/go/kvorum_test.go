@@ -264,7 +264,7 @@ func TestAScheduleReturnsItsReportOrFails(t *testing.T) {
 func TestCallsTimeOut(t *testing.T) {
 	server := kvorum.StartServer(t, kvorum.Options{})
 	server.Timeout = time.Second
-	fails(t, errorOf(server.Etcdctl("watch", "a")), "kvorum etcdctl watch has not ended in time")
+	fails(t, errorOf(server.Etcdctl("watch", "a")), "kvorum etcdctl watch has not exited in time")
 	_, err := server.Schedule("end at 1m", kvorum.ScheduleOptions{Timeout: 100 * time.Millisecond})
 	fails(t, err, "POST /schedule?format=json has no answer after 100ms")
 	server.Timeout = 100 * time.Millisecond

@@ -128,7 +128,7 @@ async function request(control, method, path, timeout, body = '') {
     text = await readText(response);
   } catch (error) {
     if (signal.aborted) throw new KvorumError(`${name} has no answer after ${timeout} ms; raise the timeout`);
-    throw new KvorumError(`${name}: ${error}; the cluster has probably ended, see its log`);
+    throw new KvorumError(`${name}: ${error}; the cluster has probably stopped, see its log`);
   }
   if (response.statusCode !== 200) {
     const isJson = response.headers['content-type'] === 'application/json';

@@ -84,7 +84,7 @@ function run(binary, args, variables, stdin, timeout) {
       if (!error || (name === 'kvorum state diff' && error.code === 1 && stdout)) resolve(stdout);
       else if (error.syscall) reject(cannotRun(binary, String(error.code)));
       else if (error instanceof RangeError) fail(`prints more than ${OUTPUT_BYTES_MAX} bytes; select fewer keys`);
-      else if (error.killed) fail(`has not ended after ${timeout} ms; raise the timeout`);
+      else if (error.killed) fail(`has not exited after ${timeout} ms; raise the timeout`);
       else fail(`has failed with exit code ${error.code ?? error.signal}: ${stderr.trim()}`);
     });
     // A command that fails may not read its input.

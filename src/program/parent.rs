@@ -41,7 +41,7 @@ pub(crate) fn exit_with(Parent(parent): Parent) -> io::Result<()> {
                 thread::sleep(INTERVAL);
             }
         }
-        tracing::info!("the process that started this one has ended; shutting down");
+        tracing::info!("the process that started this one has exited; shutting down");
         // A process can always send itself signals.
         let _ = kill_process(getpid(), Signal::TERM);
         thread::sleep(SHUTDOWN_MAX);

@@ -118,8 +118,8 @@ pub enum Error {
         /// The reason, and what to change.
         reason: String,
     },
-    /// The process of a member has ended by itself.
-    #[error("the process of {member} has ended by itself ({how}); its last log lines: {log}")]
+    /// The process of a member has exited unexpectedly.
+    #[error("the process of {member} has exited unexpectedly ({how}); its last log lines: {log}")]
     Ended {
         /// The name of the member.
         member: String,

@@ -48,7 +48,7 @@ fn a_node_that_is_not_at_its_peer_url_is_not_added() {
     let first = Node::start("first", &url, &url, None);
     assert_eq!(first.member_count(), 1);
     let second = Node::start("second", &free_url(), &free_url(), Some(&url));
-    second.process.wait_for_log("does not reach this node at its peer URL");
+    second.process.wait_for_log("does not reach this server at its peer URL");
     assert_eq!(first.member_count(), 1);
 }
 

@@ -200,7 +200,7 @@ func (p *Plane) stopControllers() error {
 	m.terminate()
 	<-m.life.Done()
 	if exit != nil {
-		exit = fmt.Errorf("the kube-controller-manager has ended with %w; check the names given to UseControllers, and "+
+		exit = fmt.Errorf("the kube-controller-manager has stopped with %w; check the names given to UseControllers, and "+
 			"its log, which ends with:\n%s", exit, &m.log)
 	}
 	return errors.Join(exit, os.RemoveAll(m.directory))

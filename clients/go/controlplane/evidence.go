@@ -55,7 +55,7 @@ func (p *Plane) checkManager(t T) {
 	}
 	failure := p.StopManager()
 	if err := p.startManager(running.create, true); err != nil {
-		t.Fatalf("cannot replace the manager, which has ended (%v): %v", failure, err)
+		t.Fatalf("cannot replace the manager, which has stopped (%v): %v", failure, err)
 	}
 	p.failForManager(t, failure)
 }

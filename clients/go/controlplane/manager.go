@@ -109,7 +109,7 @@ func (p *Plane) startManager(create NewManager, isOnlyCandidate bool) (err error
 	case err := <-ended:
 		p.manager = nil
 		cancel()
-		return fmt.Errorf("the manager has ended at its start: %w", err)
+		return fmt.Errorf("the manager has stopped during its start: %w", err)
 	case <-time.After(timeout):
 		return fmt.Errorf("the manager has not started after %v; see its log", timeout)
 	case <-created.Elected():

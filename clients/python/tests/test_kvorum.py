@@ -167,7 +167,7 @@ def test_a_schedule_returns_its_report_or_fails(kvorum_server: Cluster) -> None:
 
 def test_calls_time_out(kvorum_server: Cluster) -> None:
     kvorum_server.timeout = 1
-    with fails("kvorum etcdctl watch has not ended after 1 s"):
+    with fails("kvorum etcdctl watch has not exited after 1 s"):
         kvorum_server.etcdctl("watch", "a")
     with fails("POST /schedule?format=json has no answer after 0.1 s"):
         kvorum_server.schedule("end at 1m", timeout=0.1)

@@ -175,7 +175,7 @@ func TestUseControllers(t *testing.T) {
 		pids := c.pids(t)
 		must(t, syscall.Kill(pids[len(pids)-1], syscall.SIGKILL))
 		eventually(t, func() bool { return test.end() != "" })
-		if !strings.Contains(test.failures, "kube-controller-manager has ended with exit status 137") || !strings.Contains(test.failures, ".go:") {
+		if !strings.Contains(test.failures, "kube-controller-manager has stopped with exit status 137") || !strings.Contains(test.failures, ".go:") {
 			t.Error(test.failures)
 		}
 		c.Reset(t)

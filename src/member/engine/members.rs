@@ -393,7 +393,7 @@ impl Engine {
             unreachable,
             "no leader: connected to {connected} of {count} voting members, need {quorum}. {advice}. If that \
              is not possible, stop all members, and start the one with the newest data once with \
-             --force-new-cluster, never from a template that all nodes share"
+             --force-new-cluster, never from a template that all servers share"
         );
     }
 }

@@ -17,7 +17,7 @@ pub const RESCUE: &str = "To save the data that is intact, run `kvorum snapshot 
     $DATA_DIR rescued.db`, with DATA_DIR set to the data directory";
 
 /// How to force a member whose flags have `--initial-cluster-state=auto`.
-pub const FORCE_WITH_AUTO: &str = "stop all nodes, and start only the one with the data once with \
+pub const FORCE_WITH_AUTO: &str = "stop all servers, and start only the one with the data once with \
     --force-new-cluster, and with --initial-cluster-state=existing instead of auto, in the flag or its variable";
 
 /// What to do with a member that lost its votes; `member` is 0 when its ID is unknown. Its data may
@@ -40,7 +40,7 @@ pub(crate) fn re_add(member: u64) -> String {
 /// How a node whose member was removed becomes a member again, once its directory is empty. A node with `auto` or
 /// `--join` cannot start as a voter that `member add` has created, and that voter can cost the quorum.
 pub(crate) const JOIN_AGAIN: &str = "With --join or --initial-cluster-state=auto (in Rust: Config::join or \
-    create_or_join), start with the same flags, and the node adds itself. With other flags, add a member \
+    create_or_join), start with the same flags, and the server adds itself. With other flags, add a member \
     (`etcdctl member add`), and start with the printed --initial-cluster and --initial-cluster-state=existing";
 
 /// For a server whose tokio runtime has ended.

@@ -292,7 +292,7 @@ pub enum Error {
     #[error("etcdserver: server stopped")]
     Stopped,
     /// The tokio runtime of `Server::start` has ended. The text gives the next step.
-    #[error("the tokio runtime in which the server was started has ended; {0}")]
+    #[error("the tokio runtime in which the server was started has shut down; {0}")]
     RuntimeEnded(&'static str),
     /// The call needs a tokio runtime, and its thread has none. The text has the next step.
     #[error("kvorum: this thread is not in a tokio runtime; {0}")]

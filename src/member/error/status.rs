@@ -352,7 +352,7 @@ mod tests {
             (
                 Error::RuntimeEnded("next"),
                 FailedPrecondition,
-                "the tokio runtime in which the server was started has ended; next",
+                "the tokio runtime in which the server was started has shut down; next",
             ),
             (Error::Other("new".to_owned()), Unknown, "new"),
         ]

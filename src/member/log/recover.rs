@@ -339,7 +339,7 @@ impl Reader {
         }
         if reaches != REACHES_UNKNOWN && last < reaches {
             let what = format!(
-                "the log ends there, at index {last}, but the checkpoint holds entries up \
+                "the log ends there, at index {last}, but the database holds entries up \
                  to index {reaches}, which the log once had"
             );
             return Err(self.damaged(end, &what));
@@ -401,7 +401,7 @@ impl Reader {
             return Ok(None);
         }
         if !may_repair {
-            let what = "the last write is incomplete or damaged; the checkpoint, which could tell \
+            let what = "the last write is incomplete or damaged; the database, which could tell \
                         which, is damaged too";
             return Err(self.damaged(end, what));
         }

@@ -106,7 +106,7 @@ impl Peers {
         if self.shared.proofs.is_confirmed(claims) {
             return Ok(());
         }
-        let proof = Bytes::copy_from_slice(&claims.proof.ok_or("the call has no proof")?);
+        let proof = Bytes::copy_from_slice(&claims.proof.ok_or("the call has no peer token")?);
         let urls = self.urls_of(claims.from).await.ok_or("there is no such member")?;
         let began = Instant::now();
         let is_denied = AtomicBool::new(false);
@@ -137,7 +137,7 @@ impl Peers {
             if let Err(error) = shared.proofs.store() {
                 tracing::warn!(
                     %error,
-                    "cannot store the proofs of the peers; after a restart, all members must answer at \
+                    "cannot store the peer tokens; after a restart, all members must answer at \
                      their peer URLs. Check the disk of --data-dir"
                 );
             }

@@ -184,7 +184,7 @@ impl Node {
         if commit > last || applied < before_entries.index {
             return Err(RaftError(format!(
                 "the log holds entries {}..={last}, but {applied} are applied and {commit} \
-                 committed: the log and the checkpoint belong to different members, or the end of \
+                 committed: the log and the database belong to different members, or the end of \
                  the log was lost. Check --data-dir and --wal-dir. If they are right, {}",
                 start.start.index + 1,
                 re_add(id),

@@ -93,7 +93,7 @@ pub async fn run(shared: MemberHandles, election_timeout: Duration) {
                     "remote-peer-id" = id,
                     lag_ms = lag.as_millis() as u64,
                     lag_entries = entries,
-                    "a follower is behind the leader; check that it runs, and its disk, processor and \
+                    "a follower is behind the leader; check that it runs, and its disk, CPU and \
                      network"
                 );
             }

@@ -76,7 +76,7 @@ impl MembershipWatch {
                 tracing::warn!(
                     name,
                     "a new member has replaced the one with this name. If you did not expect that, check that the \
-                     node keeps its --data-dir across restarts"
+                     server keeps its --data-dir across restarts"
                 );
             }
             before = current;

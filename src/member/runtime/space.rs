@@ -158,7 +158,7 @@ impl Shortage {
         let sample = self.sample.lock().clone();
         // If no disk is low on space, the cause is a checkpoint that waits for space.
         let Some(sample) = sample.filter(|_| self.disk_is_low.load(Ordering::Acquire)) else {
-            return "the checkpoint has no space left on its disk. Free space there, or raise the \
+            return "the database has no space left on its disk. Free space there, or raise the \
                     file system's quota or number of inodes: writes are then accepted again"
                 .to_owned();
         };
@@ -216,7 +216,7 @@ impl Shortage {
                 directory = %directory.display(),
                 free_bytes,
                 reserve_bytes = kept_bytes,
-                "the disk is almost full, refusing writes that need space; free space there or \
+                "the disk is almost full, rejecting writes that need space; free space there or \
                  use a larger disk"
             );
         }

@@ -109,7 +109,7 @@ pub(super) fn repair(dirs: &MemberDirs<'_>) -> Result<bool, OpenError> {
     tracing::warn!(
         checkpoint = %dir.display(),
         applied_index = head.applied_index,
-        "CURRENT was damaged or missing. It now names the only checkpoint, which is intact and \
+        "CURRENT was damaged or missing. It now names the only database, which is intact and \
          fits the raft log. Check the disk"
     );
     Ok(true)
@@ -170,7 +170,7 @@ fn log_continues_from(
             tracing::warn!(
                 %error,
                 checkpoint = %dir.display(),
-                "cannot repair CURRENT with this checkpoint: the raft log is damaged. Check the \
+                "cannot repair CURRENT with this database: the raft log is damaged. Check the \
                  disk"
             );
             return Ok(false);
@@ -182,7 +182,7 @@ fn log_continues_from(
         return Ok(true);
     }
     let problem = format!(
-        "the checkpoint {} and the raft log in {} do not belong together: entry {} differs",
+        "the database {} and the raft log in {} do not belong together: entry {} differs",
         dir.display(),
         dirs.log_dir.display(),
         applied.index
@@ -198,7 +198,7 @@ fn several_checkpoints_error(
 ) -> OpenError {
     let current = DiskGenerations::current(&dirs.member_dir);
     let problem = format!(
-        "{current} is damaged or missing, and there are several checkpoints: {}. Make a copy of {}, then \
+        "{current} is damaged or missing, and there are several databases: {}. Make a copy of {}, then \
          choose the newest one that the raft log continues (`echo ckpt-{furthest} > {current}`) and start \
          again",
         descriptions.join("; "),

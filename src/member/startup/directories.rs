@@ -39,8 +39,8 @@ impl<'a> MemberDirs<'a> {
         }
         if applied < log.start.index {
             let problem = format!(
-                "the checkpoint {} contains entries up to {applied}, and the raft log in {} starts after \
-                 {}: the checkpoint is older than this log",
+                "the database {} contains entries up to {applied}, and the raft log in {} starts after \
+                 {}: the database is older than this log",
                 checkpoint.display(),
                 self.log_dir.display(),
                 log.start.index
@@ -99,7 +99,7 @@ impl<'a> MemberDirs<'a> {
     /// The error for a log and a checkpoint that belong to different members.
     pub(super) fn identity_mismatch(&self, of_log: Identity, of_checkpoint: Identity) -> OpenError {
         OpenError::CorrectFlags(format!(
-            "the raft log in {} is of member {:x} of cluster {:x}, and the checkpoint in {} of member {:x} \
+            "the raft log in {} is of member {:x} of cluster {:x}, and the database in {} of member {:x} \
              of cluster {:x}: correct --data-dir or --wal-dir",
             self.log_dir.display(),
             of_log.member_id,

@@ -106,7 +106,7 @@ pub enum OpenError {
     },
     /// Put the rest of the directory back, or restore a snapshot.
     #[error(
-        "{found} is left of a member, but its checkpoint and its raft log are missing, so this start would serve an \
+        "{found} is left of a member, but its database and its raft log are missing, so this start would serve an \
          empty store. Unlike in etcd, member/snap has no keys: put the whole directory {member_dir} back, or \
          {RESTORE}. A member of a running cluster can get the data with --join. To start empty, move {member_dir} away",
         found = found.display(), member_dir = member_dir.display()
@@ -177,10 +177,10 @@ pub enum OpenError {
         reason: String,
     },
     /// Follow the advice in the storage error.
-    #[error("cannot open the checkpoint: {0}")]
+    #[error("cannot open the database: {0}")]
     Storage(#[from] StorageError),
     /// Follow the advice in the checkpoint error.
-    #[error("cannot read the checkpoint: {0}")]
+    #[error("cannot read the database: {0}")]
     Checkpoint(#[from] RecoverError),
     /// Follow the advice in the log error.
     #[error("cannot open the raft log: {0}")]

@@ -25,7 +25,7 @@ const HAS_VERSION: &str = "each row has a version";
 pub(super) fn value_in(kv: Bytes) -> Result<Bytes, Error> {
     KeyValue::decode(kv).map(|kv| kv.value).map_err(|error| {
         Error::Unreadable(format!(
-            "the checkpoint has an invalid version of a key ({error}). Replace this member; or, if it is \
+            "the database has an invalid key revision ({error}). Replace this member; or, if it is \
              the only member, {RESTORE}"
         ))
     })

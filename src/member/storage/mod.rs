@@ -381,7 +381,7 @@ impl StorageError {
 pub enum StorageError {
     /// Another server has the checkpoint open, in this process or another.
     #[error(
-        "checkpoint {} is in use by another server: stop that server, or give this member its own \
+        "database {} is in use by another server: stop that server, or give this member its own \
          --data-dir", .dir.display()
     )]
     Locked {
@@ -390,7 +390,7 @@ pub enum StorageError {
     },
     /// The data is not what was written.
     #[error(
-        "checkpoint {} is damaged ({detail}): do not delete it, and check the disk", .dir.display()
+        "database {} is damaged ({detail}): do not delete it, and check the disk", .dir.display()
     )]
     Damaged {
         /// The checkpoint's directory.
@@ -400,7 +400,7 @@ pub enum StorageError {
     },
     /// The file that names the current checkpoint is not what was written.
     #[error(
-        "checkpoint {} is damaged (its file CURRENT does not name a checkpoint): do not delete it, \
+        "database {} is damaged (its file CURRENT does not name a database): do not delete it, \
          and check the disk", .dir.display()
     )]
     CurrentDamaged {
@@ -409,7 +409,7 @@ pub enum StorageError {
     },
     /// The directory contains something else.
     #[error(
-        "{} is not a kvorum checkpoint ({detail}): choose another --data-dir",
+        "{} is not a kvorum database ({detail}): choose another --data-dir",
         .dir.display()
     )]
     Foreign {
@@ -435,8 +435,8 @@ pub enum StorageError {
     },
     /// An I/O error.
     #[error(
-        "checkpoint {}: cannot {action}: {source}. Free or repair the disk, then start the \
-         member again. The log still holds the changes missing in the checkpoint", .dir.display()
+        "database {}: cannot {action}: {source}. Free or repair the disk, then start the \
+         member again. The log still holds the changes missing in the database", .dir.display()
     )]
     Io {
         /// The checkpoint's directory.
@@ -447,7 +447,7 @@ pub enum StorageError {
         source: io::Error,
     },
     /// An earlier call failed, so the storage cannot be used any more.
-    #[error("checkpoint {}: not available after an earlier error", .dir.display())]
+    #[error("database {}: not available after an earlier error", .dir.display())]
     Failed {
         /// The checkpoint's directory.
         dir: PathBuf,
@@ -456,7 +456,7 @@ pub enum StorageError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// A version was changed, or not added in the order of revisions.
-    #[error("versions in the checkpoint must be added in order, and cannot be changed")]
+    #[error("key revisions in the database must be added in order, and cannot be changed")]
     VersionOrder,
     /// A key is longer than `KEY_MAX_BYTES`.
     #[error("a key in table {table:?} has {len} bytes; the maximum is {KEY_MAX_BYTES}")]

@@ -50,8 +50,7 @@ impl Encoder {
         let block = compressed.unwrap_or(plain);
         let (mut header, payload) = block.split_at_mut_checked(HEADER_BYTES).must(HAS_ROOM);
         let len = u32::try_from(payload.len()).ok().filter(|len| *len < COMPRESSED);
-        let len =
-            len.ok_or_else(|| io::Error::other("a value is too long for the version file"))?;
+        let len = len.ok_or_else(|| io::Error::other("a value is too long for the value file"))?;
         header.put_u32_le(if is_compressed { len | COMPRESSED } else { len });
         header.put_u32_le(checksum(offset, payload, is_compressed));
         Ok(block)

@@ -26,7 +26,7 @@ pub struct KvFile {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0}. Check the disk, then start the member again. A member of a cluster then replaces a damaged \
-     checkpoint with the data of another member"
+     database with the data of another member"
 )]
 pub struct ReadError(Arc<str>);
 

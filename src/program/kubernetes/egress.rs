@@ -100,7 +100,7 @@ async fn connect(stream: UnixStream, client: Arc<Client>, ports: Ports) -> io::R
 async fn dial(target: &str, client: &Client, ports: &Ports) -> Result<TcpStream, String> {
     let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
     if host.parse().is_ok_and(addresses::is_imitated) {
-        return Err("kvorum only imitates nodes and pods, so no container runs".to_owned());
+        return Err("kvorum only simulates nodes and pods, so no container runs".to_owned());
     }
     let services = client.cached("/api/v1/services").await.map_err(|error| error.to_string())?;
     let Some(service) = items(&services, "/items").find(|one| text(one, "/spec/clusterIP") == host)

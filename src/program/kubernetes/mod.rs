@@ -271,7 +271,7 @@ async fn set_up(
 /// What is printed if there is no command.
 fn announcement(options: &Kubernetes, variables: &Variables, store: &Store) -> String {
     let Some((_, cluster)) = store.own.as_ref().filter(|_| options.is_json) else {
-        return format!("{}# Kubernetes is ready. Ctrl-C ends it.", variables::script(variables));
+        return format!("{}# Kubernetes is ready. Ctrl-C stops it.", variables::script(variables));
     };
     let variables =
         variables.iter().map(|(name, value)| (name, value.as_ref().map(|it| it.to_string_lossy())));

@@ -256,7 +256,7 @@ impl Plane {
                     String::new()
                 };
                 return Err(format!(
-                    "{name} has ended with the exit code {code}: {}{advice}",
+                    "{name} has exited with code {code}: {}{advice}",
                     last_lines(&output.all().await)
                 ));
             }

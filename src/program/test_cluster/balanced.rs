@@ -82,7 +82,7 @@ pub(super) async fn serve(
     let store = Store::start(builder, port).await?;
     tracing::warn!(
         control = store.control,
-        "this is a test cluster: its data ends with it, and its HTTP API can cause faults in it"
+        "this is a test cluster: its data is lost when it stops, and its HTTP API can cause faults in it"
     );
     if let Some(file) = urls_file {
         let attached = || json!({ "control": store.control, "endpoints": store.endpoints });

@@ -144,7 +144,7 @@ async fn serve(options: &Options, signals: &mut Signals) -> Result<Option<Timeli
         // The paths of certificates are only in the JSON.
         None if std::io::stdout().is_terminal() && cluster.certificates().is_none() => {
             write_line(&format!(
-                "The cluster is ready, and Ctrl-C ends it. To use it in another terminal, run:\n\nexport ETCDCTL_ENDPOINTS=\\\n{}\nexport {}={}\n\n\
+                "The cluster is ready, and Ctrl-C stops it. To use it in another terminal, run:\n\nexport ETCDCTL_ENDPOINTS=\\\n{}\nexport {}={}\n\n\
                  Then cause a fault there, for example with `kvorum test-cluster kill leader`.",
                 cluster.endpoints().join(","),
                 request::VARIABLE,

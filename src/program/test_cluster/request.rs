@@ -181,7 +181,7 @@ fn address(control: &str) -> Result<String, String> {
     let content = read_file(control, SETTINGS_BYTES_MAX).map_err(|error| {
         format!(
             "{control:?} is neither a URL such as http://127.0.0.1:40100 nor the file of --output: \
-             {error}; a cluster writes this file when it is ready, and removes it when it ends"
+             {error}; a cluster writes this file when it is ready, and removes it when it stops"
         )
     })?;
     let content: Value = serde_json::from_slice(&content).unwrap_or_default();

@@ -113,7 +113,7 @@ impl Part {
         let file = file.ok_or_else(|| {
             let path = path.display();
             format!(
-                "another save is writing to {path}: wait until it ends, or give another file name"
+                "another save is writing to {path}: wait until it finishes, or give another file name"
             )
         })?;
         let (digest, last) = (Digest::new(), Vec::new());

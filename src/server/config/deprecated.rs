@@ -133,7 +133,7 @@ pub(super) const DEPRECATED: &[Deprecated] = &[
     dropped(
         "max-snapshots",
         Takes::Whole,
-        "deprecated in etcd 3.6 and removed in 3.8; old checkpoints are removed as soon as a newer one is durable",
+        "deprecated in etcd 3.6 and removed in 3.8; old databases are removed as soon as a newer one is durable",
     ),
     refused("proxy", &["", "off"], V2_PROXY),
     dropped("proxy-dial-timeout", Takes::Whole, V2_PROXY),

@@ -110,7 +110,7 @@ impl Builder {
             let consequence = match harm.map(|(_, harm)| *harm) {
                 _ if value.is_empty() => continue,
                 Some(Harm::Open) if self.admits_more_without(unused.flag, value) => {
-                    "the server would admit callers that it must refuse"
+                    "the server would admit callers that it must reject"
                 }
                 Some(Harm::OtherData)
                     if self.has_other_data_without(unused.flag, value, &exists) =>

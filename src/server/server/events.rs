@@ -1,5 +1,5 @@
 //! Logs the start and the shutdown of a server with etcd's messages and fields, because scripts and
-//! container entrypoints wait for them. docs/logging.md lists them.
+//! container entrypoints wait for them. docs/monitoring.md lists them.
 
 use kvorum_member::engine::Engine;
 use kvorum_member::log_event::{MILESTONE, STEP};

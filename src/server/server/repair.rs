@@ -87,14 +87,11 @@ pub(super) async fn open(
         let bootstrap = Bootstrap { force_new_cluster: !may_repair, ..bootstrap.clone() };
         blocking(move || Damage::examine(&place, &bootstrap, error)).await??
     };
-    tracing::error!(
-        error = damage.what(),
-        "the checkpoint is damaged; repairing it. Check the disk"
-    );
+    tracing::error!(error = damage.what(), "the database is damaged; repairing it. Check the disk");
     if damage.peer_urls().is_empty() {
         let bootstrap = bootstrap.clone();
         blocking(move || damage.rebuild(&bootstrap)).await??;
-        tracing::warn!("repaired the checkpoint from the raft log, which is complete");
+        tracing::warn!("repaired the database from the raft log, which is complete");
     } else {
         let dir = place.member_dir();
         let secret = blocking(move || Proofs::open(dir.as_deref(), false).secret()).await?;
@@ -191,7 +188,7 @@ async fn attempt(
             match replaced {
                 Ok(()) => {
                     let member = format!("{:x}", peer.id);
-                    tracing::warn!(member, url, index, "repaired the checkpoint from a peer");
+                    tracing::warn!(member, url, index, "repaired the database from a peer");
                     return Ok(Ok(damage));
                 }
                 Err(ReplaceError::Open(error)) => return Err(error.into()),

@@ -46,7 +46,7 @@ impl Cluster {
         if from == to {
             return Err(Error::State {
                 member: member.name().to_owned(),
-                is: "cannot be cut off from itself",
+                is: "cannot be partitioned from itself",
                 next: "name two members",
             });
         }

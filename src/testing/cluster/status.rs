@@ -133,7 +133,7 @@ fn network_faults(rules: &Rules, member: usize, present: &[usize]) -> Vec<String
         for other in present.iter().copied().filter(|other| !is_isolated(*other)) {
             let name = format!("m{}", other.saturating_add(1));
             match (is_cut(member, other), is_cut(other, member)) {
-                (true, true) => faults.push(format!("cut off from {name}")),
+                (true, true) => faults.push(format!("partitioned from {name}")),
                 (true, false) => faults.push(format!("sends nothing to {name}")),
                 (false, true) => faults.push(format!("gets nothing from {name}")),
                 (false, false) => {}

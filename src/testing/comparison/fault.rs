@@ -70,7 +70,7 @@ impl PlannedFault {
             }
             PlannedFault::HoldResponse => "the request had its effect, and got no response",
             PlannedFault::CancelWatch => {
-                "the stream of a watcher ended before the event of this write"
+                "the stream of a watcher was closed before the event of this write"
             }
             PlannedFault::Compact => {
                 "a compaction removed the event of this write before a watcher got it"

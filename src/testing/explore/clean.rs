@@ -137,11 +137,11 @@ fn check_variation(baseline: &Baseline) -> Result<Option<String>, Error> {
 fn checked(run: TestRun, passed: usize) -> Result<TestRun, Error> {
     let mut why = match (run.code, &run.failed_check) {
         (None, _) if run.has_framework => format!(
-            "the test did not end within {:.1?} without faults; give a longer --timeout",
+            "the test did not finish within {:.1?} without faults; give a longer --timeout",
             run.length
         ),
         (None, _) => format!(
-            "the test did not end within {:.1?} without faults; give a longer --timeout. {FOR_SERVICES}",
+            "the test did not finish within {:.1?} without faults; give a longer --timeout. {FOR_SERVICES}",
             run.length
         ),
         (Some(127), _) => "the command, or one that it calls, was not found".to_owned(),

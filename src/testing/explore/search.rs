@@ -499,7 +499,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             if let Some(hint) =
                 hint.take_if(|_| time >= LIKE_A_SERVICE && self.results.borrow().all.runs == 1)
             {
-                self.note(&format!("the first run has not ended yet. {hint}"));
+                self.note(&format!("the first run has not finished yet. {hint}"));
             }
             let is_over = time > self.explorer.budget;
             let end = if is_over {

@@ -167,7 +167,7 @@ impl Advisor {
         {
             return vec![ALL_ENDPOINTS];
         }
-        let mut sentences = vec!["Repeat requests and watches that fail, instead of ending."];
+        let mut sentences = vec!["Retry requests and watches that fail, instead of exiting."];
         if !self.given.supervised {
             sentences.push("If a supervisor restarts the service in production, add --supervised.");
         }
@@ -178,7 +178,7 @@ impl Advisor {
         if self.client.lost.is_some() && !self.client.has_moved {
             return [ALL_ENDPOINTS].into_iter().chain(self.client.missing_setting()).collect();
         }
-        let mut sentences = vec!["Look for a loop that ends at an error."];
+        let mut sentences = vec!["Look for a loop that stops at an error."];
         if self.has_lock {
             sentences.push(
                 "If the service waits behind its own old lock, revoke the old lease or shorten its TTL.",

@@ -384,7 +384,7 @@ impl<'a, S: Service> Attempt<'a, S> {
         }
         let result = timeout(limit, self.service.shell(script, endpoints)).await;
         result.unwrap_or_else(|_| {
-            Err(Exit { code: None, output: format!("it did not end within {limit:.0?}") })
+            Err(Exit { code: None, output: format!("it did not exit within {limit:.0?}") })
         })
     }
 }

@@ -109,7 +109,7 @@ impl Exit {
         let next = match self.code? {
             126 => "make the file executable with chmod +x",
             127 => {
-                "check its path and its mode, write ./ before a file in this directory, and check that it has no Windows line ends"
+                "check its path and its mode, write ./ before a file in this directory, and check that it has no Windows line endings"
             }
             _ => return None,
         };

@@ -127,12 +127,12 @@ impl ScenarioFault {
         match self {
             ScenarioFault::Kill => ("kill", "the leader is killed"),
             ScenarioFault::Pause => ("pause", "the leader hangs"),
-            ScenarioFault::Isolate => ("isolate", "the leader is cut off"),
+            ScenarioFault::Isolate => ("isolate", "the leader is isolated"),
             ScenarioFault::Start => ("start", "a member is down at start"),
             ScenarioFault::Restart => ("restart", "all restart in turn"),
             ScenarioFault::Majority => ("majority", "the majority is lost"),
             ScenarioFault::Stale => ("stale", "a member has old data"),
-            ScenarioFault::CutOff => ("instance", "an instance is cut off"),
+            ScenarioFault::CutOff => ("instance", "an instance is isolated"),
             ScenarioFault::Tokens => ("tokens", "all tokens expire"),
             ScenarioFault::Restore => ("restore", "a backup is restored"),
         }

@@ -305,7 +305,7 @@ impl Summary {
             }
             ScenarioVerdict::Untested(reason) => parts.push((Label::Reason, reason.clone())),
             ScenarioVerdict::Interrupted => {
-                parts.push((Label::Reason, "A signal has ended the test.".to_owned()));
+                parts.push((Label::Reason, "A signal has interrupted the test.".to_owned()));
             }
         }
         parts

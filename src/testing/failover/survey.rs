@@ -190,7 +190,7 @@ fn does_not_start(service: &ServiceModel, now: Duration) -> Option<String> {
     let advice = advice_without_requests(process.refused_user);
     Some(match process.first_answer {
         None if !process.is_operator() && process.downloads.is_running() => format!(
-            "the download of Kubernetes did not end within {DOWNLOAD_WAIT_MAX:?}; check the network and the mirror"
+            "the download of Kubernetes did not finish within {DOWNLOAD_WAIT_MAX:?}; check the network and the mirror"
         ),
         None if !process.is_operator() && process.downloads.has_failed => {
             "the download of Kubernetes has failed; check the network and the mirror".to_owned()

@@ -38,7 +38,7 @@ use crate::wait::until;
 /// a second.
 const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
-const ENDED: Error = Error::Nobody("the cluster has ended while the member was starting");
+const ENDED: Error = Error::Nobody("the cluster has stopped while the member was starting");
 
 /// See the module documentation.
 pub(crate) struct InProcess {

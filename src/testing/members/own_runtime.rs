@@ -33,7 +33,7 @@ impl OwnRuntime {
         match self.handle().spawn(task::boxed(operation)).await {
             Ok(result) => result,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => Err(Error::Nobody("the cluster has ended")),
+            Err(_) => Err(Error::Nobody("the cluster has stopped")),
         }
     }
 

@@ -72,7 +72,7 @@ impl fmt::Display for MissingEvidence {
                 "did not create the watches and registered keys that it has without a fault"
             ),
             MissingEvidence::Invariant => {
-                write!(f, "was not checked all the time, because a run of --invariant did not end")
+                write!(f, "was not checked all the time, because a run of --invariant did not exit")
             }
             MissingEvidence::Probes => write!(f, "did not pass enough probes in a row"),
         }

@@ -8,8 +8,7 @@ pub(crate) const ALL_ENDPOINTS: &str =
     "Give the client all endpoints, and let it try the next one after an error.";
 const RETRY: &str =
     "Give each request a timeout, and repeat it after an error, so that it reaches another member.";
-const WATCH_AGAIN: &str =
-    "When a watch ends, read the keys again, and watch from the revision of that read.";
+const WATCH_AGAIN: &str = "When a watch is cancelled or its stream is closed, read the keys again, and watch from the revision of that read.";
 const BACK_OFF: &str =
     "Wait between two attempts. After a compaction, read the keys again before you watch.";
 const RESUME: &str = "Resume after the revision of the last event, not after that of a header. After a compaction, read the keys again.";

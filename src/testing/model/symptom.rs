@@ -137,7 +137,7 @@ impl fmt::Display for Problem {
                 )
             }
             Symptom::WatchDropped { has_read: false } => {
-                write!(f, "ended its watch of {key}, and neither watched nor read it again")
+                write!(f, "closed its watch of {key}, and neither watched nor read it again")
             }
             Symptom::WatchDropped { has_read: true } => write!(
                 f,
@@ -175,7 +175,7 @@ impl fmt::Display for Problem {
             ),
             Symptom::RefusedToken => write!(
                 f,
-                "kept using a token that was refused, for example for {key}, and did not log in again"
+                "kept using a token that was rejected, for example for {key}, and did not log in again"
             ),
             Symptom::LeaseLost(time) => {
                 write!(
@@ -195,7 +195,7 @@ impl fmt::Display for Problem {
             ),
             Symptom::DeadLeaseUsed { .. } => write!(
                 f,
-                "kept using the lease of {key}, although it was told that the lease had ended"
+                "kept using the lease of {key}, although it was told that the lease had expired or been revoked"
             ),
             Symptom::WroteWithoutLock { lock } => write!(
                 f,

@@ -176,7 +176,7 @@ pub(crate) enum CallError {
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallError::GaveUp => f.write_str("the client gave up, or its connection ended"),
+            CallError::GaveUp => f.write_str("the client gave up, or its connection was closed"),
             CallError::Answer(error) => error.fmt(f),
         }
     }
@@ -197,7 +197,7 @@ impl fmt::Display for Interruption {
         match self {
             Interruption::Compacted => Error::Compacted.fmt(f),
             Interruption::Failed(error) => error.fmt(f),
-            Interruption::Closed => f.write_str("its stream ended"),
+            Interruption::Closed => f.write_str("its stream was closed"),
         }
     }
 }

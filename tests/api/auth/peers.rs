@@ -384,7 +384,7 @@ async fn a_member_repairs_and_checks_its_data_while_authentication_is_enabled() 
     cluster[2].wait_until_healthy();
     cluster[2].wait_for_log("ready to serve client requests");
     let log = cluster[2].log();
-    assert!(log.contains("repaired the checkpoint from a peer"), "{log}");
+    assert!(log.contains("repaired the database from a peer"), "{log}");
     assert!(log.contains("initial corruption check"), "{log}");
     assert!(!log.contains("cannot fetch hash from remote peer\""), "{log}");
     for member in &cluster.members {

@@ -113,7 +113,7 @@ fn an_empty_node_at_the_address_of_a_silent_one_does_not_answer_for_it() {
     nodes[1]
         .start(&template_with(&["--listen-peer-urls=http://0.0.0.0:2380,http://kvorum-2:2380"]));
     for node in &nodes[..2] {
-        node.process.wait_for_log(r#"the node \"kvorum-1\" answers at its address"#);
+        node.process.wait_for_log(r#"the server \"kvorum-1\" answers at its address"#);
         assert!(!node.volume.join("data/member").exists());
     }
 }

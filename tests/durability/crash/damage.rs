@@ -279,7 +279,7 @@ async fn a_tail_torn_at_any_byte_is_repaired() {
             }
             Err(said) => {
                 assert!(!has_first_checkpoint, "{said}");
-                assert!(said.contains("the checkpoint holds entries up to"), "{said}");
+                assert!(said.contains("the database holds entries up to"), "{said}");
             }
         }
     }
@@ -353,7 +353,7 @@ async fn a_missing_file_is_missed(layout: Layout) {
         |copy| fs::write(copy.current(), "").unwrap(),
     ];
     for lose in losses {
-        let words = "CURRENT was damaged or missing. It now names the only checkpoint";
+        let words = "CURRENT was damaged or missing. It now names the only database";
         let copy = remains.copy();
         let name = copy.counts();
         lose(&copy);

@@ -166,6 +166,6 @@ fn a_server_whose_parent_has_already_ended_ends_too() {
     assert!(shell.ended().success());
     let pid = std::fs::read_to_string(directory.path().join("pid")).unwrap();
     let pid = pid.trim().parse().unwrap();
-    shell.wait_for_log("the process that started this one has ended");
+    shell.wait_for_log("the process that started this one has exited");
     soon_gone("the end of the server", || has_ended(pid));
 }

@@ -163,7 +163,7 @@ async fn a_program_that_does_not_start_is_explained() {
     let error = start(Path::new("no-such-program"), "").await;
     assert!(error.contains("no such program in PATH"), "{error}");
     let error = start(&kvorum(), "soon").await;
-    assert!(error.contains("has ended by itself") && error.contains("soon"), "{error}");
+    assert!(error.contains("has exited unexpectedly") && error.contains("soon"), "{error}");
 }
 
 #[test]

@@ -50,7 +50,7 @@ func Run(ctx context.Context, binary string, variables []string, stdin string, a
 	case err == nil || hasRun && name == "kvorum state diff" && exit.ExitCode() == 1 && len(output) > 0:
 		return string(output), nil
 	case ctx.Err() != nil:
-		return "", fmt.Errorf("%s has not ended in time: %w", name, ctx.Err())
+		return "", fmt.Errorf("%s has not exited in time: %w", name, ctx.Err())
 	case hasRun:
 		return "", fmt.Errorf("%s has failed with %w: %s", name, err, bytes.TrimSpace(exit.Stderr))
 	case command.Process == nil:

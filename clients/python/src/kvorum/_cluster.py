@@ -130,7 +130,7 @@ def _request(control: str, method: str, path: str, timeout: float, body: str = "
     except TimeoutError:
         raise KvorumError(f"{name} has no answer after {timeout} s; raise the timeout") from None
     except (OSError, HTTPException) as error:
-        raise KvorumError(f"{name}: {error}; the cluster has probably ended, see its log") from None
+        raise KvorumError(f"{name}: {error}; the cluster has probably stopped, see its log") from None
     if response.status != 200:
         is_json = response.getheader("content-type") == "application/json"
         raise KvorumError(f"{name}: {json.loads(text)['error'] if is_json else text}")

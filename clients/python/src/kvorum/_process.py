@@ -74,7 +74,7 @@ def run(
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise KvorumError(f"{name} has not ended after {timeout} s; raise the timeout") from None
+        raise KvorumError(f"{name} has not exited after {timeout} s; raise the timeout") from None
     except OSError as error:
         raise _cannot_run(binary, error) from None
     differs = name == "kvorum state diff" and done.returncode == 1 and done.stdout

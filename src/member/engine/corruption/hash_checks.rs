@@ -38,7 +38,7 @@ pub enum Inconsistent {
     /// This member's data differs from its peers' data.
     #[error(
         "{0:x} found data inconsistency with peers: find the member with wrong data (etcdctl \
-         endpoint hashkv), remove that member, move its data directory aside, and add it again, which a node \
+         endpoint hashkv), remove that member, move its data directory aside, and add it again, which a server \
          with --join or --initial-cluster-state=auto does itself"
     )]
     Peers(u64),

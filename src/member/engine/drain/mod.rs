@@ -77,7 +77,7 @@ impl Drain {
                 never = self.drain_while_others_may_serve(need) => match never {},
             }
             if self.set(need, false) {
-                tracing::info!(?need, "the cause of the drain has ended, serving its calls again");
+                tracing::info!(?need, "the cause of the drain is gone, serving its calls again");
             }
         }
     }

@@ -119,7 +119,7 @@ enum LinkError {
     OtherCluster(u64, Status),
     #[error(transparent)]
     Directories(#[from] Refused),
-    #[error("the peer ended the stream")]
+    #[error("the peer closed the stream")]
     Ended,
 }
 

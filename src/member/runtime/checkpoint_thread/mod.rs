@@ -271,14 +271,14 @@ impl CheckpointThread {
             if !waits_for_rewrite && !self.shared.shortage.set_checkpoint_waits(true) {
                 tracing::error!(
                     needed_bytes = self.needed_bytes(delta_bytes),
-                    "no disk space for the checkpoint, refusing writes that need space; \
+                    "no disk space for the database, rejecting writes that need space; \
                      free space on the disk of --data-dir"
                 );
             }
             return Ok(false);
         }
         if self.shared.shortage.set_checkpoint_waits(false) {
-            tracing::info!("the checkpoint has enough disk space again");
+            tracing::info!("the database has enough disk space again");
         }
         self.shared.shortage.set_delta_bytes(0);
         // The apply thread may now take the next delta.
@@ -361,7 +361,7 @@ impl CheckpointThread {
             Err(error) if error.is_full() => {
                 tracing::error!(
                     %error,
-                    "the checkpoint's disk is full; free space on the disk of --data-dir"
+                    "the database's disk is full; free space on the disk of --data-dir"
                 );
                 self.store.close_after_full_disk();
                 Ok(false)
@@ -402,7 +402,7 @@ impl CheckpointThread {
             ?reason,
             took,
             records = delta.dirty.records.len(),
-            "checkpoint is durable"
+            "database is durable"
         );
         if let Some(storage) = self.store.storage() {
             self.shared

@@ -15,18 +15,18 @@ impl CheckpointThread {
         let usage = storage.usage();
         if !storage.is_usable() {
             tracing::warn!(
-                "the checkpoint is damaged and does not keep new writes, so it is rewritten. No data \
+                "the database is damaged and does not keep new writes, so it is rewritten. No data \
                  is lost. Check the disk"
             );
             self.replace_unusable()?;
         } else if storage.is_outdated() {
             tracing::info!(
-                "rewriting the checkpoint in the background, to compress it and add an index"
+                "rewriting the database in the background, to compress it and add an index"
             );
             if let Err(error) = self.begin_rewrite()? {
                 tracing::warn!(
                     %error,
-                    "cannot rewrite the checkpoint, so starts read all values; free disk space and \
+                    "cannot rewrite the database, so starts read all values; free disk space and \
                      run `etcdctl defrag`"
                 );
             }
@@ -42,7 +42,7 @@ impl CheckpointThread {
     pub(super) fn replace_damaged(&mut self, error: &StorageError) -> Result<(), StorageError> {
         tracing::warn!(
             %error,
-            "a part of the checkpoint cannot be read, so it is rewritten. No data is lost. Check the disk"
+            "a part of the database cannot be read, so it is rewritten. No data is lost. Check the disk"
         );
         self.replace_unusable()
     }
@@ -66,8 +66,8 @@ impl CheckpointThread {
         };
         tracing::warn!(
             error = error.detail(),
-            "a part of the checkpoint cannot be read. The member rewrites the checkpoint if that part \
-             has only compacted versions, and stops otherwise. Check the disk"
+            "a part of the database cannot be read. The member rewrites the database if that part \
+             has only compacted revisions, and stops otherwise. Check the disk"
         );
         let is_rewritten = self.rewrite_now_or_begin()?;
         if !is_rewritten && self.rewrite.is_none() {

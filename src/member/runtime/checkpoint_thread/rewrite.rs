@@ -177,7 +177,7 @@ impl CheckpointThread {
             tracing::debug!(
                 needed_bytes,
                 free_bytes,
-                "not enough disk space to rewrite the checkpoint"
+                "not enough disk space to rewrite the database"
             );
             return Ok(Err(no_space(needed_bytes)));
         }
@@ -260,7 +260,7 @@ impl CheckpointThread {
         self.sorts_by_key = !self.sorts_by_key;
         tracing::warn!(
             %error,
-            "not enough disk space to rewrite the checkpoint; compact, delete keys or free space on \
+            "not enough disk space to rewrite the database; compact, delete keys or free space on \
              the disk"
         );
         Ok(Err(no_space(needed_bytes)))
@@ -305,7 +305,7 @@ impl CheckpointThread {
             tracing::debug!(
                 on_disk_bytes,
                 kept_bytes,
-                "the checkpoint takes too much space, rewriting it"
+                "the database takes too much space, rewriting it"
             );
         }
         Ok(is_worth_it)
@@ -420,14 +420,14 @@ impl CheckpointThread {
         self.durable.index = metadata.head.applied_index;
         self.durable.revision = metadata.head.revision;
         let layout = next.usage().layout;
-        tracing::info!(applied_index = self.durable.index, ?layout, "rewrote the checkpoint");
+        tracing::info!(applied_index = self.durable.index, ?layout, "rewrote the database");
         Ok(())
     }
 }
 
 fn no_space(needed_bytes: u64) -> Error {
     Error::DiskFull(format!(
-        "a new checkpoint beside the present one needs {needed_bytes} bytes of free disk space. \
+        "a new database beside the present one needs {needed_bytes} bytes of free disk space. \
          Compact, delete keys or free space on the disk, and try again"
     ))
 }

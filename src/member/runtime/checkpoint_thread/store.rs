@@ -77,7 +77,7 @@ impl Store {
             Err(error) => {
                 tracing::warn!(
                     %error,
-                    "cannot reopen the checkpoint after its disk was full; free space on the \
+                    "cannot reopen the database after its disk was full; free space on the \
                      disk of --data-dir"
                 );
                 if !error.is_full() {

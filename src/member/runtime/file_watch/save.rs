@@ -49,7 +49,7 @@ pub(super) fn save(files: &Files, losses: &[Loss], shared: &MemberHandles) -> St
             crate::error::advice::restore_command(&path)
         ),
         Err(error) => format!(
-            "No snapshot file could be saved: {error}. Start the member again. If it is refused and \
+            "No snapshot file could be saved: {error}. Start the member again. If it fails to start and \
              other members are intact, {re_add}. Otherwise save what is left with `kvorum \
              snapshot rescue`"
         ),

@@ -106,7 +106,7 @@ pub struct Requests {
 
 /// The stream has ended: the hub was closed, or the responses were dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the watch stream has ended")]
+#[error("the watch stream was closed")]
 pub struct StreamEnded;
 
 impl Requests {

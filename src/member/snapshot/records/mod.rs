@@ -68,7 +68,7 @@ pub enum RecoverError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     /// A record does not match its table's format, although its checksum is correct.
-    #[error("invalid record in the checkpoint's table {table:?}: {reason}")]
+    #[error("invalid record in the database's table {table:?}: {reason}")]
     Record {
         /// The table.
         table: Table,

@@ -353,7 +353,7 @@ pub enum FillError {
     /// The snapshot ends at another entry than raft's message said, or not after the checkpoint.
     #[error(
         "the snapshot ends at index {}, term {}, but raft's message said index {}, term {}, and \
-         the checkpoint holds entries up to {durable_index}. Restart this member; if it happens \
+         the database holds entries up to {durable_index}. Restart this member; if it happens \
          again, report this bug",
         .found.index, .found.term, .expected.index, .expected.term
     )]

@@ -32,17 +32,17 @@ pub enum Objection {
     #[error("does not answer, and may have the data; start it, or see its log")]
     Silent,
     #[error(
-        "does not answer, and may have the data: the node {0:?} answers at its address; start it, or check DNS \
+        "does not answer, and may have the data: the server {0:?} answers at its address; start it, or check DNS \
          and --initial-cluster"
     )]
     OtherNode(String),
     #[error(
-        "has or would create another cluster; see its log, and give all nodes the same --initial-cluster, \
+        "has or would create another cluster; see its log, and give all servers the same --initial-cluster, \
          --initial-cluster-token and --initial-snapshot"
     )]
     OtherFlags,
     #[error(
-        "starts from other data; give all nodes copies of one file as --initial-snapshot, and the same \
+        "starts from other data; give all servers copies of one file as --initial-snapshot, and the same \
          --initial-snapshot-bump-revision"
     )]
     OtherSnapshot,
@@ -51,12 +51,12 @@ pub enum Objection {
     )]
     OnlyJoins,
     #[error(
-        "has data of a cluster that has no majority yet; if it was restored, restore the other nodes too, or \
+        "has data of a cluster that has no majority yet; if it was restored, restore the other servers too, or \
          {FORCE_WITH_AUTO}"
     )]
     HasData,
     #[error(
-        "is a member of another cluster than the other nodes; stop the members whose data you do not need"
+        "is a member of another cluster than the other servers; stop the members whose data you do not need"
     )]
     OtherCluster,
 }

@@ -181,7 +181,7 @@ impl MemberDirs<'_> {
         let current = current.display();
         let found = found.display();
         let problem = format!(
-            "{current} is missing, which names the checkpoint in use, although {found} exists"
+            "{current} is missing, which names the database in use, although {found} exists"
         );
         OpenError::PutBack { lost, problem }
     }

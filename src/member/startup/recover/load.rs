@@ -39,7 +39,7 @@ impl MemberDirs<'_> {
         let applied = state.applied().index;
         if !Log::exists(&self.log_dir)? {
             let problem = format!(
-                "the raft log in {} is missing, although the checkpoint contains entries up to {applied}: \
+                "the raft log in {} is missing, although the database contains entries up to {applied}: \
                  check --wal-dir",
                 self.log_dir.display()
             );
@@ -123,7 +123,7 @@ pub(crate) fn complete_install(
     tracing::info!(
         index = applied.index,
         term = applied.term,
-        "completed the interrupted installation of a snapshot, or of a checkpoint ahead of the log"
+        "completed the interrupted installation of a snapshot, or of a database ahead of the log"
     );
     recovered.start = applied;
     recovered.hard_state = hard_state;

@@ -374,7 +374,7 @@ fn a_log_that_ends_before_the_checkpoint_is_refused() {
     storage.sync().expect("synced");
     drop(storage);
     let error = refusal(dir.path(), &founder()).to_string();
-    assert!(error.contains("the checkpoint holds entries up to index 9"), "{error}");
+    assert!(error.contains("the database holds entries up to index 9"), "{error}");
 }
 
 #[test]

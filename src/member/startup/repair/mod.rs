@@ -358,12 +358,12 @@ impl Damage {
     fn install_checkpoint(&mut self) -> Result<(), OpenError> {
         let aside = self.generations.replace_damaged()?;
         if aside.is_empty() {
-            tracing::warn!("the damaged checkpoint had no files left to keep. Check the disk");
+            tracing::warn!("the damaged database had no files left to keep. Check the disk");
         }
         for path in aside {
             tracing::warn!(
                 path = %path.display(),
-                "the damaged checkpoint was moved aside. It is no longer used. Keep it until you \
+                "the damaged database was moved aside. It is no longer used. Keep it until you \
                  have checked this member's data and saved a snapshot. Check the disk"
             );
         }

@@ -108,7 +108,7 @@ impl Checkpoint {
         let mut candidate = self.load(CheckpointHead { revision, ..head }, lost_value)?;
         // The versions may be newer than the leases, users and roles that were found.
         candidate.record_stale_tables();
-        let cause = "the checkpoint's position in the raft log is lost".to_owned();
+        let cause = "the database's position in the raft log is lost".to_owned();
         candidate.missing.push(Missing::Writes { revision, cause, changed: Default::default() });
         if may_be_partial {
             candidate.missing.push(Missing::Revisions { from: revision, to: revision });

@@ -46,7 +46,7 @@ use crate::storage::StorageError;
 pub enum RescueError {
     /// The path has no data of kvorum.
     #[error(
-        "{} has no checkpoint and no complete raft log of kvorum: give the member's --data-dir, and \
+        "{} has no database and no complete raft log of kvorum: give the member's --data-dir, and \
          its --wal-dir if it has one", .0.display()
     )]
     NoData(PathBuf),

@@ -73,7 +73,7 @@ pub(in crate::startup) fn rewrite(
     generations.switch_to_beside()?;
     tracing::warn!(
         error = detail,
-        "a part of the checkpoint could not be read, so it was rewritten. No data is lost. Check the disk, unless \
+        "a part of the database could not be read, so it was rewritten. No data is lost. Check the disk, unless \
          the member had crashed"
     );
     Ok(true)

@@ -121,7 +121,7 @@ impl DiskGenerations {
     /// An I/O error.
     pub(crate) fn any(member_dir: &Path) -> Result<Option<PathBuf>, StorageError> {
         let found = checkpoints(member_dir)
-            .map_err(|error| StorageError::io(member_dir, "look for a checkpoint", error))?;
+            .map_err(|error| StorageError::io(member_dir, "look for a database", error))?;
         let healing = Some(member_dir.join(HEALING)).filter(|path| path.exists());
         Ok(found.into_iter().next().or(healing))
     }
@@ -149,7 +149,7 @@ impl DiskGenerations {
     /// The highest number of any checkpoint; 0 if there is none.
     fn highest(&self) -> Result<u64, StorageError> {
         let found = checkpoints(&self.member_dir);
-        let found = found.map_err(|error| self.io("look for checkpoints", error))?;
+        let found = found.map_err(|error| self.io("look for databases", error))?;
         Ok(found.iter().filter_map(|path| number_of(path)).max().unwrap_or(0))
     }
 
@@ -201,7 +201,7 @@ impl DiskGenerations {
         })?;
         let dir = generations.dir(generations.number);
         if !dir.is_dir() {
-            let detail = format!("{CURRENT} names this checkpoint, but it is missing");
+            let detail = format!("{CURRENT} names this database, but it is missing");
             return Err(StorageError::Damaged { dir, detail });
         }
         Ok((generations, dir))
@@ -245,7 +245,7 @@ impl DiskGenerations {
     /// An I/O error.
     pub(crate) fn all(&self) -> Result<Vec<(u64, PathBuf)>, StorageError> {
         let found = checkpoints(&self.member_dir);
-        let found = found.map_err(|error| self.io("look for checkpoints", error))?;
+        let found = found.map_err(|error| self.io("look for databases", error))?;
         let dirs = found.into_iter().filter(|path| path.is_dir());
         let mut all: Vec<_> = dirs.filter_map(|dir| Some((number_of(&dir)?, dir))).collect();
         all.sort();
@@ -293,7 +293,7 @@ impl DiskGenerations {
     /// # Errors
     /// Only a restart can tell which checkpoint is current: see the module documentation.
     pub(crate) fn replace_damaged(&mut self) -> Result<Vec<PathBuf>, StorageError> {
-        let aside = self.set_aside().map_err(|error| self.io("move damaged checkpoints", error))?;
+        let aside = self.set_aside().map_err(|error| self.io("move damaged databases", error))?;
         self.switch_to_beside()?;
         Ok(aside)
     }
@@ -304,7 +304,7 @@ impl DiskGenerations {
         self.next = self.number.max(self.highest()?).saturating_add(1);
         fs::rename(self.member_dir.join(HEALING), self.dir(self.next))
             .and_then(|()| files::sync_directory(&self.member_dir))
-            .map_err(|error| self.io("replace the damaged checkpoint", error))?;
+            .map_err(|error| self.io("replace the damaged database", error))?;
         self.switch()
     }
 
@@ -319,7 +319,7 @@ impl DiskGenerations {
             let free = names.find(|path| !path.exists());
             let to = free.ok_or_else(|| {
                 io::Error::other(format!(
-                    "{DAMAGED_MAX} damaged checkpoints exist: move them to another directory"
+                    "{DAMAGED_MAX} damaged databases exist: move them to another directory"
                 ))
             })?;
             fs::rename(&path, &to)?;
@@ -388,12 +388,12 @@ impl Generations for DiskGenerations {
                 error.kind(),
                 io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::ResourceBusy
             ) {
-                tracing::debug!(%error, %dir, "an unused checkpoint has a file that is still open");
+                tracing::debug!(%error, %dir, "an unused database has a file that is still open");
             } else {
                 tracing::warn!(
                     %error,
                     %dir,
-                    "cannot remove an unused checkpoint. The member tries again later; you can also \
+                    "cannot remove an unused database. The member tries again later; you can also \
                      move it away while the member is stopped"
                 );
             }

@@ -141,7 +141,7 @@ pub(super) type VisitRecord<'a> =
 
 /// The error for data that is not what was written. The operating system does not use its kind.
 pub(super) fn damaged(name: &str, what: impl Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("version file {name:?}: {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("value file {name:?}: {what}"))
 }
 
 impl RecordFile {
@@ -216,7 +216,7 @@ impl RecordFile {
     pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<Option<Block>> {
         let value_len: usize = value.iter().map(|part| part.len()).sum();
         let record_len = RECORD_HEADER_BYTES + key.len() + value_len;
-        let too_long = |_| io::Error::other("a key or value is too long for the version file");
+        let too_long = |_| io::Error::other("a key or value is too long for the value file");
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         let value_len = u32::try_from(value_len).map_err(too_long)?;
         let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + BLOCK_BYTES;

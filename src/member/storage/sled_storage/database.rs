@@ -291,7 +291,7 @@ impl Drop for Database {
             // Synced data is safe, and no other data was reported as durable.
             tracing::warn!(
                 dir = %self.dir.display(),
-                "sled panicked while closing the checkpoint; synced data is safe"
+                "sled panicked while closing the database; synced data is safe"
             );
         }
         free_garbage();
@@ -318,8 +318,8 @@ fn close_after_error(dir: &Path, db: Option<sled::Db>) {
     if closing.is_ok() && wait.recv_timeout(CLOSE_TIMEOUT).is_err() {
         tracing::warn!(
             dir = %dir.display(),
-            "sled does not close after an error; the checkpoint stays locked until it does, or \
-             until this process ends. If the member does not start again, end this process first"
+            "sled does not close after an error; the database stays locked until it does, or \
+             until this process exits. If the member does not start again, stop this process first"
         );
     }
 }

@@ -307,7 +307,7 @@ impl SledStorage {
             _ if Errno::from_io_error(&error) == Some(Errno::IO) => {
                 self.unreadable(version_file::damaged(&error.to_string()))
             }
-            _ => self.db.io("read the version file", error),
+            _ => self.db.io("read the value file", error),
         }
     }
 
@@ -490,7 +490,7 @@ impl Storage for SledStorage {
                 return Err(StorageError::VersionOrder);
             }
             Err(ExtendError::Io(source)) => {
-                let error = self.db.io("write the version file", source);
+                let error = self.db.io("write the value file", source);
                 // A full disk did not affect any data that sled refers to.
                 self.syncer.has_failed |= !error.is_full();
                 return Err(error);
@@ -509,7 +509,7 @@ impl Storage for SledStorage {
         // The file names must be durable before sled refers to the files.
         self.names_synced = false;
         let linked = file.link(&self.db.dir).and_then(|linked| self.sync_names().map(|()| linked));
-        self.version_file = linked.map_err(|error| self.db.io("link the version file", error))?;
+        self.version_file = linked.map_err(|error| self.db.io("link the value file", error))?;
         self.version_file_grew = self.version_file.is_some();
         Ok(self.version_file_grew)
     }

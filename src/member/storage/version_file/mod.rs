@@ -404,7 +404,7 @@ impl VersionFile {
 }
 
 fn warn_of_index(error: &io::Error) {
-    tracing::warn!(%error, "cannot read the checkpoint's index, reading all values; check the disk");
+    tracing::warn!(%error, "cannot read the database's index, reading all values; check the disk");
 }
 
 /// Two numbers and the rest of a value that sled stored.

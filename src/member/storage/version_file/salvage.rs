@@ -49,7 +49,7 @@ pub(in crate::storage) fn versions(
     runs_end: &[u8],
     visit: &mut dyn FnMut(Found),
 ) -> Result<(), StorageError> {
-    let failed = |error| StorageError::io(dir, "open the version file", error);
+    let failed = |error| StorageError::io(dir, "open the value file", error);
     let open = |name| files::if_there(File::open(dir.join(name))).map_err(failed);
     let (data, index) = (open(FILE)?, open(INDEX)?);
     let reader =

@@ -45,7 +45,7 @@ impl FromRequest<Arc<Context>> for Call {
         let cluster = context.cluster.upgrade();
         Ok(Call {
             cluster: cluster
-                .ok_or_else(|| Failure::new(StatusCode::CONFLICT, "the cluster has ended"))?,
+                .ok_or_else(|| Failure::new(StatusCode::CONFLICT, "the cluster has stopped"))?,
             context: Arc::clone(context),
             path: uri.path().to_owned(),
             query: uri.query().unwrap_or_default().to_owned(),

@@ -299,6 +299,6 @@ async fn ask_plane(call: Call, operation: PlaneOperation) -> Answer {
     let _ = plane.send(PlaneRequest { operation, answer }).await;
     let answer = answered
         .await
-        .unwrap_or_else(|_| Err("the control plane has ended; see its log".to_owned()));
+        .unwrap_or_else(|_| Err("the control plane has stopped; see its log".to_owned()));
     answer.map(Json).map_err(|error| Failure::new(StatusCode::CONFLICT, error))
 }

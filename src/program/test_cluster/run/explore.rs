@@ -84,9 +84,9 @@ pub(super) async fn run(
         _ if exploration.tried() > 0 => Err(trouble(
             "some plans could not run; read the notes above, or try a smaller --parallel",
         )),
-        _ if exploration.enough_budget.is_some() => {
-            Err(trouble("the budget ended before a fault had affected the command; raise --budget"))
-        }
+        _ if exploration.enough_budget.is_some() => Err(trouble(
+            "the budget ran out before a fault had affected the command; raise --budget",
+        )),
         _ => Err(Failure::with_code(
             "no fault affected the command; check --faults and --schedule",
             EXIT_TROUBLE,
@@ -156,7 +156,7 @@ impl Command<'_> {
         let Some(script) = &self.runs.check else { return Ok(()) };
         let checked =
             timeout(self.limit(), Process::passes(script, &self.environment.scripts)).await;
-        let checked = checked.map_err(|_| format!("it did not end within {:?}", self.limit()))?;
+        let checked = checked.map_err(|_| format!("it did not exit within {:?}", self.limit()))?;
         checked.map_err(|exit| exit.output.lines().last().unwrap_or_default().to_owned())
     }
 }

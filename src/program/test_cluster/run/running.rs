@@ -209,7 +209,7 @@ impl Running<'_> {
             if runs.starts_kubernetes && !self.environment.control.told.planes.borrow().is_ready {
                 return Err((
                     EXIT_TROUBLE,
-                    "the command ended before Kubernetes was ready, so --check did not run"
+                    "the command exited before Kubernetes was ready, so --check did not run"
                         .to_owned(),
                 ));
             }
@@ -217,8 +217,8 @@ impl Running<'_> {
             let mut signals = self.trial.runner.signal.subscribe();
             tokio::select! {
                 code = check.ended() => Ok((code, format!("the check exited with {code}"))),
-                _ = signals.wait_for(Option::is_some) => Err((EXIT_TROUBLE, "a signal ended the check".to_owned())),
-                () = after(runs.timeout) => Err((EXIT_TIMEOUT, "the check did not end within --timeout".to_owned())),
+                _ = signals.wait_for(Option::is_some) => Err((EXIT_TROUBLE, "a signal killed the check".to_owned())),
+                () = after(runs.timeout) => Err((EXIT_TIMEOUT, "the check did not exit within --timeout".to_owned())),
             }
         };
         checked.await.unwrap_or_else(|end| end)
@@ -319,13 +319,13 @@ impl Running<'_> {
             self.trial
                 .title
                 .iter()
-                .for_each(|title| say(&format!("{title}: --timeout is over, so the faults end")));
+                .for_each(|title| say(&format!("{title}: --timeout is over, so the faults stop")));
             if let Err(end) = self.quiet().await {
                 return end;
             }
             sleep(runs.quiet_time).await;
         }
-        (EXIT_TIMEOUT, "the command did not end within --timeout,".to_owned())
+        (EXIT_TIMEOUT, "the command did not exit within --timeout,".to_owned())
     }
 
     async fn quiet(&self) -> Result<(), End> {

@@ -50,14 +50,14 @@ impl Unusable {
 
     /// The connections and tasks of a client run in the runtime that has created it.
     pub(in crate::client) fn runtime_ended() -> Unusable {
-        let cause = "the tokio runtime of Client::connect has ended; connect again".to_owned();
+        let cause = "the tokio runtime of Client::connect has shut down; connect again".to_owned();
         Unusable { cause, check: None }
     }
 
     /// Explains a failed connection, or shows the error of a server as Go's client does.
     pub fn of(url: &str, status: &Status) -> Unusable {
         if is_refused(status) {
-            let cause = format!("{url} refuses requests; it may have no leader, or be stopping");
+            let cause = format!("{url} rejects requests; it may have no leader, or be stopping");
             return Unusable::new(cause, Check::Leader);
         }
         if is_broken(status)

@@ -107,7 +107,10 @@ impl Calls {
 
 /// The next response of a stream that the server should not end.
 pub(super) async fn next<A>(responses: &mut Streaming<A>) -> Result<A, Status> {
-    responses.message().await?.ok_or_else(|| Status::unavailable("the server has ended the stream"))
+    responses
+        .message()
+        .await?
+        .ok_or_else(|| Status::unavailable("the server has closed the stream"))
 }
 
 pub(super) fn invalid_response(error: prost::DecodeError) -> Error {

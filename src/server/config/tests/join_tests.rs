@@ -71,14 +71,14 @@ fn auto_is_accepted_from_each_source_but_not_with_discovery() {
     let discovery_srv = "example.com".to_owned();
     let config = Config { discovery_srv, initial_cluster: [].into(), ..Config::default() };
     let error = config.create_or_join().validate().unwrap_err().to_string();
-    assert!(error.contains("needs the list of all nodes"), "{error}");
+    assert!(error.contains("needs the list of all servers"), "{error}");
 }
 
 #[test]
 fn auto_without_other_nodes_warns() {
     let warns = |config: Config| {
         let notices = config.create_or_join().validate().unwrap();
-        format!("{notices:?}").contains("no other node in --initial-cluster")
+        format!("{notices:?}").contains("no other server in --initial-cluster")
     };
     assert!(warns(Config::default()));
     let members = "a=http://10.0.0.1:2380,b=http://10.0.0.2:2380";

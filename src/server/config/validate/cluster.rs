@@ -134,15 +134,15 @@ impl Check<'_> {
         if !config.discovery_srv.is_empty() || !config.discovery_endpoints.is_empty() {
             self.problem(
                 "initial-cluster-state",
-                "--initial-cluster-state=auto needs the list of all nodes, and discovery may find only some",
+                "--initial-cluster-state=auto needs the list of all servers, and discovery may find only some",
                 "list them in --initial-cluster, or set --initial-cluster-state=new",
             );
         } else if config.initial_cluster.len() <= 1 {
             // An unset variable in a template gives each node a cluster of its own.
             self.warn(
                 "initial-cluster",
-                "--initial-cluster-state=auto has no other node in --initial-cluster, so a node without data \
-                 creates an empty cluster of its own; list all nodes there",
+                "--initial-cluster-state=auto has no other server in --initial-cluster, so a server without data \
+                 creates an empty cluster of its own; list all servers there",
             );
         }
     }

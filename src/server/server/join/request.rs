@@ -35,11 +35,11 @@ const ERRORS_MAX: usize = 16;
 const CHECK_MEMBERS: &str = "Check that its members run, that these are their peer URLs with the right one of http \
     and https, and the peer certificates";
 const RESTORE_MAJORITY: &str = "Start the other members. If too few of them still have their data, start the one with \
-    the newest data once with --force-new-cluster, never from a template that all nodes share";
-const REMOVE_MEMBER: &str = "Start the member that is down, or remove it with `etcdctl member remove ID`. A node with \
+    the newest data once with --force-new-cluster, never from a template that all servers share";
+const REMOVE_MEMBER: &str = "Start the member that is down, or remove it with `etcdctl member remove ID`. A server with \
     its name replaces it without that";
 const CHECK_NETWORK: &str = "Wait a few seconds, or check the network between the members";
-const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this node, and \
+const CHECK_OWN_URL: &str = "Set --initial-advertise-peer-urls to a URL at which the members reach this server, and \
     check --listen-peer-urls and the peer certificates";
 const CHECK_THEIR_URLS: &str = "Give the members URLs that other machines can reach, with `etcdctl member update ID \
     --peer-urls=URL`";
@@ -218,7 +218,7 @@ impl Joiner<'_> {
             (Some(Outcome::Refused(reason)), _) => Err(Failure::Final(reason)),
             // The name of a new container can take some time to appear in DNS.
             (Some(Outcome::Unreachable(reason)), _) => {
-                let error = format!("that member does not reach this node at its peer URL ({reason})");
+                let error = format!("that member does not reach this server at its peer URL ({reason})");
                 Err(Failure::Temporary { error, advice: CHECK_OWN_URL })
             }
             _ => Err(Failure::Final(
@@ -255,7 +255,7 @@ impl Joiner<'_> {
     async fn check_can_take_part(&self, url: &str) -> Result<(), Failure> {
         let cluster = self.calls.members(url, MembersRequest::default()).await?.cluster;
         if cluster.members.is_empty() {
-            let error = "that node has no data yet".to_owned();
+            let error = "that server has no data yet".to_owned();
             return Err(Failure::Temporary { error, advice: CHECK_MEMBERS });
         }
         check_version(&cluster, ETCD_STORAGE_VERSION)
@@ -270,7 +270,7 @@ impl Joiner<'_> {
             |member: &MemberRecord| format!("{}={}", member.name, member.peer_urls.join(","));
         let members = Vec::from_iter(voters(&cluster).map(describe)).join(", ");
         let error = format!(
-            "its members advertise peer URLs at which this node does not reach them ({members})"
+            "its members advertise peer URLs at which this server does not reach them ({members})"
         );
         Err(Failure::Temporary { error, advice: CHECK_THEIR_URLS })
     }

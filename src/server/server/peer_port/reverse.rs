@@ -47,7 +47,7 @@ pub(super) fn accept(
 ) -> Result<(Reverse, Replies), Status> {
     // Anybody is admitted in the name of a member whose version has no proofs. That version never calls here.
     if call.claims.proof.is_none() && call.certificate.is_none() {
-        let text = "kvorum: this call needs the proof or the certificate of a member";
+        let text = "kvorum: this call needs the peer token or the certificate of a member";
         return Err(callers.denied(call, Status::permission_denied(text)));
     }
     let (outgoing, queued) = mpsc::channel(CHUNKS_MAX);

@@ -164,7 +164,7 @@ impl Planner<'_> {
             let place = self.place.clone();
             if let Err(reason) = blocking(move || recover::refuse_signs_of_data(&place)).await? {
                 // `recover::open` refuses this node later, if it tries to create its member.
-                tracing::warn!(%reason, "this node can join a running cluster, but takes no part in creating one");
+                tracing::warn!(%reason, "this server can join a running cluster, but takes no part in creating one");
                 self.has_signs_of_data = true;
             }
         }
@@ -236,7 +236,9 @@ impl Planner<'_> {
     async fn join(&mut self, target: Target) -> Result<Option<Added>, StartError> {
         let is_auto = self.found.flags.mode == Mode::Auto;
         if is_auto {
-            tracing::info!("joining the cluster of the other nodes, because this one has no data");
+            tracing::info!(
+                "joining the cluster of the other servers, because this one has no data"
+            );
         }
         set_aside(self.calls.config).await?;
         let silence_max = if is_auto { JOIN_SILENCE_MAX } else { SILENCE_MAX };
@@ -264,7 +266,7 @@ impl Planner<'_> {
         let Found { flags, .. } = &self.found;
         if flags.mode == Mode::Auto {
             tracing::info!(
-                "creating this member of a new cluster, because no other node has run with it"
+                "creating this member of a new cluster, because no other server has run with it"
             );
         }
         let own_id = flags.founder.must("a new member is listed").identity.cluster_id;
@@ -304,7 +306,7 @@ impl Planner<'_> {
                 Directory::Member(_) => tracing::warn!(
                     peer,
                     error,
-                    "waiting to serve the restored data: {peer} {objection}. If that node is gone for good, {FORCE_WITH_AUTO}"
+                    "waiting to serve the restored data: {peer} {objection}. If that server is gone for good, {FORCE_WITH_AUTO}"
                 ),
             }
         }
@@ -323,17 +325,17 @@ impl Planner<'_> {
             )),
             Refusal::NoPeerAnswered => OpenError::NoPeerAnswered,
             Refusal::Standalone => OpenError::CorrectFlags(format!(
-                "cannot become a node of the cluster that the flags describe: {} has the data of a cluster of one, \
+                "cannot become a server of the cluster that the flags describe: {} has the data of a cluster of one, \
                  for example from the start after a package's installation. To continue without that data, move the \
-                 directory away. To keep the data, start without other nodes in --initial-cluster and without \
-                 discovery, check the peer URL with `etcdctl member list`, and add the nodes with `etcdctl member add`",
+                 directory away. To keep the data, start without other servers in --initial-cluster and without \
+                 discovery, check the peer URL with `etcdctl member list`, and add the servers with `etcdctl member add`",
                 config.data_dir.display()
             )),
             Refusal::OtherCluster(url) => {
                 let setting = match self.found.flags.mode {
                     Mode::Join => "--join (in Rust: Config::join)",
                     Mode::Auto => "--initial-cluster-state=auto",
-                    Mode::New | Mode::Existing => "the other nodes in --initial-cluster",
+                    Mode::New | Mode::Existing => "the other servers in --initial-cluster",
                 };
                 OpenError::CorrectFlags(format!(
                     "cannot join the cluster: {} has the data of another cluster than the one at {url}, for example \

@@ -59,7 +59,7 @@ pub(super) fn warn_of_member_beside(data_dir: &Path) {
         found = %found.display(),
         data_dir = %data_dir.display(),
         "the data directory is empty, and the member beside it is not used. If that has the data that you expect, for \
-         example from a restore, stop all nodes, move their data directories away, and restore into --data-dir itself"
+         example from a restore, stop all servers, move their data directories away, and restore into --data-dir itself"
     );
 }
 
@@ -103,7 +103,7 @@ fn warn_of_other_cluster(config: &Config, members: &Members) {
         urls.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(",")
     };
     let add = if config.adds_itself() {
-        "start its node with an empty data directory"
+        "start its server with an empty data directory"
     } else {
         "use `etcdctl member add`"
     };
@@ -132,7 +132,7 @@ fn warn_of_unlisted_members(config: &Config, members: &Members) {
             tracing::warn!(
                 member = member.name,
                 "--initial-cluster lacks a member of the cluster, which still counts for the majority. Give all \
-                 nodes the same list, or run: etcdctl member remove {:x}",
+                 servers the same list, or run: etcdctl member remove {:x}",
                 member.id
             );
         }

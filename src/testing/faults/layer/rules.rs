@@ -89,7 +89,7 @@ impl Rules {
             methods.try_for_each(|method| check(error, method))?;
         }
         if self.rules.len() >= RULES_MAX {
-            return Err(format!("{RULES_MAX} faults of requests have not ended; use heal"));
+            return Err(format!("{RULES_MAX} faults of requests are still active; use heal"));
         }
         let left = selector.count.unwrap_or(if selector.parts.is_some() { u32::MAX } else { 1 });
         self.last += 1;

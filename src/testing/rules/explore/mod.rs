@@ -28,7 +28,7 @@ use crate::comparison::fault::PlannedFault;
 use crate::comparison::test_run::TestRun;
 
 const LATE_PUT: &str = "A write without a comparison can take effect after later ones, and overwrite them. That needs a cluster \
-    of several members whose leader hangs or is cut off. A comparison of the key's revision prevents it.";
+    of several members whose leader hangs or is partitioned. A comparison of the key's revision prevents it.";
 const SKIPPED_ID: &str = "After an error the program stores the same data under other IDs. That is harmless unless \
     the IDs must have no gaps.";
 const LEASE_EXPIRED: &str = "A lease expired while the fault delayed the test. ";

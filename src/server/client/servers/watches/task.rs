@@ -221,7 +221,7 @@ impl Task {
     /// Ends the watches that a new stream cannot help.
     fn take_stream_failure(&mut self, index: usize, status: Status) {
         let error = error_of(&status);
-        tracing::debug!(%error, "the watch stream has ended");
+        tracing::debug!(%error, "the watch stream was closed");
         // These are the codes of a connection or a stream that has broken.
         let is_interrupted =
             is_lost(&status) || matches!(status.code(), Code::Internal | Code::Cancelled);
