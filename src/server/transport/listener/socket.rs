@@ -51,7 +51,7 @@ pub(super) struct Addresses {
     pub(super) local: Option<SocketAddr>,
 }
 
-/// Whether a socket accepts connections. macOS does not tell, so there every socket without a peer does.
+/// Whether a socket accepts connections. macOS does not tell, so there every stream socket without a peer does.
 ///
 /// # Errors
 /// The descriptor is no socket.
@@ -59,7 +59,7 @@ pub fn is_listening(socket: &RawSocket) -> io::Result<bool> {
     #[cfg(target_os = "linux")]
     return socket.is_listener();
     #[cfg(not(target_os = "linux"))]
-    socket.r#type().map(|_| socket.peer_addr().is_err())
+    socket.r#type().map(|kind| kind == Type::STREAM && socket.peer_addr().is_err())
 }
 
 /// A bound socket that does not accept connections yet. Dropping it closes the socket.
