@@ -1112,6 +1112,7 @@ fn a_spare_that_was_begun_is_no_segment() {
 
 // ------------------------------------------------------------------- failures
 
+#[cfg(target_os = "linux")]
 #[test]
 fn a_failed_sync_poisons() {
     let dir = scratch();

@@ -27,11 +27,12 @@ const MIXIN: &[&str] = &[
     "grpc_server_handled_total",
     "grpc_server_handling_seconds_bucket",
     "grpc_server_started_total",
+    #[cfg(target_os = "linux")]
     "process_resident_memory_bytes",
 ];
 
 /// The names that etcd's own end-to-end test requires from a member that has served a put and a
-/// get, without those of the Go runtime.
+/// get, without those of the Go runtime. Most metrics of the process need `/proc`.
 const ALWAYS: &[&str] = &[
     "etcd_cluster_version",
     "etcd_debugging_auth_revision",
@@ -122,12 +123,18 @@ const ALWAYS: &[&str] = &[
     "grpc_server_msg_sent_total",
     "grpc_server_started_total",
     "os_fd_limit",
+    #[cfg(target_os = "linux")]
     "os_fd_used",
+    #[cfg(target_os = "linux")]
     "process_cpu_seconds_total",
     "process_max_fds",
+    #[cfg(target_os = "linux")]
     "process_open_fds",
+    #[cfg(target_os = "linux")]
     "process_resident_memory_bytes",
+    #[cfg(target_os = "linux")]
     "process_start_time_seconds",
+    #[cfg(target_os = "linux")]
     "process_virtual_memory_bytes",
     "promhttp_metric_handler_requests_in_flight",
     "promhttp_metric_handler_requests_total",
@@ -208,6 +215,7 @@ fn types_keep_the_quirks_of_etcd() {
     for name in [
         "etcd_server_proposals_failed_total",
         "etcd_network_snapshot_send_success",
+        #[cfg(target_os = "linux")]
         "process_cpu_seconds_total",
     ] {
         assert_eq!(types[name], "counter", "{name}");

@@ -62,7 +62,12 @@ impl TestCa {
 
     /// Writes `name.pem` and `name.key`, for servers and clients and valid for localhost.
     pub(crate) fn issue(&self, name: &str, common_name: &str) {
-        let sans = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
+        self.issue_for(name, common_name, &["localhost", "127.0.0.1"]);
+    }
+
+    /// Like [`TestCa::issue`], but valid for these hosts.
+    pub(crate) fn issue_for(&self, name: &str, common_name: &str, hosts: &[&str]) {
+        let sans: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(sans).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "tests");

@@ -327,6 +327,8 @@ async fn connect_from(from: IpAddr, host: &str, port: u16) -> io::Result<TcpStre
 mod tests {
     use super::*;
 
+    // macOS has no loopback address for IPv4 other than 127.0.0.1.
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn peers_are_reached_from_the_address_that_is_given() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

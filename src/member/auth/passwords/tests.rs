@@ -1,5 +1,4 @@
 use std::sync::mpsc;
-use std::time::Duration;
 
 use super::*;
 
@@ -156,6 +155,8 @@ async fn wrong_passwords_for_one_user_do_not_delay_another() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_threads_have_a_low_priority_and_end_with_the_pool() {
+    use std::time::Duration;
+
     let priority = || rustix::process::getpriority_process(None).unwrap();
     let own = priority();
     let pool = Pool::new(2, 1);

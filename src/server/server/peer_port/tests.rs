@@ -1019,9 +1019,9 @@ async fn members_with_certificates_of_one_ca_talk() {
 #[tokio::test]
 async fn a_certificate_must_be_for_the_host() {
     let ca = TestCa::new();
-    ca.issue("server", "a");
+    ca.issue_for("server", "a", &["localhost", "127.0.0.2"]);
     ca.issue("client", "b");
-    let mut server = Server::at("https://127.0.0.2:0", server_tls(&ca, &[]));
+    let mut server = Server::at("https://127.0.0.1:0", server_tls(&ca, &[]));
     is_kept_out(secure(client_settings(&ca, "client"), &server.url), &mut server).await;
 }
 

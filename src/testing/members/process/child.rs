@@ -184,7 +184,9 @@ fn shell(script: &str, name: &Path, argument: &Path) -> Command {
     command
 }
 
+// Members are processes only on Linux: see `Proxies::check`.
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use std::fs;
 

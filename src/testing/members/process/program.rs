@@ -77,6 +77,9 @@ fn title(version: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use rustix::io::Errno;
+    use rustix::process::{Pid, test_kill_process};
+
     use super::*;
 
     #[test]
@@ -99,19 +102,20 @@ mod tests {
         assert!(written.unwrap().success());
         let pid = || {
             let text = std::fs::read_to_string(directory.path().join("program.pid")).ok()?;
-            text.strip_suffix('\n').map(|pid| Path::new("/proc").join(pid))
+            Pid::from_raw(text.strip_suffix('\n')?.parse().ok()?)
         };
         let process = tokio::select! {
             _ = version(&program) => panic!("it has ended"),
             pid = until(VERSION_MAX, pid) => pid.unwrap(),
         };
-        assert!(!process.exists(), "{process:?}");
+        assert_eq!(test_kill_process(process), Err(Errno::SRCH));
     }
 
     #[tokio::test]
     async fn a_program_is_found_in_path_or_by_its_path() {
         assert!(Program::find(Path::new("sh")).await.unwrap().path().is_absolute());
-        assert_eq!(Program::find(Path::new("/bin/true")).await.unwrap().title(), "true");
+        let path = which::which("true").unwrap();
+        assert_eq!(Program::find(&path).await.unwrap().title(), "true");
         for (program, part) in [
             ("no-such-program", "no such program in PATH"),
             ("./no-such-program", "not an executable file"),

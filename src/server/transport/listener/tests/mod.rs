@@ -1,7 +1,7 @@
 mod authority_tests;
 
 use std::fs;
-use std::net::{Ipv4Addr, Ipv6Addr, Shutdown};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
 use axum::Router;
@@ -13,7 +13,6 @@ use http_body_util::{BodyExt as _, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kvorum_member::os::task;
-use socket2::SockRef;
 use test_support::log::{SHUTDOWN_TIMED_OUT, TestLog};
 use test_support::ports::free_port;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -27,7 +26,6 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::Url;
 
 use super::connection::raised;
-use super::socket::Socket;
 use super::*;
 use crate::tls::tests::TestCa;
 use crate::tls::{RELOAD_CHECK_INTERVAL, Tls, TlsSettings, common_name};
@@ -460,8 +458,16 @@ async fn connections_beyond_the_limit_wait_for_their_turn() {
     assert_eq!(answer.unwrap(), "HTTP/1.1");
 }
 
+// macOS refuses to shut down a listening socket.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_warning_about_the_limit_does_not_hide_one_about_accepting() {
+    use std::net::Shutdown;
+
+    use socket2::SockRef;
+
+    use super::socket::Socket;
+
     let log = TestLog::capture();
     let logged = async |text: &str| {
         while !log.text().contains(text) {
