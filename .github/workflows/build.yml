@@ -57,7 +57,10 @@ jobs:
           python3 tests/manual.py --zsh target/debug/kvorum README.md
       - name: Run the unit tests
         if: runner.os == 'macOS'
-        run: cargo test --locked --workspace --lib --bins
+        # Ten tests run at once, some with a cluster, and macOS's default limit is 256 open files.
+        run: |
+          ulimit -Sn 10240
+          cargo test --locked --workspace --lib --bins
       - name: Test the installation with cargo, and a project that embeds the crate
         if: matrix.target == 'x86_64-unknown-linux-musl'
         run: |
