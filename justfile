@@ -39,7 +39,7 @@ features:
     for feature in "" testing gateway; do cargo clippy --package kvorum --lib --no-default-features --features "$feature" -- -D warnings || exit 1; done
     for feature in discovery distributed-tracing tls; do cargo check --package kvorum --lib --no-default-features --features $feature || exit 1; done
 
-# Compile the program for Apple silicon, without linking it. Needs micromamba.
+# Type-check the program and the unit tests for Apple silicon. Every warning is an error. Needs micromamba.
 check-macos:
     tests/check-macos.sh
 
