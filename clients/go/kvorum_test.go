@@ -236,7 +236,7 @@ func TestErrorsHaveTheTextOfTheServer(t *testing.T) {
 	fails(t, fatal(t, func(t testing.TB) { server.Put(t, "a", "b") }), "etcdserver: too many requests")
 	server.Close()
 	equal(t, hasEnded(server.PID), true)
-	fails(t, server.Do("heal"), "the cluster has probably ended")
+	fails(t, server.Do("heal"), "the cluster has probably stopped")
 }
 
 func TestAFailedStartSaysWhy(t *testing.T) {

@@ -40,7 +40,7 @@ fn all_packages_hide_the_same_variables_of_real_clusters() {
 #[test]
 fn all_packages_and_samples_have_the_version_of_the_program() {
     let version = env!("CARGO_PKG_VERSION");
-    for (file, line) in [
+    for (file, expected) in [
         ("CHANGELOG.md", format!("## {version}")),
         ("clients/node/package.json", format!(r#""version": "{version}","#)),
         ("clients/python/pyproject.toml", format!(r#"version = "{version}""#)),
@@ -48,9 +48,11 @@ fn all_packages_and_samples_have_the_version_of_the_program() {
         ("config/compose.yaml", format!("image: kvorum:{version}")),
         ("config/kubernetes-statefulset.yaml", format!("image: kvorum:{version}")),
         ("config/kubernetes-static-pod.yaml", format!("image: kvorum:{version}")),
+        ("docs/installation.md", format!("kvorum:{version}")),
+        ("docs/statefulset.md", format!("image: kvorum:{version}")),
         ("package.json", format!(r#""version": "{version}","#)),
     ] {
         let text = fs::read_to_string(root().join(file)).unwrap();
-        assert!(text.lines().any(|found| found.trim() == line), "{file} lacks the line {line}");
+        assert!(text.contains(&expected), "{file} lacks {expected}");
     }
 }

@@ -167,7 +167,7 @@ test('errors have the text of the server', async (t) => {
   await fails(server.put('a', 'b'), 'etcdserver: too many requests');
   await server.close();
   assert.ok(hasEnded(server.pid));
-  await fails(server.members(), 'the cluster has probably ended');
+  await fails(server.members(), 'the cluster has probably stopped');
 });
 
 test('a fault without effect fails one check, unless the test expects that', async (t) => {
@@ -208,7 +208,7 @@ test('a schedule returns its report or fails', async (t) => {
 test('calls time out', async (t) => {
   const server = await closing(t, startServer());
   server.timeout = 1000;
-  await fails(server.etcdctl('watch', 'a'), 'kvorum etcdctl watch has not ended after 1000 ms');
+  await fails(server.etcdctl('watch', 'a'), 'kvorum etcdctl watch has not exited after 1000 ms');
   await fails(server.schedule('end at 1m', { timeout: 100 }), 'POST /schedule?format=json has no answer after 100 ms');
   server.timeout = 100;
   process.kill(server.pid, 'SIGSTOP');

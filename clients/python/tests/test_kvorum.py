@@ -142,7 +142,7 @@ def test_errors_have_the_text_of_the_server(kvorum_server: Cluster, tmp_path: Pa
         kvorum_server.put("a", "b")
     kvorum_server.close()
     assert has_ended(kvorum_server.pid)
-    with fails("the cluster has probably ended"):
+    with fails("the cluster has probably stopped"):
         kvorum_server.members()
 
 

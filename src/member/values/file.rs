@@ -77,7 +77,7 @@ impl KvFile {
             let _ = File::create(marker);
         }
         let path = self.path.display();
-        let text = format!("{path}: cannot read the version of a key at byte {offset}: {cause}");
+        let text = format!("{path}: cannot read the key revision at byte {offset}: {cause}");
         self.failure.lock().insert(ReadError(text.into())).clone()
     }
 

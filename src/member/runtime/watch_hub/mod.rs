@@ -32,7 +32,7 @@
 //! delivered changes. A watcher is *live* if it gets changes as they are delivered, and *behind* if it must read them
 //! from the history. A stream's *gate* counts its queued responses for flow control.
 //!
-//! A slow client delays no other client. It loses no event, unless a compaction removes events that it has yet to
+//! A slow client delays others only while its events are read from disk. It loses no event, unless a compaction removes events that it has yet to
 //! read: then its watch is cancelled, as in etcd.
 //!
 //! Watches are served from this member's own state, like serializable reads: a member that is behind sends its
