@@ -10,7 +10,7 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, k
 
 use crate::error::Error;
 use crate::invariant::Must as _;
-use crate::os::memory::{LARGE_BYTES, Reservation, TooLarge};
+use crate::os::memory::{LARGE_BYTES, Reservation, SpareBuffers, TooLarge};
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
 /// Memory overhead of each record of a response: its entries in the lists that refer to it.
@@ -97,7 +97,7 @@ impl Allowance {
         }
         // In-memory records have no cost of their own, but are copied into the buffer here.
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
-        let mut buffer = reservation.unwrap_or_default().into_buffer(len);
+        let mut buffer = reservation.unwrap_or_default().into_buffer(len, self.spares());
         // Write the tag and length of each record, and leave a gap for its bytes. `read_into` fills the gaps.
         let mut parts = Vec::with_capacity(kvs.len());
         let mut rest = buffer.bytes.as_mut_slice();
@@ -115,6 +115,10 @@ impl Allowance {
             self.offer(kv, buffer.bytes.get(end - kv.len()..end).must(FITS));
         }
         Ok(Some(buffer.freeze()))
+    }
+
+    fn spares(&self) -> Option<&Arc<SpareBuffers>> {
+        self.cache.as_ref().map(|cache| &cache.spares)
     }
 
     /// Offers a record to the read cache, if it was read from disk.
@@ -137,7 +141,7 @@ impl Allowance {
             parts.push((len, kv));
             len += kv.len();
         }
-        let mut buffer = reservation.into_buffer(len);
+        let mut buffer = reservation.into_buffer(len, self.spares());
         read_into(&mut buffer.bytes, parts, self.cache.as_deref())?;
         let mut rest = buffer.freeze();
         let records = kvs.into_iter().map(|kv| match kv {
@@ -167,6 +171,23 @@ mod tests {
     use super::*;
     use crate::pb::etcdserverpb::RangeResponse;
     use crate::values::Place;
+
+    #[test]
+    fn a_response_takes_the_buffer_of_an_earlier_one_and_has_none_of_its_bytes() {
+        let cache = Arc::new(ReadCache::new(1 << 20));
+        let encode = |kvs: Vec<Bytes>| {
+            let mut allowance = Allowance { cache: Some(cache.clone()), ..Allowance::default() };
+            let on_disk = Vec::from_iter(kvs.iter().cloned().map(Place::simulated).map(Kv::Disk));
+            let encoded = allowance.encode(2, &on_disk).unwrap().unwrap();
+            assert_eq!(encoded, RangeResponse { kvs, ..RangeResponse::default() }.encode_to_vec());
+            encoded
+        };
+        let first = encode(vec![vec![1; 300_000].into()]).as_ptr();
+        // This would take the memory of the first buffer if that had been freed.
+        let _other = std::hint::black_box(vec![0_u8; 300_004]);
+        let second = encode(vec![vec![2; 100_000].into(), vec![3; 150_000].into()]);
+        assert_eq!(second.as_ptr(), first);
+    }
 
     #[cfg(target_os = "linux")]
     #[test]

@@ -9,6 +9,9 @@
 //! lists need the same blocks. So a block that two reads need for different versions stays until the period
 //! ends.
 //!
+//! A large version that is not compressed never enters. A read from the page cache of the operating system takes little
+//! longer than a copy, so it would gain little, and replace many others.
+//!
 //! The content of a place never changes, so no entry becomes wrong.
 
 use std::fmt;
@@ -25,11 +28,14 @@ use super::block::CONTENT_BYTES;
 use super::file::{KvFile, ReadError};
 use super::place::{self, Found, Location, Place, Wanted};
 use crate::invariant::Must as _;
+use crate::os::memory::SpareBuffers;
 
 /// The memory that an entry needs beside its bytes, approximately.
 const OVERHEAD_BYTES: u64 = 160;
 /// The usual size of an entry. It determines how many evicted entries the cache recognizes.
 const USUAL_BYTES: usize = 1024;
+/// Maximum size of an entry for a version that is not compressed.
+pub(super) const PLAIN_BYTES_MAX: usize = 64 << 10;
 /// The filter has a word for this many bytes of the cache: 16 bits for each usual entry.
 const BYTES_PER_WORD: usize = 4 * USUAL_BYTES;
 /// Limits of the number of its words.
@@ -49,6 +55,8 @@ pub struct ReadCache {
     /// The size of the blocks that have entered the cache in this period.
     blocks_bytes: AtomicU64,
     pub(super) blocks_bytes_max: u64,
+    /// The buffers into which the responses of this period were read.
+    pub(crate) spares: Arc<SpareBuffers>,
 }
 
 /// A place. The reference prevents that another file gets the same address. It does not keep the file open.
@@ -77,6 +85,7 @@ impl ReadCache {
             words: (bytes_max / BYTES_PER_WORD).clamp(WORDS_MIN, WORDS_MAX),
             blocks_bytes: AtomicU64::new(0),
             blocks_bytes_max: BLOCKS_BYTES_MAX.min(bytes_max as u64 / BLOCKS_PART_MAX),
+            spares: Arc::default(),
         }
     }
 
@@ -93,6 +102,9 @@ impl ReadCache {
 
     /// Notes that `kv` was read from this place, and keeps a copy if that has happened before.
     pub(crate) fn offer(&self, place: &Place, kv: &[u8]) {
+        if kv.len() > PLAIN_BYTES_MAX && !place.is_compressed() {
+            return;
+        }
         if self.note_read(place.location) && (kv.len() as u64) < self.entries.capacity() {
             self.entries.insert(Key::of(place), Entry::new(Bytes::copy_from_slice(kv)));
         }
@@ -142,6 +154,7 @@ impl ReadCache {
 
     /// Ends a period. Visits each entry, so it can take long.
     pub(crate) fn free_unread(&self) {
+        self.spares.clear();
         let Some(read) = self.read.get() else { return };
         // Blocks that enter meanwhile may stay, and count for the next period.
         let blocks_bytes = self.blocks_bytes.load(Ordering::Relaxed);

@@ -122,6 +122,18 @@ fn the_cache_keeps_what_is_read_repeatedly_within_its_limit() {
 }
 
 #[test]
+fn the_cache_leaves_large_plain_values_to_the_page_cache() {
+    let is_kept = |len| {
+        let (cache, kv) = (ReadCache::new(100 << 20), Bytes::from(vec![1; len]));
+        let place = Place::simulated(kv.clone());
+        (0..3).for_each(|_| cache.offer(&place, &kv));
+        cache.get(&place).is_some()
+    };
+    assert!(is_kept(cache::PLAIN_BYTES_MAX));
+    assert!(!is_kept(cache::PLAIN_BYTES_MAX + 1));
+}
+
+#[test]
 fn lists_that_share_blocks_decompress_them_twice_within_a_limit() {
     const BLOCKS: usize = 40;
     let value = |block: usize, number: usize| [block as u8, number as u8].repeat(500);

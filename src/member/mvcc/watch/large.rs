@@ -54,7 +54,7 @@ impl<O: Outbox> Watchers<O> {
             bytes_of.retain(|_, bytes| Some(*bytes) == most);
             Unbuilt::TooLarge(error, bytes_of.into_keys().collect())
         })?;
-        let mut buffer = reservation.into_buffer(len);
+        let mut buffer = reservation.into_buffer(len, None);
         let (mut parts, mut offset) = (Vec::new(), 0);
         for (change, len) in changes.iter().zip(&lens).filter(|(_, len)| **len > 0) {
             SharedEvent::new(change, changes).lay_out(&mut buffer.bytes, offset, &mut parts);

@@ -2,10 +2,12 @@
 
 mod limit;
 mod reservation;
+mod spare_buffers;
 
 pub use self::limit::limit_bytes;
 pub(crate) use self::reservation::{Free, TooLarge};
 pub use self::reservation::{LARGE_BYTES, Reservation};
+pub(crate) use self::spare_buffers::SpareBuffers;
 
 /// Makes glibc reuse the buffers of lists. Otherwise it returns each one to the system at once, and the next
 /// list pays for a page fault every 4 KiB. glibc keeps twice as much as the largest block that was freed, so a

@@ -2,12 +2,14 @@
 //!
 //! All servers of a process share its memory limit, so there is one budget for the process.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::limit::{Usage, limit_bytes};
+use super::spare_buffers::SpareBuffers;
 
 /// Responses of this size or more need a reservation, in bytes.
 pub const LARGE_BYTES: usize = 1 << 20;
@@ -137,12 +139,13 @@ impl Reservation {
 
     /// Keeps this reservation until the last slice of `bytes` is dropped.
     pub fn hold(self, bytes: Vec<u8>) -> Bytes {
-        Buffer { bytes, _reservation: self }.freeze()
+        Buffer { bytes, spares: None, _reservation: self }.freeze()
     }
 
-    /// Allocates the reserved memory.
-    pub(crate) fn into_buffer(self, len: usize) -> Buffer {
-        Buffer { bytes: vec![0; len], _reservation: self }
+    /// Allocates the reserved memory, or takes it from `spares`. The caller must overwrite all of it.
+    pub(crate) fn into_buffer(self, len: usize, spares: Option<&Arc<SpareBuffers>>) -> Buffer {
+        let bytes = spares.map_or_else(|| vec![0; len], |spares| spares.take(len));
+        Buffer { bytes, spares: spares.cloned(), _reservation: self }
     }
 }
 
@@ -159,6 +162,8 @@ impl Drop for Reservation {
 #[derive(Debug)]
 pub(crate) struct Buffer {
     pub(crate) bytes: Vec<u8>,
+    /// May keep the allocation afterwards.
+    spares: Option<Arc<SpareBuffers>>,
     _reservation: Reservation,
 }
 
@@ -166,6 +171,14 @@ impl Buffer {
     /// The content. The reservation ends when the last slice of it is dropped.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if let Some(spares) = &self.spares {
+            spares.keep(std::mem::take(&mut self.bytes));
+        }
     }
 }
 
