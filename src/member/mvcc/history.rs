@@ -1,14 +1,14 @@
 //! The changes of the store in revision order.
 //!
 //! An entry shares its key and its record with the tree. So hashes, snapshots and checkpoints read the history
-//! without a search of the tree, which would cost several cache misses for each entry. Only watchers and
+//! without a search of the tree, which would cost several cache misses for each entry. Only watchers with `prev_kv` and
 //! compaction search it, for the version that a change replaced.
 
 use std::collections::VecDeque;
 
 use super::keys::Key;
 use super::record::{StoredRecord, record_bytes, tombstone};
-use super::{KeyRange, Revision, Version};
+use super::{Change, KeyRange, Revision, Version};
 use crate::invariant::{Must as _, invariant};
 use crate::values::Kv;
 
@@ -55,6 +55,11 @@ impl Entry {
     /// The only other version without bytes is the one that marks a revision bump, and it has no key.
     pub(super) fn is_delete(&self) -> bool {
         self.kv.is_empty() && !self.key.is_empty()
+    }
+
+    /// See [`Change::bare`].
+    pub(super) fn bare_change(&self) -> Change {
+        Change::bare(&self.key, self.revision(), (!self.is_delete()).then_some(&self.kv))
     }
 
     pub(super) fn record(&self) -> StoredRecord {

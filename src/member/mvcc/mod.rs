@@ -160,8 +160,6 @@ pub struct Change {
     pub(crate) lease: i64,
     /// The encoded version that this change replaced; `None` if the key did not exist.
     pub(crate) prev: Option<Kv>,
-    /// Whether this is a put of a key that did not exist before.
-    pub(crate) created: bool,
     /// Whether `prev` has the same main revision. Nested transactions can put and then delete a key
     /// in one revision.
     pub(crate) again: bool,

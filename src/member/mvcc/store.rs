@@ -268,13 +268,18 @@ impl Store {
     }
 
     /// The history from `from` on in revision order: the main revision of each change, and the change if its key is
-    /// wanted. Only those need a search of the tree. `from` must not be compacted.
+    /// wanted. Only `with_prev` needs a search of the tree; without it, the changes are [`Change::bare`]. `from` must not
+    /// be compacted.
     pub(super) fn history_from(
         &self,
         from: i64,
         is_wanted: &dyn Fn(&[u8]) -> bool,
+        with_prev: bool,
     ) -> impl ExactSizeIterator<Item = (i64, Option<Change>)> {
-        let change = |entry: &Entry| {
+        let change = move |entry: &Entry| {
+            if !with_prev {
+                return entry.bare_change();
+            }
             let found =
                 self.tree.get(&entry.key).and_then(|chain| chain.change_at(entry.revision()));
             let (version, prev) = found.must("a change that is not compacted has its version");

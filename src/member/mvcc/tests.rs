@@ -118,7 +118,6 @@ impl Model {
                 kv: Bytes::from(event.encode_to_vec()).into(),
                 lease: event.lease,
                 prev,
-                created: value.is_some() && before.is_none(),
                 again: before.as_ref().is_some_and(|kv| kv.mod_revision == main),
             });
             match value {

@@ -129,9 +129,12 @@ impl<O: Outbox> Watchers<O> {
             }
             let Some(&(from, _)) = state.behind.first() else { continue };
             let group = self.group(stream, from);
-            let ranges = group.watchers.iter().map(|&(_, slot)| self.slab.get(slot).range.clone());
-            let watched =
-                Watched { ranges: &Vec::from_iter(ranges), has: &|key| group.index.has(key) };
+            let watchers = || group.watchers.iter().map(|&(_, slot)| self.slab.get(slot));
+            let watched = Watched {
+                ranges: &Vec::from_iter(watchers().map(|watcher| watcher.range.clone())),
+                has: &|key| group.index.has(key),
+                with_prev: watchers().any(|watcher| watcher.prev_kv),
+            };
             let moved = match history.changes_of(&watched, from, READ_CHANGES, READ_BYTES) {
                 Ok(mut page) => {
                     // `deliver` will send the changes after the position.

@@ -157,7 +157,6 @@ mod tests {
                     deleted: event_type == EventType::Delete,
                     kv: Bytes::from(kv.encode_to_vec()).into(),
                     lease: 0,
-                    created: prev.is_none(),
                     prev: prev.as_ref().map(|prev| Bytes::from(prev.encode_to_vec()).into()),
                     again: false,
                 };
@@ -181,7 +180,6 @@ mod tests {
             kv: Bytes::from(put.clone()).into(),
             lease: 0,
             prev: (!prev.is_empty()).then(|| Bytes::copy_from_slice(prev).into()),
-            created: false,
             again,
         };
         for first in [&before[..], &[]] {
@@ -201,16 +199,7 @@ mod tests {
         let kv = Kv::Memory(record(10, 9).encode_to_vec().into());
         let (revision, key) = (Revision::new(9, 0), Bytes::from_static(b"key"));
         let prev = Some(kv.clone());
-        let change = Change {
-            revision,
-            key,
-            deleted: false,
-            kv,
-            lease: 0,
-            prev,
-            created: false,
-            again: false,
-        };
+        let change = Change { revision, key, deleted: false, kv, lease: 0, prev, again: false };
         let mut shared = SharedEvent::new(&change, []);
         for prev_kv in [false, true] {
             let event = shared.encoded(prev_kv).unwrap();

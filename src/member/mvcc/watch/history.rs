@@ -18,6 +18,8 @@ pub struct Watched<'a> {
     pub ranges: &'a [KeyRange],
     /// Whether one of the ranges contains a key.
     pub has: &'a dyn Fn(&[u8]) -> bool,
+    /// Whether a watcher needs the versions that the changes replaced. If not, the changes may lack them.
+    pub with_prev: bool,
 }
 
 /// The changes of the store since its last compaction.
@@ -40,7 +42,8 @@ pub trait History {
     /// The compact revision and the changes are read atomically. Their records may be on disk.
     fn changes(&self, from: i64, max_changes: usize, max_bytes: usize) -> Result<Page, Compacted> {
         let all = KeyRange { start: Bytes::new(), end: RangeEnd::Open };
-        self.changes_of(&Watched { ranges: &[all], has: &|_| true }, from, max_changes, max_bytes)
+        let watched = Watched { ranges: &[all], has: &|_| true, with_prev: true };
+        self.changes_of(&watched, from, max_changes, max_bytes)
     }
 
     /// Like [`History::changes`], but leaves out the keys that are not watched. They do not count for the limits.
@@ -91,7 +94,7 @@ impl History for Store {
         if from < compact_revision {
             return Err(Compacted { compact_revision });
         }
-        let history = self.history_from(from, watched.has);
+        let history = self.history_from(from, watched.has, watched.with_prev);
         Ok(match self.changes_in(watched.ranges, from, FROM_TREE_MAX.min(history.len())) {
             Some(few) => {
                 let few = few.map(|change| (change.revision.main, Some(change)));

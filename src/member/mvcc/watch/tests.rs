@@ -67,7 +67,6 @@ impl Past {
                 deleted: value.is_none(),
                 kv: Bytes::from(kv.encode_to_vec()).into(),
                 lease: 0,
-                created: value.is_some() && prev.is_none(),
                 prev: prev.map(|prev| Bytes::from(prev.encode_to_vec()).into()),
                 again: false,
             });
@@ -115,10 +114,15 @@ impl History for Past {
         }
         let at = self.all.partition_point(|change| change.revision.main < from);
         let changes = self.all[at..].iter();
+        let read = |one: &Change| if watched.with_prev { one.clone() } else { bare(one) };
         let changes =
-            changes.map(|one| (one.revision.main, (watched.has)(&one.key).then(|| one.clone())));
+            changes.map(|one| (one.revision.main, (watched.has)(&one.key).then(|| read(one))));
         Ok(Page::collect(changes, self.revision, max_changes, max_bytes))
     }
+}
+
+fn bare(change: &Change) -> Change {
+    Change { lease: 0, prev: None, again: false, ..change.clone() }
 }
 
 /// The state of a watcher in the model.
@@ -1226,7 +1230,9 @@ fn a_stream_far_behind_does_not_keep_the_others_waiting() {
 
 fn page_of(store: &Store, ranges: &[KeyRange], from: i64, max_changes: usize) -> Page {
     let has = &|key: &[u8]| ranges.iter().any(|range| range.contains(key));
-    store.changes_of(&Watched { ranges, has }, from, max_changes, usize::MAX).unwrap()
+    store
+        .changes_of(&Watched { ranges, has, with_prev: true }, from, max_changes, usize::MAX)
+        .unwrap()
 }
 
 #[test]
@@ -1274,8 +1280,11 @@ fn the_tree_and_the_history_have_the_same_pages() {
             let range = KeyRange::from_wire(key(&mut random), key(&mut random));
             let ranges = [KeyRange::single(key(&mut random)), range];
             let has = &|key: &[u8]| ranges.iter().any(|range| range.contains(key));
-            let expected =
-                Page::collect(store.history_from(from, has), store.revision(), 9, usize::MAX);
+            let [expected, without_prev] = [true, false].map(|with_prev| {
+                let history = store.history_from(from, has, with_prev);
+                Page::collect(history, store.revision(), 9, usize::MAX)
+            });
+            assert_eq!(without_prev.changes, Vec::from_iter(expected.changes.iter().map(bare)));
             let page = page_of(&store, &ranges, from, 9);
             assert_eq!(page.changes, expected.changes, "seed {seed}, from {from}");
             // Only the tree knows that no other watched change follows.
