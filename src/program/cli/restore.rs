@@ -106,7 +106,7 @@ fn outlook(revisions: Revisions) -> String {
         Revisions::Continue => "the revision continues from the snapshot; if writes were lost, \
             clients can miss events until you restart them"
             .to_owned(),
-        Revisions::Jump => format!("{JUMP}, so their watches end as compacted"),
+        Revisions::Jump => format!("{JUMP}, so their watches are cancelled as compacted"),
         Revisions::JumpAndCompact { at_least } => {
             format!("{JUMP}, at least to {at_least}, and discards the history")
         }
