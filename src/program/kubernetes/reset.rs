@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, future, io};
 
-use kvorum::saved_state::{SavedState, Selection, StateError};
+use kvorum::saved_state::{Reset, SavedState, Selection, StateError};
 use kvorum::testing::Cluster;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -119,18 +119,22 @@ impl Resets<'_> {
             saved.caches.wait_for_custom(self.client).await?;
         } else {
             saved.caches.wait_for_all(self.client).await?;
+            // A member that was paused or partitioned may have committed a write of the last test only meanwhile.
+            if self.reset_keys(&saved.keys).await?.passes > 0 {
+                saved.caches.wait_for_all(self.client).await?;
+            }
             saved.action_count = applied.count;
         }
         Ok(json!({ "permanent_action": null }))
     }
 
-    async fn reset_keys(&self, keys: &SavedState) -> Result<(), String> {
+    async fn reset_keys(&self, keys: &SavedState) -> Result<Reset, String> {
         let settle = if self.has_controllers { SETTLE } else { Duration::ZERO };
         let mut attempts = 0;
         loop {
             attempts += 1;
             match keys.reset_until_settled(&self.leader().await?, settle).await {
-                Ok(_) => return Ok(()),
+                Ok(reset) => return Ok(reset),
                 Err(StateError::Store(_) | StateError::Write { .. }) if attempts < ATTEMPTS_MAX => {
                 }
                 Err(error) => return Err(format!("cannot reset the objects: {error}")),
