@@ -17,9 +17,6 @@ use super::{Change, Revision, Version};
 use crate::pb::mvccpb::KeyValue;
 use crate::values::{Kv, ReadError, read_all_with};
 
-/// The first byte of an encoded `KeyValue` that has a key.
-const KEY_TAG: u8 = 0x0a;
-
 /// A record: its revision, whether it is a tombstone, and the encoded `KeyValue`.
 pub(crate) type Record = (Revision, bool, Bytes);
 /// A record whose `KeyValue` may be on disk.
@@ -38,7 +35,10 @@ impl Change {
 
     /// The put of this encoded version, or else a delete, without its lease and the version that it replaced.
     pub(super) fn bare(key: &[u8], revision: Revision, put: Option<&Kv>) -> Change {
-        let kv = put.cloned().unwrap_or_else(|| only_key(key, revision.main));
+        let kv = put.cloned().unwrap_or_else(|| {
+            let (key, mod_revision) = (Bytes::copy_from_slice(key), revision.main);
+            Kv::Memory(encode(&KeyValue { key, mod_revision, ..KeyValue::default() }))
+        });
         let key = match &kv {
             Kv::Memory(kv) => key_within(kv, key.len()),
             Kv::Disk(_) => Bytes::copy_from_slice(key),
@@ -87,24 +87,13 @@ pub(crate) fn read_records_with(
 
 /// The stored value of a tombstone for `key`.
 pub(super) fn tombstone(key: &[u8]) -> Kv {
-    only_key(key, 0)
-}
-
-/// Encodes a `KeyValue` with only these fields. The generated type would need another copy of the key.
-fn only_key(key: &[u8], mod_revision: i64) -> Kv {
-    let rest = KeyValue { mod_revision, ..KeyValue::default() };
-    let mut kv = Vec::with_capacity(key_start(key.len()) + key.len() + rest.encoded_len());
-    if !key.is_empty() {
-        kv.push(KEY_TAG);
-        prost::encoding::encode_varint(key.len() as u64, &mut kv);
-        kv.extend_from_slice(key);
-    }
-    rest.encode_raw(&mut kv);
-    Kv::Memory(kv.into())
+    let key = Bytes::copy_from_slice(key);
+    Kv::Memory(encode(&KeyValue { key, ..KeyValue::default() }))
 }
 
 /// The key of an encoded `KeyValue`; empty if there is none. The key is the first field.
 pub(crate) fn key_of(kv: &[u8]) -> &[u8] {
+    const KEY_TAG: u8 = 0x0a;
     let Some((&KEY_TAG, mut rest)) = kv.split_first() else { return &[] };
     let len = prost::decode_length_delimiter(&mut rest).unwrap_or_default();
     rest.get(..len).unwrap_or_default()
