@@ -166,6 +166,17 @@ test_package() {
     stop
 }
 
+# test_beside_etcd KIND INSTALL: installs a package on a machine with data of etcd.
+test_beside_etcd() {
+    local kind=$1 install=$2 root=$work/$1-etcd
+    cp -a "$base" "$root"
+    mkdir -p "$root/var/lib/etcd/default/member"
+    cp "$artifact.$kind" "$root/"
+    "$install" "$root" "/$name.$kind" >"$log.$kind" 2>&1 || fail "the $kind package cannot be installed: $(cat "$log.$kind")"
+    grep -q "not started, because /var/lib/etcd" "$log.$kind" || fail "the $kind package does not mention etcd's data"
+    pass "$kind: the installation warns of etcd's data"
+}
+
 install_deb() { chroot "$1" dpkg --install "$2"; }
 remove_deb() { chroot "$1" dpkg --purge kvorum; }
 # The scripts run in the root, with Debian's sh and useradd.
@@ -174,5 +185,7 @@ remove_rpm() { rpm --root "$1" --erase kvorum; }
 
 test_package deb install_deb remove_deb
 test_package rpm install_rpm remove_rpm
+test_beside_etcd deb install_deb
+test_beside_etcd rpm install_rpm
 
 echo "$passed passed, 0 failed"
