@@ -41,13 +41,13 @@ const ETCDUTL: &str = "etcdutl";
 #[derive(Parser)]
 #[command(name = "kvorum")]
 enum Command {
-    #[command(about = COMMANDS[0].1, override_usage = "kvorum explore [options] -- COMMAND")]
+    #[command(about = help::ABOUT_EXPLORE, override_usage = "kvorum explore [options] -- COMMAND")]
     #[command(before_help = help::EXPLORE)]
     Explore(flags::Explore),
-    #[command(about = COMMANDS[1].1, override_usage = "kvorum failover [options] -- COMMAND")]
+    #[command(about = help::ABOUT_FAILOVER, override_usage = "kvorum failover [options] -- COMMAND")]
     #[command(before_help = help::FAILOVER)]
     Failover(flags::Failover),
-    #[command(about = COMMANDS[2].1, override_usage = "kvorum run [options] -- COMMAND")]
+    #[command(about = help::ABOUT_RUN, override_usage = "kvorum run [options] -- COMMAND")]
     #[command(before_help = help::RUN)]
     Run(flags::Run),
     /// Starts a cluster for tests, or causes a fault in it
@@ -67,10 +67,10 @@ enum Command {
     #[command(before_help = "Example:\n  kvorum history /config/mode")]
     #[command(override_usage = "kvorum history <key> [options]")]
     History(history::Flags),
-    /// Saves the keys of a store, and resets it to them
+    /// Saves the keys of a store, compares it with them, or resets it to them
     #[command(subcommand)]
     State(state::Command),
-    /// Saves, checks, restores and rescues snapshots
+    /// Saves, inspects and restores snapshots, and rescues damaged data
     #[command(subcommand)]
     Snapshot(snapshot::Command),
     /// Prints a script for shell completion of commands and flags

@@ -39,8 +39,8 @@ pub(crate) struct Flags {
     /// Ignore snapshot integrity hash value (required if copied from data directory)
     #[arg(long)]
     skip_hash_check: bool,
-    /// Raise the revision by at least this much. Without this flag, the revision is raised above every revision that clients
-    /// can have seen. 0 keeps the snapshot's revision
+    /// By default, the restore raises the revision above every revision that clients can have seen. 0 keeps the snapshot's
+    /// revision instead. Any other number raises it by that number or as by default, whichever is more
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Discard the history before the raised revision (required if --bump-revision > 0, disallowed otherwise)

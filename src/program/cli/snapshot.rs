@@ -14,16 +14,19 @@ pub(crate) enum Command {
     #[command(override_usage = "kvorum snapshot save <filename> [options]")]
     Save(Common),
     /// Shows the hash, revision, keys and size of a snapshot
-    #[command(before_help = "Example:\n  kvorum snapshot status backup.db -w table")]
-    #[command(override_usage = "kvorum snapshot status <filename or data-dir> [options]")]
+    #[command(
+        before_help = "The argument is a snapshot file, or the data directory of a stopped member.\n\n\
+        Example:\n  kvorum snapshot status backup.db -w table"
+    )]
+    #[command(override_usage = "kvorum snapshot status <snapshot> [options]")]
     Status(WriteOut),
     /// Creates a member of a new cluster from a snapshot
     #[command(
-        before_help = "Example:\n  kvorum snapshot restore backup.db --data-dir restored.etcd"
+        before_help = "The argument is a snapshot file, or the data directory of a stopped member. \
+        The command writes a new data directory.\n\n\
+        Example:\n  kvorum snapshot restore backup.db --data-dir restored.etcd"
     )]
-    #[command(
-        override_usage = "kvorum snapshot restore <filename or data-dir> --data-dir <new> [options]"
-    )]
+    #[command(override_usage = "kvorum snapshot restore <snapshot> [options]")]
     Restore {
         #[command(flatten)]
         flags: restore::Flags,

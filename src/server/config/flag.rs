@@ -518,7 +518,7 @@ flags! {
         "downgrade-check-time" downgrade_check_time: Duration = Duration::from_secs(5), Same, Works;
     }
 
-    "Unsafe feature" {
+    "Unsafe (can lose acknowledged writes)" {
         /// Create a single-member cluster from this member's data, after its cluster has lost quorum.
         /// All other members are removed. Use the flag for one start only.
         "force-new-cluster" force_new_cluster: bool = false, Same, Works;
@@ -530,9 +530,9 @@ flags! {
         /// Keep all data in memory, for tests. It is lost when the server stops. --data-dir is
         /// rejected, unless --auto-tls or --peer-auto-tls needs it for a certificate.
         "in-memory" in_memory: bool = false, Same, Works;
-        /// Size of the cache for values, in bytes. Half of it holds the newest values, and half the values
-        /// that are read most often. Other values are read from disk. sled, which keeps its values in memory,
-        /// stores at most half of this size. 0 derives the size from the memory of the machine or container.
+        /// Memory for values, in bytes. A small store, of up to half this size and at most 32 MiB, keeps all
+        /// values in memory. A larger store caches the newest and the most frequently read values, and reads the
+        /// others from disk. 0 derives the size from the memory of the machine or container.
         "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
         /// Send clients to the other members after this member has been unable to serve for this time,
         /// such as 2s. Set it only if the clients have several endpoints. 0 means never.
@@ -553,18 +553,15 @@ flags! {
         /// Snapshot file from which a member without data starts, also with --in-memory. All members of a
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
-        /// Like --bump-revision of a restore, for --initial-snapshot. Without this flag, the revision is raised
-        /// above every revision that clients can have seen. 0 keeps the snapshot's revision. A higher number
-        /// raises the revision by at least that much, and discards the history.
+        /// By default, a start from --initial-snapshot raises the revision above every revision that clients can
+        /// have seen. 0 keeps the snapshot's revision instead. Any other number raises it by that number or as by
+        /// default, whichever is more, and discards the history.
         "initial-snapshot-bump-revision" initial_snapshot_bump_revision: Option<u64> = None, Same, Works;
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.
         "join" join: Vec<Url> = Vec::new(), Same, Works;
         /// A user with the role root, as name:password, to join a cluster with authentication.
         "join-user" join_user: String = String::new(), Same, Works;
-        /// Accepted for compatibility with earlier versions of kvorum.
-        "import-etcd-data" import_etcd_data: bool = false, Same,
-            Nothing("the data directory of a stopped etcd is opened without it");
     }
 }
 

@@ -101,7 +101,7 @@ pub fn flags_help() -> String {
             text.push_str(&indented(&format!("Has no effect here: {why}.")));
         }
     }
-    text + "\nCAUTIOUS with unsafe flags! They may break the guarantees given by the consensus\nprotocol!\n"
+    text
 }
 
 /// Returns a flag's default as shown in the help text.

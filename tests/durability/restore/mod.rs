@@ -473,17 +473,13 @@ async fn a_stopped_etcds_directory_is_opened() {
     assert!(stage.path("data/member.etcd/snap/db").exists());
     assert!(!stage.path("data/member.new").exists());
     kvorum.started.terminate();
-    for flags in [&[][..], &["--import-etcd-data"]] {
-        let mut again = stage.kvorum("data", flags);
-        assert_eq!(again.hash_kv(0).await, hash);
-        again.started.terminate();
-    }
+    let mut again = stage.kvorum("data", &[]);
+    assert_eq!(again.hash_kv(0).await, hash);
+    again.started.terminate();
     // And back.
     fs::rename(stage.path("data/member"), stage.path("data/member.kvorum")).unwrap();
     fs::rename(stage.path("data/member.etcd"), stage.path("data/member")).unwrap();
     assert_eq!(stage.etcd("data", &[]).hash_kv(0).await, hash);
-    // The flag of earlier versions asks for nothing.
-    assert_eq!(stage.kvorum("empty", &["--import-etcd-data"]).hash_kv(0).await.1, 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

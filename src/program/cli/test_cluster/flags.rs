@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::ValueHint::AnyPath;
+use clap::builder::{Resettable, StyledStr};
 use kvorum::config::LogLevel;
 use kvorum::testing::{Error, MEMBERS_MAX, Selector};
 use kvorum_server::config::parse_duration;
@@ -18,6 +19,17 @@ const PARALLEL_MAX: u64 = 256;
 
 /// The heading of the flags for a new cluster.
 const CLUSTER: &str = "Cluster options";
+
+// The help of the flags that several commands have.
+const FAULTS: &str = "Use only these groups or kinds of faults, separated by commas. To change the default selection \
+    instead, write +KIND to add a kind or group, and -KIND to remove it";
+const KNOWN: &str = "File that lists the accepted bugs [default: kvorum-explore.txt]";
+const PARALLEL: &str =
+    "Number of parallel runs; with more than 1, only the output of failed runs is shown";
+const READY: &str = "Shell command that succeeds when COMMAND is ready; faults begin after that";
+const REPORT: &str = "Write the result to these .html, .json or .xml (JUnit) files";
+const START: &str = "When faults begin: at the first request of COMMAND (first-request), or when COMMAND runs \
+    `kvorum test-cluster start` (request) [default: first-request]";
 
 #[derive(Args)]
 pub(crate) struct TestCluster {
@@ -46,15 +58,12 @@ pub(crate) struct Run {
     /// After a failure, repeat the run with fewer and fewer faults, to find the faults that cause it
     #[arg(long)]
     pub(super) shrink: bool,
-    /// File that lists the accepted bugs [default: kvorum-explore.txt]
-    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
+    #[arg(long, help = KNOWN, value_name = "FILE", value_hint = AnyPath)]
     pub(super) known: Option<String>,
-    /// Use only these groups or kinds of faults, separated by commas. To change the default selection instead, write
-    /// +KIND to add a kind or group, and -KIND to remove it
-    #[arg(long, value_name = "KINDS")]
+    #[arg(long, help = FAULTS, value_name = "KINDS")]
     pub(super) faults: Vec<String>,
-    /// Stop the faults after this time. If COMMAND does not exit within --quiet-time after that, it counts as hanging.
-    /// With --duration, this limits only --ready and --check
+    /// Stop the faults after this time. If COMMAND does not exit within --quiet-time after that, it counts as hanging
+    /// [default: no limit]. With --duration, it is the time limit for the scripts of --ready and --check instead
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
     /// Treat COMMAND as a service that does not exit, and cause faults for this time
@@ -63,18 +72,14 @@ pub(crate) struct Run {
     /// Time that COMMAND gets to recover after the last fault
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = time)]
     pub(super) quiet_time: Duration,
-    /// Shell command that succeeds when COMMAND is ready; faults begin after that
-    #[arg(long, value_name = "SCRIPT", value_parser = script)]
+    #[arg(long, help = READY, value_name = "SCRIPT", value_parser = script)]
     pub(super) ready: Option<String>,
     /// Shell command that checks the result at the end of a run
     #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) check: Option<String>,
-    /// When faults begin: at the first request of COMMAND (first-request), or when COMMAND runs
-    /// `kvorum test-cluster start` (request) [default: first-request]
-    #[arg(long, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
+    #[arg(long, help = START, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
     pub(super) start: Option<Start>,
-    /// Number of parallel runs; with more than 1, only the output of failed runs is shown
-    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
+    #[arg(long, help = PARALLEL, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: u64,
     #[command(flatten)]
     pub(super) instances: Instances,
@@ -87,6 +92,7 @@ pub(crate) struct Run {
 }
 
 #[derive(Args)]
+#[command(mut_arg("members", |members| members.default_value("1")))]
 pub(crate) struct Explore {
     /// Start no further run after this time
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = time)]
@@ -97,18 +103,14 @@ pub(crate) struct Explore {
     /// Also fail if a run is undecided (it went wrong, but kvorum cannot tell that this is a bug), or if a fault was not tried
     #[arg(long)]
     pub(super) strict: bool,
-    /// Use only these groups or kinds of faults, separated by commas. To change the default selection instead, write
-    /// +KIND to add a kind or group, and -KIND to remove it
-    #[arg(long, value_name = "KINDS")]
+    #[arg(long, help = FAULTS, value_name = "KINDS")]
     pub(super) faults: Vec<String>,
     /// Try only this fault; copy it from the `repeat` line of a result
     #[arg(long, value_name = "SCHEDULE")]
     pub(super) schedule: Option<String>,
-    /// Write the result to these .html, .json or .xml (JUnit) files
-    #[arg(long, value_name = "FILES", value_hint = AnyPath)]
+    #[arg(long, help = REPORT, value_name = "FILES", value_hint = AnyPath)]
     pub(super) report: Vec<String>,
-    /// File that lists the accepted bugs [default: kvorum-explore.txt]
-    #[arg(long, value_name = "FILE", value_hint = AnyPath)]
+    #[arg(long, help = KNOWN, value_name = "FILE", value_hint = AnyPath)]
     pub(super) known: Option<String>,
     /// Name of the test, so that the `accept` and `failed` lines in the file of --known can apply to this test only
     #[arg(long, value_name = "NAME")]
@@ -119,9 +121,7 @@ pub(crate) struct Explore {
     /// Number of parallel runs [default: two for each CPU]
     #[arg(long, value_name = "N", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: Option<u64>,
-    /// When faults begin: at the first request of COMMAND (first-request), or when COMMAND runs
-    /// `kvorum test-cluster start` (request) [default: first-request]
-    #[arg(long, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
+    #[arg(long, help = START, value_name = "WHEN", value_parser = Choice(&["first-request", "request"], start))]
     pub(super) start: Option<Start>,
     #[command(flatten)]
     pub(super) instances: Instances,
@@ -152,17 +152,14 @@ pub(crate) struct Failover {
     /// +NAME to add a scenario or group, and -NAME to remove it
     #[arg(long, value_name = "NAMES")]
     pub(super) faults: Vec<String>,
-    /// Write the result to these .html, .json or .xml (JUnit) files
-    #[arg(long, value_name = "FILES", value_hint = AnyPath)]
+    #[arg(long, help = REPORT, value_name = "FILES", value_hint = AnyPath)]
     pub(super) report: Vec<String>,
-    /// Shell command that succeeds when COMMAND is ready; faults begin after that
-    #[arg(long, value_name = "SCRIPT", value_parser = script)]
+    #[arg(long, help = READY, value_name = "SCRIPT", value_parser = script)]
     pub(super) ready: Option<String>,
     /// Time in which the service must start [default: 2m]
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
-    /// Number of parallel runs; with more than 1, only the output of failed runs is shown
-    #[arg(long, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
+    #[arg(long, help = PARALLEL, value_name = "N", default_value = "1", value_parser = number(1..=PARALLEL_MAX))]
     pub(super) parallel: u64,
     #[command(flatten)]
     pub(super) instances: Instances,
@@ -171,11 +168,11 @@ pub(crate) struct Failover {
 }
 
 /// `failover` lacks these, because it always has three members, with etcd's errors.
-#[derive(Args, Default)]
+#[derive(Args)]
 pub(super) struct Shape {
-    /// Number of members [default: 3, or 1 for explore]
-    #[arg(long, value_name = "N", value_parser = members)]
-    pub(super) members: Option<usize>,
+    /// Number of members
+    #[arg(long, value_name = "N", default_value = "3", value_parser = members)]
+    pub(super) members: usize,
     /// What happens to requests when the leader changes: they fail as in etcd (etcd), or the members retry them (kvorum)
     /// [default: etcd]
     #[arg(long, value_name = "MODE", value_parser = Choice(&["etcd", "kvorum"], errors))]
@@ -239,15 +236,15 @@ pub(super) struct Control {
 /// They are sent to the cluster as they were written.
 #[derive(Args)]
 pub(super) struct OfAction {
-    #[arg(long, value_name = "PREFIXES", help = Selector::OPTIONS[0].1)]
+    #[arg(long, value_name = "PREFIXES", help = help_of_option("prefix"))]
     prefix: Vec<String>,
-    #[arg(long, value_name = "NAMES", help = Selector::OPTIONS[1].1)]
+    #[arg(long, value_name = "NAMES", help = help_of_option("client"))]
     client: Vec<String>,
-    #[arg(long, value_name = "METHODS", help = Selector::OPTIONS[2].1)]
+    #[arg(long, value_name = "METHODS", help = help_of_option("method"))]
     method: Vec<String>,
-    #[arg(long, value_name = "N", help = Selector::OPTIONS[3].1)]
+    #[arg(long, value_name = "N", help = help_of_option("count"))]
     count: Option<String>,
-    #[arg(long, value_name = "P", help = Selector::OPTIONS[4].1)]
+    #[arg(long, value_name = "P", help = help_of_option("probability"))]
     probability: Option<String>,
 }
 
@@ -274,6 +271,11 @@ pub(super) enum Errors {
 pub(super) enum Start {
     FirstRequest,
     Request,
+}
+
+fn help_of_option(name: &str) -> Resettable<StyledStr> {
+    let option = Selector::OPTIONS.into_iter().find(|(other, _)| *other == name);
+    option.map(|(_, help)| help.into()).into()
 }
 
 /// Reads `--members`.

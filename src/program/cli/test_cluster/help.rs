@@ -13,6 +13,10 @@ use super::flags::{Control, OfAction};
 use super::{COMMANDS, Mode};
 use crate::program::test_cluster::request;
 
+pub(crate) const ABOUT_EXPLORE: &str = "Finds bugs in a short test, one fault at a time";
+pub(crate) const ABOUT_FAILOVER: &str = "Tests whether a service recovers from failures of members";
+pub(crate) const ABOUT_RUN: &str = "Runs a long test or service with random faults";
+
 pub(crate) const EXPLORE: &str = "Runs COMMAND many times, each time with one fault at one request, and compares the result with \
     runs without faults. COMMAND finds the cluster in $ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a \
     wrong answer, or duplicates or loses a write, and 125 if nothing could be tested.\n\n\

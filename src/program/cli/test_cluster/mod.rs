@@ -32,13 +32,10 @@ pub(crate) enum Mode {
 
 /// The commands that test a program, and what they do.
 pub(crate) const COMMANDS: [(&str, &str); 3] = [
-    ("explore", "Finds bugs in a short test, one fault at a time"),
-    ("failover", "Tests whether a service recovers from failures of members"),
-    ("run", "Runs a long test or service with random faults"),
+    ("explore", help::ABOUT_EXPLORE),
+    ("failover", help::ABOUT_FAILOVER),
+    ("run", help::ABOUT_RUN),
 ];
-
-/// The default of `--members`.
-const MEMBERS: usize = 3;
 
 /// The members of `run` keep a short log and a small cache, because their files are in memory too.
 const RUN_LOG_ENTRIES: u64 = 1000;
@@ -123,7 +120,7 @@ pub(crate) fn run(flags: &TestCluster, arguments: &Arguments) -> Result<String, 
             return Err(Failure::usage(format!("--{flag} needs a --schedule")));
         }
         remove_reports(report, Mode::Serve);
-        let members = flags.shape.members.unwrap_or(MEMBERS);
+        let members = flags.shape.members;
         let options = options(&flags.cluster, members, flags.shape.errors, Mode::Serve, arguments)?;
         test_cluster::run(&Options {
             builder: options.builder.client_ports(ports(&flags.cluster, members)?),

@@ -13,7 +13,7 @@ use kvorum_testing::failover::{Failover, Scenario, Summary};
 use super::super::Failure;
 use super::super::arguments::{Arguments, flags_of, items};
 use super::flags::{self, Cluster, Instances, Shape, Start};
-use super::{MEMBERS, Mode, given, options, ports, remove_reports};
+use super::{Mode, given, options, ports, remove_reports};
 use crate::program::terminal::tell;
 use crate::program::test_cluster::{self, Explore, Options, Report, Runs, Scenarios};
 
@@ -22,6 +22,8 @@ const SEEDS: u32 = 1_000_000;
 
 /// The limits of `--within`. The upper one is also that of `--timeout` for `failover`.
 const WITHIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+/// The scenarios of `failover` are for this number of members.
+const FAILOVER_MEMBERS: usize = 3;
 /// The default of `--timeout` for `failover`.
 const START_MAX: Duration = Duration::from_secs(120);
 
@@ -38,7 +40,7 @@ pub(super) const OF_EXPLORATION: [fn(&Exploration) -> String; 3] =
 /// `kvorum run`.
 pub(crate) fn run(flags: flags::Run, arguments: &Arguments) -> Result<(), Failure> {
     remove_reports(&flags.schedule.report, Mode::Run);
-    let members = flags.shape.members.unwrap_or(MEMBERS);
+    let members = flags.shape.members;
     let schedule = schedule(flags.schedule.schedule.as_deref(), &flags.faults, members)?;
     let options = options(&flags.cluster, members, flags.shape.errors, Mode::Run, arguments)?;
     let ports = ports(&flags.cluster, members)?;
@@ -76,7 +78,7 @@ pub(crate) fn run(flags: flags::Run, arguments: &Arguments) -> Result<(), Failur
 /// `kvorum explore`.
 pub(crate) fn explore(flags: flags::Explore, arguments: &Arguments) -> Result<(), Failure> {
     remove_reports(&flags.report, Mode::Explore);
-    let members = flags.shape.members.unwrap_or(1);
+    let members = flags.shape.members;
     let schedule = schedule(flags.schedule.as_deref(), &flags.faults, members)?;
     let options = options(&flags.cluster, members, flags.shape.errors, Mode::Explore, arguments)?;
     let (ports, parallel) = (ports(&flags.cluster, members)?, flags.parallel.unwrap_or(1));
@@ -122,8 +124,8 @@ pub(crate) fn explore(flags: flags::Explore, arguments: &Arguments) -> Result<()
 /// `kvorum failover`.
 pub(crate) fn failover(flags: flags::Failover, arguments: &Arguments) -> Result<(), Failure> {
     remove_reports(&flags.report, Mode::Failover);
-    let options = options(&flags.cluster, MEMBERS, None, Mode::Failover, arguments)?;
-    let ports = ports(&flags.cluster, MEMBERS)?;
+    let options = options(&flags.cluster, FAILOVER_MEMBERS, None, Mode::Failover, arguments)?;
+    let ports = ports(&flags.cluster, FAILOVER_MEMBERS)?;
     let base =
         runs(arguments, "failover -- ./my-service", &flags.instances, ports, flags.parallel)?;
     let scenarios = Scenario::select(faults(&flags.faults).as_deref().unwrap_or(Scenario::DEFAULT));

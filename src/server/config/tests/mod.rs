@@ -118,7 +118,7 @@ socket-reuse-port strict-reconfig-check tls-max-version tls-min-version trusted-
 version wal-dir warning-apply-duration warning-unary-request-duration watch-progress-notify-interval";
 
 /// Flags that etcd does not have.
-const OWN_FLAGS: [&str; 12] = [
+const OWN_FLAGS: [&str; 11] = [
     "in-memory",
     "value-cache-bytes",
     "drain-after-leader-loss",
@@ -130,7 +130,6 @@ const OWN_FLAGS: [&str; 12] = [
     "initial-snapshot-bump-revision",
     "join",
     "join-user",
-    "import-etcd-data",
 ];
 
 #[test]
