@@ -34,6 +34,7 @@ impl Change {
     }
 
     /// The put of this encoded version, or else a delete, without its lease and the version that it replaced.
+    /// It is only for watchers, which read the lease from the encoded version.
     pub(super) fn bare(key: &[u8], revision: Revision, put: Option<&Kv>) -> Change {
         let kv = put.cloned().unwrap_or_else(|| {
             let (key, mod_revision) = (Bytes::copy_from_slice(key), revision.main);

@@ -447,7 +447,7 @@ pub enum StorageError {
         source: io::Error,
     },
     /// An earlier call failed, so the storage cannot be used any more.
-    #[error("database {}: not available after an earlier error", .dir.display())]
+    #[error("database {}: not available after an earlier error; fix its cause, and restart the server", .dir.display())]
     Failed {
         /// The checkpoint's directory.
         dir: PathBuf,

@@ -27,6 +27,9 @@ const COMPRESSED: u32 = 1 << 31;
 const SAVED_PART_MIN: usize = 4;
 /// LZ4 cannot shrink data by a larger factor. This limits the memory for an invalid length.
 const RATIO_MAX: usize = 256;
+/// Only a request far above the default limit can cause this.
+pub(crate) const TOO_LONG: &str =
+    "a record is too long for the value file; lower --max-request-bytes";
 const HAS_ROOM: &str = "the buffer of a block has room for its header and its payload";
 
 /// Encodes blocks. It keeps its buffer, because a copy into new memory takes ten times as long as one into used memory.
@@ -50,7 +53,7 @@ impl Encoder {
         let block = compressed.unwrap_or(plain);
         let (mut header, payload) = block.split_at_mut_checked(HEADER_BYTES).must(HAS_ROOM);
         let len = u32::try_from(payload.len()).ok().filter(|len| *len < COMPRESSED);
-        let len = len.ok_or_else(|| io::Error::other("a value is too long for the value file"))?;
+        let len = len.ok_or_else(|| io::Error::other(TOO_LONG))?;
         header.put_u32_le(if is_compressed { len | COMPRESSED } else { len });
         header.put_u32_le(checksum(offset, payload, is_compressed));
         Ok(block)

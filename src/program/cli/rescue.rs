@@ -35,7 +35,7 @@ pub(crate) fn run(wal_dir: Option<&str>, arguments: &Arguments) -> Result<String
         text.push_str("If the cluster has other members, they may have later writes.\n");
     }
     if missing.is_empty() {
-        return Ok(text + "Nothing is missing.\n");
+        return Ok(text + "No data was found to be missing.\n");
     }
     stdout::write(format!("{text}Missing:{}\n", list(&missing)))?;
     let message = "the snapshot lacks the data listed above. If you have a backup or another member, \

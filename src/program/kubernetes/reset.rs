@@ -108,7 +108,9 @@ impl Resets<'_> {
         if let Some(action) = applied.permanent {
             return Ok(json!({ "permanent_action": action.to_string() }));
         }
-        ended.map_err(|error| format!("cannot stop the faults: {error}"))?;
+        ended.map_err(|error| {
+            format!("cannot stop the faults: {error}; start a new control plane")
+        })?;
         self.reset_keys(&saved.keys).await?;
         for (path, content) in &saved.files {
             fs::write(path, content).map_err(|error| unwritable(self.directory, &error))?;

@@ -97,7 +97,7 @@ async fn a_stopped_member_is_saved_completely_and_is_not_changed() {
 
     let before = [checksums(&stage.path("data")), checksums(&stage.path("wal"))];
     let (code, text) = stage.tool(&["rescue", "data", "saved", "--wal-dir", "wal"]);
-    assert!(code == 0 && text.contains("Nothing is missing"), "{text}");
+    assert!(code == 0 && text.contains("No data was found to be missing"), "{text}");
     assert!(before == [checksums(&stage.path("data")), checksums(&stage.path("wal"))]);
     let (code, text) = stage.tool(&["rescue", "data", "saved"]);
     assert!(code == 1 && text.contains("saved exists"), "{text}");

@@ -357,8 +357,8 @@ impl Engine {
                     tracing::error!(
                         index,
                         "the states of the members differ, and none has a majority: find the right \
-                         one (etcdctl endpoint hashkv), replace the other members, and disarm the \
-                         alarm (etcdctl alarm disarm)"
+                         one (etcdctl endpoint hashkv), save a snapshot of it, and restore all \
+                         members from that snapshot"
                     );
                 }
                 self.raise_corrupt(0).await;

@@ -216,7 +216,7 @@ impl RecordFile {
     pub(super) fn push(&mut self, key: &[u8], value: &[&[u8]]) -> io::Result<Option<Block>> {
         let value_len: usize = value.iter().map(|part| part.len()).sum();
         let record_len = RECORD_HEADER_BYTES + key.len() + value_len;
-        let too_long = |_| io::Error::other("a key or value is too long for the value file");
+        let too_long = |_| io::Error::other(block::TOO_LONG);
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         let value_len = u32::try_from(value_len).map_err(too_long)?;
         let is_full = self.buffers.pending.len() + record_len > block::HEADER_BYTES + BLOCK_BYTES;
