@@ -166,15 +166,20 @@ test_package() {
     stop
 }
 
-# test_beside_etcd KIND INSTALL: installs a package on a machine with data of etcd.
+# test_beside_etcd KIND INSTALL DATA_DIR: installs a package on a machine with data of etcd.
 test_beside_etcd() {
     local kind=$1 install=$2 root=$work/$1-etcd
     cp -a "$base" "$root"
-    mkdir -p "$root/var/lib/etcd/default/member"
+    mkdir -p "$root$3/member" "$root/run/systemd/system"
+    # There is no systemd in the chroot, so this records what it would be asked to do.
+    printf '#!/bin/sh\necho "$*" >>/systemctl.log\n' >"$root/usr/bin/systemctl"
+    chmod +x "$root/usr/bin/systemctl"
     cp "$artifact.$kind" "$root/"
     "$install" "$root" "/$name.$kind" >"$log.$kind" 2>&1 || fail "the $kind package cannot be installed: $(cat "$log.$kind")"
-    grep -q "not started, because /var/lib/etcd" "$log.$kind" || fail "the $kind package does not mention etcd's data"
-    pass "$kind: the installation warns of etcd's data"
+    grep -qF "cp -r $3/member " "$log.$kind" || fail "the $kind package does not say how to use etcd's data"
+    ! grep -E 'start|preset|enable' "$root/systemctl.log" || fail "the $kind package starts or enables the service"
+    [ -z "$(find "$root/etc/systemd" -name kvorum.service)" ] || fail "the $kind package enables the service"
+    pass "$kind: the service stays disabled beside data of etcd"
 }
 
 install_deb() { chroot "$1" dpkg --install "$2"; }
@@ -185,7 +190,7 @@ remove_rpm() { rpm --root "$1" --erase kvorum; }
 
 test_package deb install_deb remove_deb
 test_package rpm install_rpm remove_rpm
-test_beside_etcd deb install_deb
-test_beside_etcd rpm install_rpm
+test_beside_etcd deb install_deb /var/lib/etcd/default
+test_beside_etcd rpm install_rpm /var/lib/etcd/default.etcd
 
 echo "$passed passed, 0 failed"

@@ -36,11 +36,11 @@ pub(crate) struct Flags {
     /// List of this member's peer URLs to advertise to the rest of the cluster
     #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Ignore snapshot integrity hash value (required if copied from data directory)
+    /// Accept a file without a checksum, such as etcd's member/snap/db, or a data directory without its raft log
     #[arg(long)]
     skip_hash_check: bool,
-    /// By default, the restore raises the revision above every revision that clients can have seen. 0 keeps the snapshot's
-    /// revision instead. Any other number raises it by that number or as by default, whichever is more
+    /// By default, the restore raises the revision above every revision that clients can have seen, so Kubernetes needs
+    /// no flag. 0 keeps the snapshot's revision instead. Any other number is a minimum for the increase
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Discard the history before the raised revision (required if --bump-revision > 0, disallowed otherwise)

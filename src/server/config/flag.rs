@@ -530,9 +530,9 @@ flags! {
         /// Keep all data in memory, for tests. It is lost when the server stops. --data-dir is
         /// rejected, unless --auto-tls or --peer-auto-tls needs it for a certificate.
         "in-memory" in_memory: bool = false, Same, Works;
-        /// Memory for values, in bytes. A small store, of up to half this size and at most 32 MiB, keeps all
-        /// values in memory. A larger store caches the newest and the most frequently read values, and reads the
-        /// others from disk. 0 derives the size from the memory of the machine or container.
+        /// Memory for values, in bytes. A small store, which has at most half this size, keeps all values in memory.
+        /// A larger store caches some of the newest and of the most frequently read values, and reads the others
+        /// from disk. 0 derives the size from the memory of the machine or container.
         "value-cache-bytes" value_cache_bytes: u64 = 0, Same, Works;
         /// Send clients to the other members after this member has been unable to serve for this time,
         /// such as 2s. Set it only if the clients have several endpoints. 0 means never.
@@ -554,8 +554,8 @@ flags! {
         /// new cluster need the same file. A member that has data, or joins a cluster, ignores it.
         "initial-snapshot" initial_snapshot: Option<PathBuf> = None, Same, Works;
         /// By default, a start from --initial-snapshot raises the revision above every revision that clients can
-        /// have seen. 0 keeps the snapshot's revision instead. Any other number raises it by that number or as by
-        /// default, whichever is more, and discards the history.
+        /// have seen. 0 keeps the snapshot's revision instead. Any other number is a minimum for the increase,
+        /// and discards the history.
         "initial-snapshot-bump-revision" initial_snapshot_bump_revision: Option<u64> = None, Same, Works;
         /// Peer URLs of members of a running cluster. A member without data joins that cluster, or replaces
         /// its earlier member there, and never creates a new cluster. The flag can stay for later starts.

@@ -356,9 +356,9 @@ impl Engine {
                 if rounds.logged.insert(0) {
                     tracing::error!(
                         index,
-                        "the states of the members differ, and none has a majority: find the right \
-                         one (etcdctl endpoint hashkv), save a snapshot of it, and restore all \
-                         members from that snapshot"
+                        "the states of the members differ, and none has a majority: start the members \
+                         that are down. If all run, compare their keys, save a snapshot of the right \
+                         member, and restore all members from it"
                     );
                 }
                 self.raise_corrupt(0).await;

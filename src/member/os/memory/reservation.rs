@@ -158,7 +158,7 @@ impl Drop for Reservation {
 }
 
 /// The records of a large response. They are in one allocation, which the allocator returns to the
-/// operating system at once.
+/// operating system at once, unless it becomes one of the [`SpareBuffers`].
 #[derive(Debug)]
 pub(crate) struct Buffer {
     pub(crate) bytes: Vec<u8>,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::ValueHint::AnyPath;
-use clap::builder::{Resettable, StyledStr};
 use kvorum::config::LogLevel;
 use kvorum::testing::{Error, MEMBERS_MAX, Selector};
+use kvorum_member::invariant::Must as _;
 use kvorum_server::config::parse_duration;
 
 use super::super::Failure;
@@ -62,8 +62,9 @@ pub(crate) struct Run {
     pub(super) known: Option<String>,
     #[arg(long, help = FAULTS, value_name = "KINDS")]
     pub(super) faults: Vec<String>,
-    /// Stop the faults after this time. If COMMAND does not exit within --quiet-time after that, it counts as hanging
-    /// [default: no limit]. With --duration, it is the time limit for the scripts of --ready and --check instead
+    /// Time limit for each phase of a run: becoming ready, running, and --check. When it is over for running, the faults
+    /// stop, and COMMAND counts as hanging unless it exits within --quiet-time. --duration replaces the limit for running
+    /// [default: 2m to become ready, otherwise no limit]
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) timeout: Option<Duration>,
     /// Treat COMMAND as a service that does not exit, and cause faults for this time
@@ -170,7 +171,7 @@ pub(crate) struct Failover {
 /// `failover` lacks these, because it always has three members, with etcd's errors.
 #[derive(Args)]
 pub(super) struct Shape {
-    /// Number of members
+    /// Number of members, from 1 to 9
     #[arg(long, value_name = "N", default_value = "3", value_parser = members)]
     pub(super) members: usize,
     /// What happens to requests when the leader changes: they fail as in etcd (etcd), or the members retry them (kvorum)
@@ -273,9 +274,9 @@ pub(super) enum Start {
     Request,
 }
 
-fn help_of_option(name: &str) -> Resettable<StyledStr> {
+fn help_of_option(name: &str) -> &'static str {
     let option = Selector::OPTIONS.into_iter().find(|(other, _)| *other == name);
-    option.map(|(_, help)| help.into()).into()
+    option.map(|(_, help)| help).must("each flag of an action is an option of its selector")
 }
 
 /// Reads `--members`.
