@@ -73,6 +73,8 @@ STEP = re.compile(
 ERASED = re.compile(r"[^\n]*\r\x1b\[K")
 # Rust's tests colour their results in any terminal, which would hide them from a filter.
 RUST_TEST_COLOUR = re.compile(r"\x1b\[3\dm(\w+)\x1b\(B\x1b\[m")
+# They print this line only on a busy machine.
+RUST_TEST_IS_SLOW = re.compile(r"^test \S+ has been running for over .*\n", re.MULTILINE)
 COLOUR = re.compile(r"\x1b\[1;(\d+)m(.*?)\x1b\[0m")
 COLOURS = {"31": "#ff7b72", "32": "#56d364", "33": "#e3b341"}
 
@@ -164,7 +166,8 @@ def in_terminal(command: str, is_zsh: bool) -> tuple[int, str]:
     code = process.wait()
     timeout.cancel()
     os.close(screen)
-    return code, ERASED.sub("", RUST_TEST_COLOUR.sub(r"\1", output.decode()))
+    text = RUST_TEST_IS_SLOW.sub("", RUST_TEST_COLOUR.sub(r"\1", output.decode()))
+    return code, ERASED.sub("", text)
 
 
 def plain(text: str) -> str:
