@@ -75,9 +75,12 @@ async fn a_cluster_that_was_created_again_and_a_survivor_both_keep_their_data() 
     cluster[0].spawn();
     (0..3).for_each(|at| cluster[at].wait_for_log(MISMATCH));
     cluster[0].kill();
-    // The survivor removes the others, which must not take that for their own removal.
-    cluster[1].forget_log();
     cluster[0].spawn_with(&[FORCE]);
+    assert_stops(&mut cluster, 0, 1, "has the data of another cluster");
+    // As a separate cluster, the survivor removes the others, which must not take that for their own removal.
+    cluster[1].forget_log();
+    let only_itself = format!("--initial-cluster=m1={}", cluster[0].peer_url());
+    cluster[0].spawn_with(&[FORCE, &only_itself]);
     cluster[0].wait_until_healthy();
     cluster[1].restart();
     cluster[1].wait_for_log(MISMATCH);

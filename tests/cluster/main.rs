@@ -24,6 +24,7 @@ mod lost_directory;
 mod membership;
 mod no_leader;
 mod one_holder;
+mod one_store;
 mod peer_log;
 mod peer_urls;
 mod ports;

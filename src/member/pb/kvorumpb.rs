@@ -602,7 +602,7 @@ pub struct Responder {
     pub name: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A majority has confirmed its leader. Only a linearizable request finds that out.
+    /// It has a leader. If the request is linearizable, a majority has confirmed that leader.
     #[prost(bool, tag = "4")]
     pub has_leader: bool,
     /// The member of the last removal in its log, which need not be committed yet; 0 if it knows of none.
@@ -611,6 +611,9 @@ pub struct Responder {
     /// Identifies the data of --initial-snapshot with which it would create its member, or has created it in this run. 0 if unknown.
     #[prost(fixed64, tag = "9")]
     pub initial_snapshot: u64,
+    /// No key has ever been written to its store. False if that is unknown.
+    #[prost(bool, tag = "10")]
+    pub has_empty_store: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -228,7 +228,7 @@ impl Published {
     }
 
     /// Whether this member has applied all entries that were committed before its start.
-    pub(crate) fn has_caught_up(&self) -> bool {
+    pub fn has_caught_up(&self) -> bool {
         self.caught_up.load(Ordering::Acquire)
     }
 

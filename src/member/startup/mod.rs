@@ -24,12 +24,14 @@ mod directories;
 mod disposable;
 pub mod error;
 pub(crate) mod force;
+pub mod force_marker;
 pub(crate) mod import;
 #[cfg(test)]
 mod install_tests;
 pub mod join;
 pub mod leftovers;
 mod overwritten;
+pub mod preview;
 pub mod recover;
 pub mod repair;
 pub mod rescue;

@@ -34,6 +34,7 @@ use kvorum_member::runtime::messages::{Proposal, ProposedChange, RaftInput, Trac
 use kvorum_member::runtime::proposer::change_of;
 use kvorum_member::runtime::stop_file::StopFile;
 use kvorum_member::snapshot::transfer::OutgoingSnapshots;
+use kvorum_member::startup::preview::EMPTY_REVISION;
 use kvorum_member::state::{Access, protocol};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt as _;
@@ -66,7 +67,7 @@ const OTHER_CLUSTER: &str =
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
-    /// Who this member says that it is.
+    /// Who this member says that it is, and whether its store was empty at its start.
     pub(super) responder: Responder,
     pub(super) raft: Mailbox<RaftInput>,
     pub(super) incoming: Incoming,
@@ -334,9 +335,14 @@ impl Receiver for PeerService {
     async fn members(&self, linearizable: bool) -> Result<MembersResponse, Error> {
         // If a cluster of one has added a voter, it has no majority until that voter has
         // joined. Answer with this member's own list then.
-        let has_leader = linearizable && self.is_up_to_date().await;
+        let has_leader =
+            if linearizable { self.is_up_to_date().await } else { self.engine.has_leader() };
         let last_removed = self.engine.shared().published.last_removed();
-        let responder = Some(Responder { has_leader, last_removed, ..self.responder.clone() });
+        // The revision alone does not tell, because the member may have yet to apply its log.
+        let has_empty_store =
+            self.responder.has_empty_store && self.engine.header().revision == EMPTY_REVISION;
+        let responder =
+            Some(Responder { has_leader, last_removed, has_empty_store, ..self.responder.clone() });
         Ok(MembersResponse { responder, ..self.engine.members_response() })
     }
 

@@ -164,26 +164,35 @@ fn an_initial_cluster_of_other_members_than_the_datas_is_told() {
     }
 }
 
-/// Two nodes that have each run alone, and now have the flags of one cluster.
-fn installed_alone(dir: &Path, state: &str) -> [TestServer; 2] {
+/// Two nodes that have each run alone, and now have the flags of one cluster. `has_own_urls` is false for the start
+/// after a package's installation, which advertises the default peer URL.
+fn installed_alone(dir: &Path, state: &str, has_own_urls: bool) -> [TestServer; 2] {
     let mut nodes = ["a", "b"].map(|name| TestServer::named(&server::kvorum(), dir, name, &[]));
     let both = format!("--initial-cluster={}", initial_cluster(&nodes));
     for node in &mut nodes {
+        let peer_port = node.peer_port;
+        if !has_own_urls {
+            node.peer_port = 0;
+        }
         node.serve();
         node.terminate();
+        node.peer_port = peer_port;
         node.flags = vec![both.clone(), format!("--initial-cluster-state={state}")];
     }
     nodes
 }
 
 #[test]
-fn a_node_that_has_run_alone_is_refused_in_a_new_cluster_until_its_data_is_moved() {
+fn a_node_from_a_start_without_flags_is_refused_in_a_cluster_until_its_data_is_moved() {
     let dir = tempfile::tempdir().unwrap();
-    let mut nodes = installed_alone(dir.path(), "new");
+    let mut nodes = installed_alone(dir.path(), "new", false);
     for node in &mut nodes {
-        node.spawn();
-        node.wait_for_log("has the data of a cluster of one");
-        assert!(!node.ended().success());
+        for state in ["new", "existing", "auto"] {
+            node.forget_log();
+            node.spawn_with(&[&format!("--initial-cluster-state={state}")]);
+            node.wait_for_log("has the data of a cluster of one");
+            assert!(!node.ended().success());
+        }
         fs::rename(node.data_dir(), node.data_dir().with_extension("old")).unwrap();
     }
     nodes.iter_mut().for_each(TestServer::spawn);
@@ -194,18 +203,20 @@ fn a_node_that_has_run_alone_is_refused_in_a_new_cluster_until_its_data_is_moved
 
 #[test]
 fn a_node_that_has_run_alone_is_refused_beside_an_existing_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let [mut first, mut second] = installed_alone(dir.path(), "existing");
-    first.serve();
-    second.spawn();
-    second.wait_for_log("has the data of another cluster");
-    assert!(!second.ended().success());
+    for state in ["new", "existing"] {
+        let dir = tempfile::tempdir().unwrap();
+        let [mut first, mut second] = installed_alone(dir.path(), state, true);
+        first.serve();
+        second.spawn();
+        second.wait_for_log("has the data of another cluster");
+        assert!(!second.ended().success());
+    }
 }
 
 #[tokio::test]
 async fn a_node_that_is_killed_after_member_add_restarts_with_the_longer_list() {
     let dir = tempfile::tempdir().unwrap();
-    let [mut first, second] = installed_alone(dir.path(), "new");
+    let [mut first, second] = installed_alone(dir.path(), "new", true);
     let longer_list = std::mem::take(&mut first.flags);
     first.serve();
     let request = MemberAddRequest { peer_ur_ls: vec![second.peer_url()], is_learner: true };

@@ -93,7 +93,7 @@ pub enum Refused {
 
 /// One member's view of the data directories. A method that returns [`Stored`] only computes the new state. The caller
 /// first writes that state to disk, and then calls [`KnownDirectories::set_stored`].
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct KnownDirectories {
     /// The ID of this member.
     own: u64,

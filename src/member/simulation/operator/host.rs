@@ -7,11 +7,13 @@ use super::super::disk::Disk;
 use super::super::member::{Life, Timing};
 use super::super::random::Random;
 use super::super::{Failure, Planted};
+use crate::log::BOOTSTRAP;
 use crate::pb::kvorumpb::MemberRecord;
 use crate::peer::directories::{KnownDirectories, Stored, Usage};
-use crate::startup::decision::{self, OwnMember};
+use crate::startup::decision::{self, OwnCluster, OwnMember};
 use crate::startup::error::OpenError;
 use crate::startup::force;
+use crate::startup::preview::Preview;
 use crate::startup::recover::{self, Bootstrap};
 
 pub(super) const TIMING: Timing = Timing {
@@ -123,15 +125,19 @@ impl Host {
         let Some(directory) = &self.directory else { return Ok(decision::Directory::Empty) };
         let (state, _, log) =
             directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
+        let mut preview = Preview::new(&state);
+        preview.add(&log.entries);
+        let directories = KnownDirectories::new(state.member_id(), 0, directory.stored.clone());
+        let cluster = OwnCluster::new(recover::identity(&state), &preview, directories);
         Ok(decision::Directory::Member(OwnMember {
-            identity: recover::identity(&state),
-            members: state.members().records(),
+            cluster,
+            committed_members: state.members().records(),
             applied_index: state.applied().index,
-            directories: KnownDirectories::new(state.member_id(), 0, directory.stored.clone()),
             begins_with_restore: directory.is_restored,
+            has_run: !log.entries.is_empty() || log.start.index > BOOTSTRAP.index,
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
-            has_changed_members: !state.members().removed().is_empty()
-                || log.entries.iter().any(crate::raft::is_change),
+            // The operator never leaves the flag in place.
+            was_forced: false,
         }))
     }
 

@@ -165,14 +165,14 @@ impl Site {
             let mut runs = listeners.filter_map(|to| self.hosts[to].run.as_ref());
             answers.was_removed = runs.any(|run| run.life.shared.published.is_removed(id));
         }
-        // With etcd's flags, only the first answer counts, and any peer can be the first.
+        // For an empty node with `existing`, only the first answer counts, and any peer can be the first.
         let first = self.random.index(answers.received.len().max(1));
-        if flags.mode != Mode::Join {
+        if flags.mode == Mode::Existing && self.hosts[host].directory.is_none() {
             answers.received = Vec::from_iter(answers.received.get(first).cloned());
-        }
-        if let (Mode::Existing, Some(answer)) = (flags.mode, answers.received.first()) {
-            let Ok(id) = bootstrap.added_id(&answer.cluster) else { return Ok(None) };
-            answers.added_id = Some(id);
+            if let Some(answer) = answers.received.first() {
+                let Ok(id) = bootstrap.added_id(&answer.cluster) else { return Ok(None) };
+                answers.added_id = Some(id);
+            }
         }
         Ok(Some(decide(&flags, &directory, &answers)))
     }
@@ -195,7 +195,9 @@ impl Site {
             }
             // `Operator::join` makes the calls of a join, when the operator wants that host.
             Some(Decision::Join { .. }) => return Ok(()),
-            Some(Decision::Refuse(Refusal::Emptied(_) | Refusal::OtherCluster(_))) => {
+            Some(Decision::Refuse(
+                Refusal::Emptied(_) | Refusal::OtherCluster(_) | Refusal::DataElsewhere(_),
+            )) => {
                 self.advise(host);
                 return Ok(());
             }

@@ -3,8 +3,11 @@
 //! In Kubernetes a pod can get the former address of another pod, while DNS still has the stale record. So a response
 //! identifies its sender. The called URL is used only for `--join`, which names no node.
 
+use std::time::Duration;
+
 use super::inputs::Node;
 use super::outcome::Objection;
+use crate::log::BOOTSTRAP;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
 use crate::peer::directories::DirectoryIds;
 use crate::state::reconfig::quorum;
@@ -26,6 +29,8 @@ pub struct Answers {
     pub added_id: Option<u64>,
     /// Whether a member says that the learner of an [interrupted join](super::interrupted_join) was removed.
     pub was_removed: bool,
+    /// The time since the first round.
+    pub waited: Duration,
 }
 
 impl Answers {
@@ -58,9 +63,32 @@ impl Answer {
         }
     }
 
+    /// Whether the sender has exactly this name and these URLs. A node can reach itself at a listed URL.
+    pub(super) fn is_sent_by(&self, node: &Node) -> bool {
+        let responder = self.cluster.responder.as_ref();
+        responder.is_some_and(|it| it.name == node.name && it.peer_urls == node.urls)
+    }
+
     /// Whether the node has no data.
     pub fn is_empty(&self) -> bool {
         self.cluster.members.is_empty()
+    }
+
+    /// Whether the node is a member that has served, has worked with a peer, or was restored.
+    pub(super) fn has_history(&self) -> bool {
+        let members = &self.cluster.members;
+        let has_entries = self.cluster.applied_index > BOOTSTRAP.index;
+        !self.is_empty() && (has_entries || members.iter().any(|member| self.is_used(member)))
+    }
+
+    /// Whether the node is known to be a member to whose store no key has ever been written.
+    pub(super) fn has_empty_store(&self) -> bool {
+        self.cluster.responder.as_ref().is_some_and(|responder| responder.has_empty_store)
+    }
+
+    /// Whether the node is a running member that has a leader.
+    pub(super) fn has_leader(&self) -> bool {
+        self.cluster.responder.as_ref().is_some_and(|responder| responder.has_leader)
     }
 
     /// The ID of the member that responded, if it is known.
@@ -72,6 +100,16 @@ impl Answer {
     pub(super) fn snapshot_id(&self) -> Option<u64> {
         let id = self.cluster.responder.as_ref()?.initial_snapshot;
         if id == 0 { None } else { Some(id) }
+    }
+
+    /// Whether the node's cluster has the member `id`.
+    pub(super) fn lists(&self, id: u64) -> bool {
+        self.cluster.members.iter().any(|member| member.id == id)
+    }
+
+    /// The member of the node's cluster that has a URL of `node`.
+    pub(super) fn member_at(&self, node: &Node) -> Option<&MemberRecord> {
+        self.cluster.members.iter().find(|member| node.has_url_of(member))
     }
 
     pub(super) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {

@@ -13,21 +13,24 @@ use std::collections::BTreeSet;
 use super::answers::{Answer, Answers};
 use super::inputs::{Flags, Founder, Mode};
 use super::outcome::{Decision, Objection, Refusal};
-use crate::pb::kvorumpb::MembersResponse;
+use crate::log::Identity;
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+use crate::state::reconfig::quorum;
 
 /// Decides whether a node without data creates a cluster, joins one, waits or refuses to start.
 pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
-    // For `new` and `existing`, the member list of any running member is enough.
-    let running = answers.received.iter().find(|answer| !answer.is_empty());
-    let running = running.map(|answer| &answer.cluster);
     match (flags.mode, flags.founder) {
         (Mode::New | Mode::Auto, None) => Decision::Refuse(Refusal::NotListed),
-        (Mode::New, Some(founder)) => create_unless_known(founder, running),
+        (Mode::New, Some(founder)) => create_unless_data_exists(flags, founder, answers),
         (Mode::Auto, Some(founder)) => create_or_join(flags, founder, answers),
-        (Mode::Existing, _) => match running.zip(answers.added_id) {
-            Some((cluster, id)) => start_as_added(cluster, id),
-            None => Decision::Refuse(Refusal::NoPeerAnswered),
-        },
+        (Mode::Existing, _) => {
+            // The member list of any running member is enough.
+            let running = answers.received.iter().find(|answer| !answer.is_empty());
+            match running.zip(answers.added_id) {
+                Some((answer, id)) => start_as_added(&answer.cluster, id),
+                None => Decision::Refuse(Refusal::NoPeerAnswered),
+            }
+        }
         (Mode::Join, _) => {
             let urls = flags.others.iter().flat_map(|node| node.urls.clone());
             // The cluster ID 0 accepts any cluster.
@@ -36,19 +39,52 @@ pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
     }
 }
 
-/// Decides for `--initial-cluster-state=new`: creates the member unless it has run before or was removed.
-/// As in etcd, no response is needed, because the members of a new cluster start in any order.
-fn create_unless_known(founder: Founder, running: Option<&MembersResponse>) -> Decision {
-    let Some(cluster) = running else { return Decision::Create };
-    let id = founder.identity.member_id;
-    match cluster.members.iter().find(|member| member.id == id) {
-        // A running member publishes its client URLs.
-        Some(own) if !own.client_urls.is_empty() => Decision::Refuse(Refusal::Emptied(id)),
-        // The same cluster ID means the same initial members, so this one was a member and has been removed.
-        None if cluster.cluster_id == founder.identity.cluster_id => {
-            Decision::Refuse(Refusal::Removed(id))
+/// Decides for `--initial-cluster-state=new`: creates the member unless it has run before, or its cluster could take the
+/// place of another node's data. As in etcd, no response is needed, because the members of a new cluster start in any
+/// order.
+fn create_unless_data_exists(flags: &Flags, founder: Founder, answers: &Answers) -> Decision {
+    let members = Vec::from_iter(answers.received.iter().filter(|answer| !answer.is_empty()));
+    if let Some(refusal) =
+        members.iter().find_map(|answer| refusal_to_create(flags, founder, answer))
+    {
+        return Decision::Refuse(refusal);
+    }
+    // A cluster that is further than this node's first state has data. Its voters without that data must not be a
+    // quorum, because they could elect a leader that lacks it. So a node that was restored alone is not outvoted.
+    let has_data = |answer: &Answer| answer.cluster.applied_index > founder.first_index;
+    for node in &flags.others {
+        let Ok(answer) = answers.of(node) else { continue };
+        let lacks_data = |voter: &&MemberRecord| {
+            let has_answered =
+                |other: &&Answer| other.member_id() == Some(voter.id) && has_data(other);
+            !answer.is_used(voter) && !members.iter().any(has_answered)
+        };
+        let can_be_outvoted =
+            answer.voters().filter(lacks_data).count() >= quorum(answer.voters().count());
+        if has_data(answer) && can_be_outvoted {
+            return Decision::Wait(vec![(node.name.clone(), Objection::HasData)]);
         }
-        _ => Decision::Create,
+    }
+    Decision::Create
+}
+
+/// Why `--initial-cluster-state=new` is wrong for this node, given the answer of a member.
+fn refusal_to_create(flags: &Flags, founder: Founder, answer: &Answer) -> Option<Refusal> {
+    let Identity { cluster_id, member_id } = founder.identity;
+    let is_same_cluster = answer.cluster.cluster_id == cluster_id;
+    // After a restore with another token, or a change of peer URLs, the member of this node has another ID.
+    let is_own = |member: &&MemberRecord| {
+        member.id == member_id || !is_same_cluster && flags.own.has_url_of(member)
+    };
+    match answer.cluster.members.iter().find(is_own) {
+        // A running member publishes its client URLs.
+        Some(own) if !own.client_urls.is_empty() => Some(Refusal::Emptied(own.id)),
+        // The same cluster ID means the same initial members, so this one was a member and has been removed.
+        None if is_same_cluster => Some(Refusal::Removed(member_id)),
+        // A member that has only been created may be the one whose flags are wrong.
+        _ if is_same_cluster || !answer.has_history() => None,
+        Some(_) => Some(Refusal::Added(answer.url.clone())),
+        None => Some(Refusal::NotAdded(answer.url.clone())),
     }
 }
 

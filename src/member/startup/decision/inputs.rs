@@ -2,7 +2,8 @@
 
 use crate::log::{BOOTSTRAP, Identity};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
-use crate::peer::directories::{KnownDirectories, Usage};
+use crate::peer::directories::KnownDirectories;
+use crate::startup::preview::Preview;
 use crate::startup::recover::Bootstrap;
 use crate::startup::stage::RESTORED;
 use crate::state::members::{Members, member_id};
@@ -29,6 +30,19 @@ pub struct Node {
     pub urls: Vec<String>,
 }
 
+impl Node {
+    pub(super) fn has_url_of(&self, member: &MemberRecord) -> bool {
+        member.peer_urls.iter().any(|url| self.urls.contains(url))
+    }
+
+    /// A member that has yet to publish its name gets its URLs as a name.
+    pub(super) fn of_member(member: &MemberRecord) -> Node {
+        let urls = member.peer_urls.clone();
+        let name = if member.name.is_empty() { urls.join(",") } else { member.name.clone() };
+        Node { name, urls }
+    }
+}
+
 /// This node as an initial member of the cluster that its flags would create.
 #[derive(Debug, Clone, Copy)]
 pub struct Founder {
@@ -46,8 +60,9 @@ pub struct Flags {
     /// `--force-new-cluster`.
     pub is_forced: bool,
     pub has_wal_dir: bool,
-    /// With discovery: the default peer URLs, if the node advertises others. A member with them predates these flags.
-    pub urls_before_discovery: Option<Vec<String>>,
+    pub has_discovery: bool,
+    /// The peer URLs of a server without flags.
+    pub default_urls: Vec<String>,
     pub own: Node,
     pub others: Vec<Node>,
     /// `None` if `--initial-cluster` lacks `--name`.
@@ -73,7 +88,8 @@ impl Flags {
             mode,
             is_forced,
             has_wal_dir: false,
-            urls_before_discovery: None,
+            has_discovery: false,
+            default_urls: Vec::new(),
             own,
             others,
             founder,
@@ -90,9 +106,12 @@ impl Flags {
         flags
     }
 
-    /// Whether `--initial-cluster` has more than one node. A single one with another name is this node, renamed.
-    pub(super) fn lists_several_nodes(&self) -> bool {
-        self.others.len() + usize::from(self.founder.is_some()) > 1
+    /// The other nodes, for a member with data. If `--initial-cluster` has a single node with another name, that is
+    /// this node, renamed.
+    pub(super) fn listed_beside_member(&self) -> &[Node] {
+        let is_renamed =
+            self.mode != Mode::Join && self.founder.is_none() && self.others.len() == 1;
+        if is_renamed { &[] } else { &self.others }
     }
 
     /// This node's response to the `Members` RPC until it has decided. A node without data lists no members. It
@@ -106,10 +125,11 @@ impl Flags {
         let mut answer = MembersResponse::default();
         match (directory, self.founder) {
             (Directory::Member(own), _) => {
-                answer.cluster_id = own.identity.cluster_id;
-                answer.members.clone_from(&own.members);
+                answer.cluster_id = own.cluster.identity.cluster_id;
+                answer.members.clone_from(&own.committed_members);
                 answer.applied_index = own.applied_index;
-                responder.member_id = own.identity.member_id;
+                responder.member_id = own.cluster.identity.member_id;
+                responder.has_empty_store = own.cluster.has_empty_store;
                 // An empty node does not create itself as a member whose removal is in the log.
                 responder.last_removed = own.last_removed.unwrap_or(0);
             }
@@ -143,45 +163,79 @@ pub enum Directory {
     Member(OwnMember),
 }
 
-/// The member in the data directory, as of its checkpoint.
+/// The member in the data directory.
 #[derive(Debug)]
 pub struct OwnMember {
-    pub identity: Identity,
-    pub members: Vec<MemberRecord>,
+    pub cluster: OwnCluster,
+    /// The member list of the checkpoint. Other nodes get this one, because it has only committed changes.
+    pub committed_members: Vec<MemberRecord>,
+    /// The applied index of the checkpoint.
     pub applied_index: u64,
-    /// The IDs of the members' data directories.
-    pub directories: KnownDirectories,
     /// Whether the log begins with a restored snapshot.
     pub begins_with_restore: bool,
+    /// Whether the log has an entry or a vote.
+    pub has_run: bool,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub last_removed: Option<u64>,
-    /// Whether the checkpoint has a removed member, or the log adds or removes one.
-    pub has_changed_members: bool,
+    /// Whether its last start had `--force-new-cluster`.
+    pub was_forced: bool,
 }
 
 impl OwnMember {
     /// Whether the member was restored, and its directory is still unused: the member has neither been forced nor
     /// worked with another member since. The cluster that the snapshot came from may then still exist.
     pub(super) fn is_restored(&self) -> bool {
-        self.begins_with_restore && self.directories.is_unused()
-    }
-
-    /// Whether the member has created an empty cluster of one, and has neither been forced nor had another member since.
-    pub(super) fn is_standalone(&self) -> bool {
-        self.directories.stored().usage == Usage::Alone
-            && self.members.len() == 1
-            && !self.has_changed_members
+        self.begins_with_restore && self.cluster.directories.is_unused()
     }
 
     /// Whether the member is the learner of an unfinished join.
     pub(super) fn is_joining(&self) -> bool {
-        self.members.iter().any(|member| member.id == self.identity.member_id && is_joining(member))
+        let own_id = self.cluster.identity.member_id;
+        self.committed_members.iter().any(|member| member.id == own_id && is_joining(member))
+    }
+}
+
+/// What a starting or running member knows about its cluster.
+#[derive(Debug, Clone)]
+pub struct OwnCluster {
+    pub identity: Identity,
+    /// The newest member list. At a start, it includes the changes that are only in the log.
+    pub members: Vec<MemberRecord>,
+    /// The IDs of the members' data directories.
+    pub directories: KnownDirectories,
+    /// Whether no key has ever been written to the store.
+    pub has_empty_store: bool,
+}
+
+impl OwnCluster {
+    pub fn new(identity: Identity, preview: &Preview, directories: KnownDirectories) -> OwnCluster {
+        let (members, has_empty_store) = (preview.members(), preview.has_empty_store());
+        OwnCluster { identity, members, directories, has_empty_store }
     }
 
-    /// Whether all URLs of `node` belong to other members of this member's cluster.
+    /// This member, unless it was removed.
+    pub(super) fn record(&self) -> Option<&MemberRecord> {
+        self.members.iter().find(|member| member.id == self.identity.member_id)
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.iter().filter(|member| member.id != self.identity.member_id)
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.peers().next().is_none()
+    }
+
+    /// Whether all URLs of `node` belong to peers.
     pub(super) fn has_peer(&self, node: &Node) -> bool {
-        let peers = self.members.iter().filter(|member| member.id != self.identity.member_id);
-        let peer_urls: Vec<&String> = peers.flat_map(|peer| &peer.peer_urls).collect();
-        node.urls.iter().all(|url| peer_urls.contains(&url))
+        node.urls.iter().all(|url| self.peers().any(|peer| peer.peer_urls.contains(url)))
+    }
+
+    /// Whether `node` is a peer that has run in this cluster.
+    pub(super) fn has_used_peer(&self, node: &Node) -> bool {
+        let is_used = |peer: &MemberRecord| {
+            !peer.client_urls.is_empty() || self.directories.stored().ids.get(peer.id).is_some()
+        };
+        self.peers().any(|peer| node.has_url_of(peer) && is_used(peer))
     }
 }

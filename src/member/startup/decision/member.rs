@@ -1,82 +1,155 @@
 //! The decisions of a member that has data.
 //!
-//! With `auto`, all nodes have the same flags and can start in any order. So a restored member can start before the
-//! cluster of its snapshot.
-//!
 //! A member is *forced* if `--force-new-cluster` makes it remove all other members. Each data directory has a random
 //! *directory ID*, which the peers remember, and which forcing replaces. `own` is the member in this node's directory,
-//! and its *peers* are the others in its member list. `with_data` has the nodes that the flags list and that have
-//! answered with data. An *objection* is a reason to wait for a node.
+//! and its *peers* are the others in its member list. An *objection* is a reason to wait for a node.
 
 use super::answers::{Answer, Answers};
 use super::inputs::{Flags, Mode, Node, OwnMember};
-use super::outcome::{Decision, Objection, Refusal};
-use crate::pb::kvorumpb::MemberRecord;
-use crate::state::reconfig::quorum;
+use super::other_cluster::{Keys, conflicts, is_peer};
+use super::outcome::{Decision, FORCE_AGAIN_AFTER, Objection, Refusal};
+use super::running;
+use crate::peer::directories::Usage;
 
-/// The listed nodes that have data, with their answers. Some may still be starting.
-type NodesWithData<'a> = [(&'a Node, &'a Answer)];
+/// Returns a decision if its condition holds.
+pub(super) type Rule = fn(&Flags, &OwnMember, &Answers) -> Option<Decision>;
 
-/// Decides whether a member with data restarts, is forced, waits, is discarded or refuses to start. The checks follow
-/// the second table in the documentation of the parent module. The first one also covers the row for `existing`.
-pub(super) fn decide(flags: &Flags, own: &OwnMember, answers: &Answers) -> Decision {
-    let mut with_data = Vec::new();
-    for node in &flags.others {
-        if let Ok(answer) = answers.of(node)
-            && !answer.is_empty()
-        {
-            with_data.push((node, answer));
-        }
+/// The first five rows of the second table in the documentation of the parent module.
+pub(super) const RULES: [Rule; 5] = [
+    discard_removed_learner,
+    refuse_directory_from_default_flags,
+    ignore_forgotten_force_flag,
+    avoid_second_store,
+    wait_before_serving_a_restore,
+];
+
+/// The nodes whose answers [`decide`] needs.
+pub(super) fn nodes_to_ask(flags: &Flags, own: &OwnMember) -> Vec<Node> {
+    // Without a call, the node does not listen either, so no other node gives way to a directory that is refused.
+    if is_from_default_flags(flags, own) {
+        return Vec::new();
     }
-    // The start is refused if a listed node is in another cluster, and this node is meant to be in that one. Peers are
-    // not checked here, because they are checked when they connect.
-    for (node, answer) in &with_data {
-        let is_other_cluster =
-            is_unrelated(own, answer) || was_forced_apart(own, answer, &with_data);
-        if !own.has_peer(node)
-            && is_other_cluster
-            && belongs_in(&answer.cluster.members, own.identity.member_id, &own.members)
-        {
-            return Decision::Refuse(Refusal::OtherCluster(answer.url.clone()));
-        }
+    let mut nodes = flags.listed_beside_member().to_vec();
+    if is_forced_again(flags, own) {
+        // The flags can be older than the peers.
+        let mut peers = Vec::from_iter(own.cluster.peers().map(Node::of_member));
+        peers.retain(|peer| nodes.iter().all(|node| node.urls != peer.urls));
+        nodes.extend(peers);
+    } else if !flags.is_forced && running::nodes_to_ask(flags, &own.cluster).is_empty() {
+        // Peers are checked later, when they connect, so a start need not wait for peers that are down. With etcd's
+        // flags, the list of a member that has run can also name machines that are long gone.
+        let is_list_current = matches!(flags.mode, Mode::Auto | Mode::Join) || !own.has_run;
+        nodes.retain(|node| is_list_current && !own.cluster.has_peer(node));
     }
-    if flags.is_forced {
-        return Decision::Force;
-    }
-    // No answer could make this start safe: the other nodes may create their cluster later.
-    if flags.mode == Mode::New && own.is_standalone() && flags.lists_several_nodes() {
-        return Decision::Refuse(Refusal::Standalone);
-    }
-    // Discovery can create a cluster of one too, but with the URL that the node advertises.
-    if let Some(urls) = &flags.urls_before_discovery
-        && own.is_standalone()
-        && own.members.iter().all(|member| member.peer_urls == *urls)
-    {
-        return Decision::Refuse(Refusal::Standalone);
-    }
-    // This field is set only for the learner of an interrupted join that the cluster has removed since.
-    if answers.was_removed {
-        return Decision::Discard;
-    }
-    // A newly restored member waits while another node may still have the cluster that its snapshot came from.
-    if flags.mode == Mode::Auto && own.is_restored() {
-        let objections = objections_to_restored(flags, own, answers);
-        if !objections.is_empty() {
-            return Decision::Wait(objections);
-        }
-    }
-    Decision::Restart
+    nodes
 }
 
-/// The nodes that a restored member must wait for: listed nodes that are not its peers, and have given no usable answer.
-/// One of them may still run the cluster that its snapshot came from.
-fn objections_to_restored(
+/// Returns the decision of the first of the [`RULES`] that has one. Otherwise the member restarts or is forced.
+pub(super) fn decide(
+    rules: &[Rule],
     flags: &Flags,
     own: &OwnMember,
     answers: &Answers,
-) -> Vec<(String, Objection)> {
+) -> Decision {
+    match rules.iter().find_map(|rule| rule(flags, own, answers)) {
+        Some(decision) => decision,
+        None if flags.is_forced => Decision::Force,
+        None => Decision::Restart,
+    }
+}
+
+fn discard_removed_learner(flags: &Flags, _: &OwnMember, answers: &Answers) -> Option<Decision> {
+    if answers.was_removed && !flags.is_forced { Some(Decision::Discard) } else { None }
+}
+
+/// No answer could make this start safe: the cluster that the flags describe may be down, or may be created later.
+fn refuse_directory_from_default_flags(
+    flags: &Flags,
+    own: &OwnMember,
+    _: &Answers,
+) -> Option<Decision> {
+    if !is_from_default_flags(flags, own) {
+        return None;
+    }
+    let refusal =
+        if own.begins_with_restore { Refusal::RestoredWithoutFlags } else { Refusal::Standalone };
+    Some(Decision::Refuse(refusal))
+}
+
+/// Whether the flags describe a server of a cluster, and the directory has a cluster of one that a start or a restore
+/// without flags has left. A server that has taken writes does not count, because it may be about to grow.
+fn is_from_default_flags(flags: &Flags, own: &OwnMember) -> bool {
+    let names_others = flags.has_discovery || !flags.listed_beside_member().is_empty();
+    let has_default_url =
+        own.cluster.record().is_some_and(|own| own.peer_urls == flags.default_urls);
+    let is_advertised = flags.own.urls == flags.default_urls;
+    if flags.is_forced
+        || !names_others
+        || !own.cluster.is_alone()
+        || !has_default_url
+        || is_advertised
+    {
+        return false;
+    }
+    if own.begins_with_restore {
+        // With `auto` and `--join`, a restore needs no flags, because the member stores its peer URL itself.
+        return !own.has_run && matches!(flags.mode, Mode::New | Mode::Existing);
+    }
+    // Discovery gives a member with data no nodes that it could ask.
+    let cannot_ask = flags.has_discovery && own.cluster.directories.stored().usage == Usage::Alone;
+    own.cluster.has_empty_store || cannot_ask
+}
+
+/// A running peer can have acknowledged writes that this member lacks. The member restarts instead of failing, because
+/// it would fall further behind with each failed start, until one finds the peers down.
+fn ignore_forgotten_force_flag(
+    flags: &Flags,
+    own: &OwnMember,
+    answers: &Answers,
+) -> Option<Decision> {
+    if !is_forced_again(flags, own) || own.cluster.is_alone() {
+        return None;
+    }
+    if answers.received.iter().any(|answer| is_peer(&own.cluster, answer)) {
+        return Some(Decision::Restart);
+    }
+    if answers.waited >= FORCE_AGAIN_AFTER {
+        return None;
+    }
+    let silent = |peer| (Node::of_member(peer).name, Objection::MayHaveLaterWrites);
+    Some(Decision::Wait(own.cluster.peers().map(silent).collect()))
+}
+
+fn is_forced_again(flags: &Flags, own: &OwnMember) -> bool {
+    flags.is_forced && own.was_forced
+}
+
+/// Refuses to start beside another store. If only this member has keys, it waits instead: the other members stop by
+/// themselves if they list it (`running`). `--join` names the other cluster on purpose, so waiting is of no use there.
+fn avoid_second_store(flags: &Flags, own: &OwnMember, answers: &Answers) -> Option<Decision> {
+    let is_alone = flags.is_forced || own.cluster.is_alone();
     let mut objections = Vec::new();
-    for node in flags.others.iter().filter(|node| !own.has_peer(node)) {
+    for conflict in conflicts(flags, &own.cluster, is_alone, answers) {
+        if conflict.keys != Keys::OnlyOurs || flags.mode == Mode::Join {
+            return Some(Decision::Refuse(conflict.refusal(flags)));
+        }
+        objections.push((conflict.node.name.clone(), Objection::EmptyStore));
+    }
+    wait_for(objections)
+}
+
+/// With `auto`, all nodes have the same flags and can start in any order. So a restored member can start before the
+/// cluster of its snapshot, and waits for the listed nodes that are not its peers and have given no usable answer.
+fn wait_before_serving_a_restore(
+    flags: &Flags,
+    own: &OwnMember,
+    answers: &Answers,
+) -> Option<Decision> {
+    if flags.mode != Mode::Auto || !own.is_restored() {
+        return None;
+    }
+    let mut objections = Vec::new();
+    for node in flags.others.iter().filter(|node| !own.cluster.has_peer(node)) {
         match answers.of(node) {
             Err(objection) => objections.push((node.name.clone(), objection)),
             // An empty node with other flags may only have the same name, like a pod of another Kubernetes namespace.
@@ -87,7 +160,7 @@ fn objections_to_restored(
             Ok(_) => {}
         }
     }
-    objections
+    wait_for(objections)
 }
 
 /// Whether `answer` is from a node without data whose flags give another cluster ID than this node's flags.
@@ -98,62 +171,6 @@ fn would_create_other_cluster(flags: &Flags, answer: &Answer) -> bool {
     answer.is_empty() && their_id != 0 && their_id != founder.identity.cluster_id
 }
 
-/// Whether a quorum of the voters that `answer` lists is reachable, counting this member.
-fn has_quorum(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
-    // A node counts, this one included, only if its cluster ID and directory IDs agree with those of `answer`.
-    let mut ids = Vec::new();
-    for (_, other) in with_data {
-        if !other.contradicts(answer) {
-            ids.extend(other.member_id());
-        }
-    }
-    if is_own_cluster(own, answer) {
-        ids.push(own.identity.member_id);
-    }
-    let present = answer.voters().filter(|voter| ids.contains(&voter.id));
-    present.count() >= quorum(answer.voters().count())
-}
-
-/// The members whose directory ID in `answer` differs from the ID that this member has stored.
-fn conflicts(own: &OwnMember, answer: &Answer) -> Vec<u64> {
-    own.directories.stored().ids.conflicts(&answer.directories)
-}
-
-/// Whether `answer` is from this member's cluster: it has the same cluster ID, and no directory ID differs.
-fn is_own_cluster(own: &OwnMember, answer: &Answer) -> bool {
-    answer.cluster.cluster_id == own.identity.cluster_id && conflicts(own, answer).is_empty()
-}
-
-/// Whether `answer` is from an unrelated cluster. The cluster ID is not enough to tell: a restore with the same flags
-/// gives the same cluster ID, but other directory IDs.
-fn is_unrelated(own: &OwnMember, answer: &Answer) -> bool {
-    answer.cluster.cluster_id != own.identity.cluster_id
-        || own.directories.is_unrelated(&answer.directories)
-}
-
-/// Whether `answer` is from a cluster that has split from this member's by forcing another member, and has a quorum.
-/// A new directory ID reveals the forced member. A difference in this member's own ID does not count: if only this
-/// member was forced, the others stop when they call it.
-fn was_forced_apart(own: &OwnMember, answer: &Answer, with_data: &NodesWithData<'_>) -> bool {
-    let is_other_forced = conflicts(own, answer).iter().any(|id| *id != own.identity.member_id);
-    is_other_forced && has_quorum(own, answer, with_data)
-}
-
-/// Whether this node is meant to be in another cluster, which runs on a node that its flags list. If so, it refuses to
-/// start. `theirs` is the member list of that cluster, and `ours` is that of this node's member, `own_id`.
-///
-/// A member without peers always gives way. A member with peers can have the only copy of the data, and `theirs` can be
-/// an empty cluster that some of those peers have created by mistake. So such a member gives way only if `theirs` lists
-/// its URL, and also has a node that `ours` lacks.
-pub(super) fn belongs_in(theirs: &[MemberRecord], own_id: u64, ours: &[MemberRecord]) -> bool {
-    if ours.len() == 1 {
-        return true;
-    }
-    // A node can have different member IDs in the two clusters, so members are matched by their peer URLs.
-    let is_in = |members: &[MemberRecord], member: &MemberRecord| {
-        members.iter().any(|other| other.peer_urls.iter().any(|url| member.peer_urls.contains(url)))
-    };
-    let lists_this_node = ours.iter().any(|member| member.id == own_id && is_in(theirs, member));
-    let has_other_nodes = theirs.iter().any(|member| !is_in(ours, member));
-    lists_this_node && has_other_nodes
+fn wait_for(objections: Vec<(String, Objection)>) -> Option<Decision> {
+    if objections.is_empty() { None } else { Some(Decision::Wait(objections)) }
 }

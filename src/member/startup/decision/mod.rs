@@ -6,8 +6,8 @@
 //! | mode          | answers                                                                   | decision        |
 //! |---------------|---------------------------------------------------------------------------|-----------------|
 //! | `new`, `auto` | any, if `--initial-cluster` lacks this node                               | refuse          |
-//! | `new`         | this member has run before, or was removed                                | refuse          |
-//! | `new`         | any others, or none                                                       | create          |
+//! | `new`         | this member has run or was removed, or another cluster has run            | refuse          |
+//! | `new`         | any others, or none; but first wait while that could outvote a restore    | create          |
 //! | `existing`    | a member list in which this member has run before                         | refuse          |
 //! | `existing`    | any other member list                                                     | start as added  |
 //! | `existing`    | none                                                                      | refuse          |
@@ -22,19 +22,18 @@
 //!
 //! A member with data (`member`). "Forced" means that it has `--force-new-cluster`, which `auto` does not allow:
 //!
-//! | mode             | directory and answers                                                 | decision |
-//! |------------------|-----------------------------------------------------------------------|----------|
-//! | `auto`, `--join` | a node has another cluster, which this one would join without data    | refuse   |
-//! | forced           | any others                                                            | force    |
-//! | `new`            | it is standalone, and `--initial-cluster` has several nodes           | refuse   |
-//! | with discovery   | it is standalone, and was created before the node had its peer URL    | refuse   |
-//! | `existing`       | it is standalone, and a node has another cluster                      | refuse   |
-//! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir` | discard  |
-//! | `auto`           | it was restored, and a listed node that is not its peer is silent     | wait     |
-//! | any              | any others                                                            | restart  |
+//! | mode             | directory and answers                                                  | decision |
+//! |------------------|------------------------------------------------------------------------|----------|
+//! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard  |
+//! | not forced       | the flags name other nodes, and it is unused since a run without flags | refuse   |
+//! | forced           | its last start was forced too, and a peer answers within 15 seconds    | restart  |
+//! | any              | a listed node has another store (`other_cluster`)                      | refuse   |
+//! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait     |
+//! | forced           | any others                                                             | force    |
+//! | any              | any others                                                             | restart  |
 //!
-//! A *standalone* member has created an empty cluster of one, and has never had another member. The start of a
-//! package with default flags leaves one. With `existing`, it may be about to grow, so silent nodes do not stop it.
+//! A member with keys waits instead of being refused if the other store is empty. Nodes that were silent at the start
+//! are asked again while the member runs ([`running`]). `search` tries all these rules together.
 //!
 //! After "discard", the first table applies. An answer counts only for the node that gave it (`answers`).
 //!
@@ -45,29 +44,24 @@ mod answers;
 mod empty;
 mod inputs;
 mod member;
+mod other_cluster;
 mod outcome;
+pub mod running;
+#[cfg(test)]
+mod search;
 #[cfg(test)]
 mod tests;
 
 pub use self::answers::{Answer, Answers};
-pub use self::inputs::{Directory, Flags, Mode, Node, OwnMember};
+pub use self::inputs::{Directory, Flags, Mode, Node, OwnCluster, OwnMember};
 pub use self::outcome::{Decision, Objection, Refusal};
 
 /// The nodes whose answers [`decide`] needs.
-pub fn nodes_to_ask<'a>(flags: &'a Flags, directory: &Directory) -> Vec<&'a Node> {
-    let all = flags.others.iter();
-    match (flags.mode, directory) {
-        (Mode::New | Mode::Existing | Mode::Auto, Directory::Empty) => all.collect(),
-        (Mode::Existing, Directory::Member(own)) if own.is_standalone() && !flags.is_forced => {
-            all.collect()
-        }
-        (Mode::Join, Directory::Empty) | (Mode::New | Mode::Existing, Directory::Member(_)) => {
-            Vec::new()
-        }
-        // Peers are checked later, when they connect, so a start need not wait for peers that are down.
-        (Mode::Join | Mode::Auto, Directory::Member(own)) => {
-            all.filter(|node| !own.has_peer(node)).collect()
-        }
+pub fn nodes_to_ask(flags: &Flags, directory: &Directory) -> Vec<Node> {
+    match directory {
+        Directory::Empty if flags.mode == Mode::Join => Vec::new(),
+        Directory::Empty => flags.others.clone(),
+        Directory::Member(own) => member::nodes_to_ask(flags, own),
     }
 }
 
@@ -77,13 +71,13 @@ pub fn interrupted_join(flags: &Flags, directory: &Directory) -> Option<u64> {
     let Directory::Member(own) = directory else { return None };
     // A separate log cannot be moved aside in the same step as the other files.
     let may_discard = matches!(flags.mode, Mode::Join | Mode::Auto) && !flags.has_wal_dir;
-    if may_discard && own.is_joining() { Some(own.identity.member_id) } else { None }
+    if may_discard && own.is_joining() { Some(own.cluster.identity.member_id) } else { None }
 }
 
 /// Decides what this start does, by the tables in the module documentation.
 pub fn decide(flags: &Flags, directory: &Directory, answers: &Answers) -> Decision {
     match directory {
         Directory::Empty => empty::decide(flags, answers),
-        Directory::Member(own) => member::decide(flags, own, answers),
+        Directory::Member(own) => member::decide(&member::RULES, flags, own, answers),
     }
 }

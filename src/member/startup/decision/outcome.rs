@@ -1,7 +1,12 @@
 //! The decisions, and their reasons with the texts for the log.
 
+use std::time::Duration;
+
 use crate::error::advice::FORCE_WITH_AUTO;
 use crate::pb::kvorumpb::MembersResponse;
+
+/// How long a member that is forced for the second time in a row waits for its peers. They may be restarting too.
+pub(super) const FORCE_AGAIN_AFTER: Duration = Duration::from_secs(15);
 
 /// The result of [`decide`](super::decide).
 #[derive(Debug, PartialEq)]
@@ -59,9 +64,20 @@ pub enum Objection {
         "is a member of another cluster than the other servers; stop the members whose data you do not need"
     )]
     OtherCluster,
+    #[error(
+        "serves another cluster, to which no key has been written. If it does not stop by itself, stop it and \
+         move its data directory away"
+    )]
+    EmptyStore,
+    #[error(
+        "does not answer, and may have later writes; --force-new-cluster removes it after {} seconds. If the flag is \
+         left from an earlier recovery, stop this server now, and remove the flag",
+        FORCE_AGAIN_AFTER.as_secs()
+    )]
+    MayHaveLaterWrites,
 }
 
-/// Why a start fails.
+/// Why a start fails, or a running member stops.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
     /// `--initial-cluster` lacks `--name`.
@@ -72,8 +88,16 @@ pub enum Refusal {
     Removed(u64),
     /// `--initial-cluster-state=existing` needs a member list.
     NoPeerAnswered,
+    /// The flags would create a cluster, and the node at this URL is in another one, which lacks this node.
+    NotAdded(String),
+    /// The same, but `member add` has added this node to that cluster.
+    Added(String),
     /// The directory has the data of another cluster than the one at this URL.
     OtherCluster(String),
-    /// The flags would create a cluster of several nodes, and the directory has a cluster that has only had one.
+    /// The same, but only the store at this URL has keys.
+    DataElsewhere(String),
+    /// The flags describe a server of a cluster, and the directory has a cluster of one from a start without flags.
     Standalone,
+    /// The same, from a restore without flags.
+    RestoredWithoutFlags,
 }

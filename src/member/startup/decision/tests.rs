@@ -2,7 +2,8 @@
 //! that starts is `m1`.
 
 use super::inputs::Founder;
-use super::member::belongs_in;
+use super::other_cluster::is_part_of;
+use super::outcome::FORCE_AGAIN_AFTER;
 use super::*;
 use crate::log::Identity;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
@@ -24,7 +25,8 @@ fn flags(mode: Mode, listed: &[u64]) -> Flags {
         mode,
         is_forced: false,
         has_wal_dir: false,
-        urls_before_discovery: None,
+        has_discovery: false,
+        default_urls: vec!["default".to_owned()],
         own: node(1),
         others,
         founder,
@@ -45,14 +47,20 @@ fn records(ids: &[u64]) -> Vec<MemberRecord> {
 
 fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
     let stored = Stored { ids: DirectoryIds::parse(directories).unwrap(), usage };
-    OwnMember {
-        last_removed: None,
-        has_changed_members: false,
+    let cluster = OwnCluster {
         identity: IDENTITY,
         members: records(members),
-        applied_index: 9,
         directories: KnownDirectories::new(1, 0, stored),
+        has_empty_store: false,
+    };
+    OwnMember {
+        cluster,
+        committed_members: records(members),
+        applied_index: 9,
         begins_with_restore: false,
+        has_run: true,
+        last_removed: None,
+        was_forced: false,
     }
 }
 
@@ -120,15 +128,27 @@ fn refuses_for(id: u64) -> Decision {
 }
 
 #[test]
-fn with_etcds_flags_an_empty_node_is_refused_only_if_a_peer_knows_its_id() {
+fn with_etcds_flags_an_empty_node_is_refused_if_it_has_run_or_another_cluster_has() {
     use Decision::{Create, Refuse, StartAsAdded};
-    let running = member(2, &THREE, "");
+    let running = member(2, &THREE, "2=b,3=c");
+    let first_state = |index| with(member(2, &THREE, ""), |cluster| cluster.applied_index = index);
+    let with_other_ids =
+        with(of_other_cluster(running.clone()), |cluster| cluster.members[0].id = 11);
+    let url = || "u2".to_owned();
     for (mode, answer, expected) in [
         (Mode::New, None, Create),
         (Mode::New, Some(running.clone()), Create),
         (Mode::New, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::New, Some(member(2, &[2, 3], "")), Refuse(Refusal::Removed(1))),
-        (Mode::New, Some(of_other_cluster(member(2, &[2, 3], ""))), Create),
+        (
+            Mode::New,
+            Some(of_other_cluster(member(2, &[2, 3], ""))),
+            Refuse(Refusal::NotAdded(url())),
+        ),
+        (Mode::New, Some(of_other_cluster(running.clone())), Refuse(Refusal::Added(url()))),
+        (Mode::New, Some(of_other_cluster(first_state(1))), Create),
+        (Mode::New, Some(published(with_other_ids)), Refuse(Refusal::Emptied(11))),
+        (Mode::New, Some(first_state(2)), waits_for(2, Objection::HasData)),
         (Mode::Existing, Some(running.clone()), StartAsAdded(1, running.cluster.clone())),
         (Mode::Existing, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::Existing, Some(empty(2)), Refuse(Refusal::NoPeerAnswered)),
@@ -260,23 +280,35 @@ fn with_auto_only_a_restored_member_waits_for_the_listed_nodes_that_are_not_its_
 }
 
 #[test]
-fn a_standalone_member_does_not_serve_as_a_node_of_another_cluster() {
-    use Decision::{Force, Refuse, Restart};
-    let standalone = Directory::Member(own(&[1], "1=a", Usage::Alone));
-    let other = of_other_cluster(member(2, &[2], "2=b"));
+fn a_cluster_of_one_serves_unless_a_listed_node_has_another_store() {
+    use Decision::{Force, Restart};
+    let alone = Directory::Member(own(&[1], "1=a", Usage::Alone));
+    let other = || of_other_cluster(member(2, &[2], "2=b"));
+    let without_keys = with_responder(other(), |responder| responder.has_empty_store = true);
+    let copy = with_responder(member(2, &[1], "1=a"), |responder| responder.member_id = 1);
     let renamed = Flags { founder: None, ..flags(Mode::New, &[1, 2]) };
+    let itself = at(2, member(1, &[1], "1=a"));
+    let joining =
+        Flags { others: vec![Node { name: String::new(), ..node(2) }], ..flags(Mode::Join, &[1]) };
+    let new = || flags(Mode::New, &THREE);
     for (case, flags, answers, expected) in [
-        ("a new cluster", flags(Mode::New, &THREE), vec![], Refuse(Refusal::Standalone)),
-        ("its first flags", flags(Mode::New, &[1]), vec![], Restart),
-        ("another name", renamed, vec![], Restart),
+        ("it will grow", new(), vec![], Restart),
+        ("it has another name", renamed, vec![other()], Restart),
+        ("it reaches itself", joining.clone(), vec![itself], Restart),
         ("it is forced", forced(Mode::New, &THREE), vec![], Force),
-        ("it will grow", flags(Mode::Existing, &THREE), vec![empty(2)], Restart),
-        ("another cluster runs", flags(Mode::Existing, &THREE), vec![other], refuses_for(2)),
+        ("another cluster runs", new(), vec![other()], refuses_for(2)),
+        ("it is forced beside that", forced(Mode::New, &THREE), vec![other()], refuses_for(2)),
+        ("a copy of it runs", new(), vec![copy], refuses_for(2)),
+        (
+            "an empty store runs",
+            new(),
+            vec![without_keys.clone()],
+            waits_for(2, Objection::EmptyStore),
+        ),
+        ("it is to join that", joining, vec![without_keys], refuses_for(2)),
     ] {
-        assert_eq!(decided(&flags, &standalone, answers), expected, "{case}");
+        assert_eq!(decided(&flags, &alone, answers), expected, "{case}");
     }
-    assert_eq!(nodes_to_ask(&flags(Mode::Existing, &THREE), &standalone).len(), 2);
-    assert!(nodes_to_ask(&forced(Mode::Existing, &THREE), &standalone).is_empty());
 }
 
 #[test]
@@ -286,31 +318,62 @@ fn with_discovery_only_a_standalone_member_from_default_flags_is_refused() {
         ("u1", Usage::Used, Decision::Restart),
         ("another", Usage::Alone, Decision::Restart),
     ] {
-        let urls_before_discovery = Some(vec![default_url.to_owned()]);
-        let flags = Flags { urls_before_discovery, ..flags(Mode::New, &[1]) };
+        let (default_urls, own_node) = (vec![default_url.to_owned()], node(9));
+        let flags =
+            Flags { has_discovery: true, default_urls, own: own_node, ..flags(Mode::New, &[1]) };
         let decision = decided(&flags, &Directory::Member(own(&[1], "1=a", usage)), vec![]);
         assert_eq!(decision, expected, "{default_url} {usage:?}");
     }
 }
 
 #[test]
-fn with_etcds_flags_any_other_member_restarts_without_a_question() {
-    let changed = OwnMember { has_changed_members: true, ..own(&[1], "1=a", Usage::Alone) };
-    for (case, directory) in [
-        ("it was forced, or its peers were removed", used(&[1], KNOWN)),
-        ("it was restored", restored(&[1], Usage::Unused)),
-        ("an added member has not run yet", Directory::Member(own(&[1, 2], "1=a", Usage::Alone))),
-        ("that member was removed, or is only in the log", Directory::Member(changed)),
-    ] {
-        for flags in [flags(Mode::New, &THREE), flags(Mode::Existing, &THREE)] {
-            assert!(nodes_to_ask(&flags, &directory).is_empty(), "{case}");
-            assert_eq!(decided(&flags, &directory, vec![]), Decision::Restart, "{case}");
-        }
+fn a_restore_without_flags_that_has_served_keeps_serving() {
+    let flags = Flags { default_urls: node(1).urls, own: node(9), ..flags(Mode::New, &THREE) };
+    for (has_run, expected) in
+        [(false, Decision::Refuse(Refusal::RestoredWithoutFlags)), (true, Decision::Restart)]
+    {
+        let own =
+            OwnMember { begins_with_restore: true, has_run, ..own(&[1], "1=a", Usage::Unused) };
+        assert_eq!(decided(&flags, &Directory::Member(own), vec![]), expected);
     }
 }
 
 #[test]
-fn a_forced_member_removes_its_peers_whatever_they_answer() {
+fn a_member_that_has_yet_to_catch_up_does_not_stop_for_a_node_with_old_data() {
+    let own =
+        OwnCluster { has_empty_store: true, ..own(&[1, 2, 3], "1=a,2=b", Usage::Used).cluster };
+    let old = of_other_cluster(member(3, &THREE, "3=f"));
+    let peer = |has_empty_store| {
+        with_responder(member(2, &THREE, "2=b"), |it| it.has_empty_store = has_empty_store)
+    };
+    for (peer, expected) in
+        [(peer(false), None), (peer(true), Some(Refusal::DataElsewhere("u3".to_owned())))]
+    {
+        let answers = Answers { received: vec![peer, old.clone()], ..Answers::default() };
+        assert_eq!(running::reason_to_stop(&flags(Mode::New, &THREE), &own, &answers), expected);
+    }
+}
+
+#[test]
+fn a_second_forced_start_in_a_row_asks_the_stored_peers_and_waits_for_them() {
+    let directory =
+        Directory::Member(OwnMember { was_forced: true, ..own(&[1, 2], "1=a,2=b", Usage::Used) });
+    let flags = forced(Mode::New, &[1]);
+    assert_eq!(nodes_to_ask(&flags, &directory)[0].urls, ["u2"]);
+    let from_before_the_first = member(2, &THREE, "1=f,2=b,3=c");
+    for (received, waited, expected) in [
+        (vec![member(2, &[1, 2], "1=a,2=b")], FORCE_AGAIN_AFTER, Decision::Restart),
+        (vec![], FORCE_AGAIN_AFTER / 2, waits_for(2, Objection::MayHaveLaterWrites)),
+        (vec![], FORCE_AGAIN_AFTER, Decision::Force),
+        (vec![from_before_the_first], FORCE_AGAIN_AFTER, Decision::Force),
+    ] {
+        let answers = Answers { received, waited, ..Answers::default() };
+        assert_eq!(decide(&flags, &directory, &answers), expected);
+    }
+}
+
+#[test]
+fn the_first_forced_start_removes_peers_that_run() {
     for mode in [Mode::New, Mode::Existing, Mode::Join] {
         for answers in [vec![], vec![member(2, &THREE, KNOWN), member(3, &THREE, KNOWN)]] {
             let decision = decided(&forced(mode, &THREE), &used(&THREE, KNOWN), answers);
@@ -349,9 +412,16 @@ fn with_auto_a_node_starts_as_an_added_voter_only_if_that_has_never_run() {
 fn members_that_were_forced_separately_are_different_clusters() {
     let directory = used(&[1], "1=f,2=b,3=c");
     let old = |id| member(id, &THREE, KNOWN);
+    let grown = || member(2, &[2, 4], "1=a,2=e,3=c");
     for (case, answers, expected) in [
         ("its old peers run", vec![old(2), old(3)], Decision::Restart),
         ("another one was forced", vec![member(2, &[2], "1=a,2=e,3=c")], refuses_for(2)),
+        (
+            "that has grown again",
+            vec![with_responder(grown(), |it| it.has_leader = true)],
+            refuses_for(2),
+        ),
+        ("a member that never knew this one runs", vec![grown()], Decision::Restart),
         ("a leftover runs", vec![member(2, &THREE, "2=b,3=d")], Decision::Restart),
     ] {
         assert_eq!(decided(&flags(Mode::Auto, &THREE), &directory, answers), expected, "{case}");
@@ -361,8 +431,8 @@ fn members_that_were_forced_separately_are_different_clusters() {
 #[test]
 fn the_removed_learner_of_an_interrupted_join_is_discarded() {
     let mut learner = own(&THREE, "1=a", Usage::Unused);
-    learner.members[0].is_learner = true;
-    learner.members[0].name.clear();
+    learner.committed_members[0].is_learner = true;
+    learner.committed_members[0].name.clear();
     let (directory, auto) = (Directory::Member(learner), flags(Mode::Auto, &THREE));
     assert_eq!(interrupted_join(&auto, &directory), Some(1));
     assert_eq!(interrupted_join(&auto, &used(&THREE, KNOWN)), None);
@@ -380,19 +450,19 @@ fn a_member_does_not_ask_its_peers() {
         Vec::from_iter(nodes.into_iter().map(|node| node.name.clone()))
     };
     assert_eq!(asked(flags(Mode::Auto, &THREE)), ["m3"]);
-    assert_eq!(asked(forced(Mode::New, &THREE)), [""; 0]);
+    assert_eq!(asked(flags(Mode::New, &THREE)), [""; 0]);
 }
 
 #[test]
 fn a_member_with_peers_gives_way_only_to_a_larger_cluster_that_lists_it() {
     for (case, ours, theirs, expected) in [
         ("this node was restored", &[1][..], &[1, 2, 3][..], true),
-        ("this node has created a cluster", &[1], &[2], true),
         ("two of five were restored", &[1, 2], &[1, 2, 3, 4, 5], true),
         ("a peer has lost its directory", &[1, 2, 3], &[2], false),
         ("two peers have lost their directories", &[1, 2, 3], &[1, 2, 3], false),
         ("a removed node has a cluster of its own", &[1, 2, 3], &[4], false),
     ] {
-        assert_eq!(belongs_in(&records(theirs), 1, &records(ours)), expected, "{case}");
+        let own = own(ours, "", Usage::Used).cluster;
+        assert_eq!(is_part_of(&own, &records(theirs)), expected, "{case}");
     }
 }

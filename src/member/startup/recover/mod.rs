@@ -270,6 +270,16 @@ pub fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, Op
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
 
+/// Makes the check that [`open_existing`] has left out for a member with `--force-new-cluster`, if it restarts without
+/// being forced. Blocks.
+///
+/// # Errors
+/// [`OpenError::Stopped`], or an I/O error.
+pub fn refuse_if_stopped(location: &DataLocation) -> Result<(), OpenError> {
+    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
+    refuse_if_stop_file_exists(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
+}
+
 fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {
     for stop in StopFile::ALL {
         stop.remove(&dirs.member_dir).map_err(|error| dirs.data_dir_error(error))?;

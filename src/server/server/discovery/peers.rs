@@ -1,20 +1,8 @@
-//! Asks the peers for the cluster's member list before a new member creates its data.
+//! Asks the peers for the cluster's member list before a member with `--initial-cluster-state=existing` creates its
+//! data. The member gets its ID from the answer, and does not start without one.
 //!
-//! ```text
-//! new        ask all peers once, in parallel     no answer: normal, continue
-//! existing   the same, with retries              no answer: refuse to start
-//! ```
-//!
-//! A joining member needs a linearizable answer: the list that a single peer remembers may be
-//! stale, so a quorum has to confirm it, as when the member was added.
-//!
-//! A member of a new cluster asks in case it already belonged to the cluster and lost its data. A
-//! joining member gets its id from the answer. A member whose directory holds data does not ask.
-//!
-//! A peer that is not running refuses the connection at once. A port that accepts the connection
-//! but does not answer costs `NEW_TIMEOUT`. Therefore a member asks *before* it binds its own peer
-//! listeners. Otherwise all members of a new cluster that start together would wait for each
-//! other's answers.
+//! It needs a linearizable answer: the list that a single peer remembers may be stale, so a quorum has to confirm it,
+//! as when the member was added.
 
 use std::error::Error;
 use std::time::Duration;
@@ -26,9 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
-/// Time limit for a peer to answer a member of a new cluster; etcd's value. It does not grow on a slow
-/// network, because the links check the same again.
-const NEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit for a peer to answer a joining member, per attempt; etcd's value.
 const EXISTING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts.
@@ -51,21 +36,6 @@ pub struct NobodyAnswered(
     /// The error of each URL.
     pub Vec<String>,
 );
-
-/// Asks the peers for a member of a new cluster. Returns `None` if no peer answers, which is
-/// normal. Takes at most `NEW_TIMEOUT`. Dropping the future cancels the calls.
-pub(crate) async fn when_new<E: Error>(
-    peer_urls: &[String],
-    connect: &Connect<E>,
-) -> Option<MembersResponse> {
-    match ask(peer_urls, connect, false, NEW_TIMEOUT).await {
-        Ok(answer) => Some(answer),
-        Err(errors) => {
-            tracing::debug!(?errors, "no peer answered");
-            None
-        }
-    }
-}
 
 /// Asks the peers for a joining member until one answers. Dropping the future cancels the calls.
 ///
@@ -232,7 +202,6 @@ pub(in crate::server) mod tests {
             _ => Peer::Answers(Box::new(cluster(7))),
         });
         let urls = urls(&["a", "b", "c", "d", "e"]);
-        assert_eq!(when_new(&urls, &connect).await, Some(cluster(7)));
         assert_eq!(
             when_joining(&urls, &connect, Timeouts::default()).await.expect("an answer"),
             cluster(7)
@@ -254,24 +223,6 @@ pub(in crate::server) mod tests {
             let answer = when_joining(&urls(&asked), &connect, Timeouts::default()).await.unwrap();
             assert_eq!(answer.applied_index, expected);
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_cluster_waits_for_nobody_who_refuses() {
-        let began = Instant::now();
-        let connect = connect(|_| Peer::Refuses);
-        assert_eq!(when_new(&urls(&["a", "b"]), &connect).await, None);
-        assert_eq!(when_new(&[], &connect).await, None);
-        assert_eq!(began.elapsed(), Duration::ZERO);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_new_cluster_waits_a_second_for_all_who_are_silent() {
-        let began = Instant::now();
-        let connect = connect(|_| Peer::Silent);
-        assert_eq!(when_new(&urls(&["a", "b", "c"]), &connect).await, None);
-        let took = began.elapsed();
-        assert!(took >= NEW_TIMEOUT && took < 2 * NEW_TIMEOUT, "{took:?}");
     }
 
     #[tokio::test(start_paused = true)]

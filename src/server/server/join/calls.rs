@@ -58,8 +58,17 @@ impl Calls<'_> {
         url: &str,
         request: MembersRequest,
     ) -> Result<Answer, Status> {
+        self.members_within(ACCEPT_TIMEOUT, url, request).await
+    }
+
+    pub(in crate::server) async fn members_within(
+        self,
+        limit: Duration,
+        url: &str,
+        request: MembersRequest,
+    ) -> Result<Answer, Status> {
         let mut peer = self.client(url)?;
-        let response = self.within(ACCEPT_TIMEOUT, peer.members(request)).await?;
+        let response = self.within(limit, peer.members(request)).await?;
         let directories = DirectoryIds::read(response.metadata()).unwrap_or_default();
         Ok(Answer { url: url.to_owned(), cluster: response.into_inner(), directories })
     }

@@ -40,6 +40,7 @@ use kvorum_member::runtime::published::Published;
 use kvorum_member::runtime::shared::MemberHandles;
 use kvorum_member::runtime::{auto_compact, space, space_watch};
 use kvorum_member::snapshot::transfer::OutgoingSnapshots;
+use kvorum_member::startup::decision::OwnCluster;
 use kvorum_member::startup::recover::Recovery;
 use kvorum_member::trace::{Export, Tracer};
 use kvorum_member::values::ReadCache;
@@ -64,6 +65,8 @@ use crate::config::{Config, Url};
 /// The open files of a member.
 pub(super) struct Data {
     pub(super) recovery: Recovery,
+    /// What the cluster will be once the member has applied its log.
+    pub(super) cluster: OwnCluster,
     pub(super) directories: Directories,
     pub(super) proofs: Proofs,
     /// Identifies the data of `--initial-snapshot`, if this start has created the member from it.
@@ -163,8 +166,8 @@ impl Member {
             limits,
             versions: Versions { server: ETCD_VERSION, storage: ETCD_STORAGE_VERSION },
         });
-        let peer_service =
-            Arc::new(peer_service(config, &engine, &to_raft, snapshots, data.snapshot_id)?);
+        let responder = responder(config, &data.cluster, data.snapshot_id);
+        let peer_service = Arc::new(peer_service(config, &engine, &to_raft, snapshots, responder)?);
 
         let pipeline = Pipeline {
             raft: assembled.raft,
@@ -268,21 +271,26 @@ impl Links {
     }
 }
 
+/// What the member says about itself at its start.
+fn responder(config: &Config, cluster: &OwnCluster, initial_snapshot_id: Option<u64>) -> Responder {
+    Responder {
+        member_id: cluster.identity.member_id,
+        name: config.name.clone(),
+        peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
+        initial_snapshot: initial_snapshot_id.unwrap_or(0),
+        has_empty_store: cluster.has_empty_store,
+        ..Responder::default()
+    }
+}
+
 fn peer_service(
     config: &Config,
     engine: &Engine,
     to_raft: &Mailbox<RaftInput>,
     snapshots: Arc<OutgoingSnapshots>,
-    initial_snapshot_id: Option<u64>,
+    responder: Responder,
 ) -> Result<PeerService, StartError> {
-    let MemberHandles { fatal, member_dir, identity, .. } = engine.shared();
-    let responder = Responder {
-        member_id: identity.member_id,
-        name: config.name.clone(),
-        peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
-        initial_snapshot: initial_snapshot_id.unwrap_or(0),
-        ..Responder::default()
-    };
+    let MemberHandles { fatal, member_dir, .. } = engine.shared();
     Ok(PeerService {
         engine: engine.clone(),
         responder,

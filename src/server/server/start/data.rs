@@ -6,6 +6,9 @@ use kvorum_member::peer::directories::Directories;
 use kvorum_member::peer::proofs::Proofs;
 use kvorum_member::runtime::fatal::Fatal;
 use kvorum_member::snapshot::transfer::RESUME_MAX;
+use kvorum_member::startup::decision::OwnCluster;
+use kvorum_member::startup::force_marker;
+use kvorum_member::startup::preview::Preview;
 use kvorum_member::startup::recover::{self, DataLocation, Recovery};
 use kvorum_member::startup::stage::RESTORED;
 
@@ -42,7 +45,12 @@ pub(super) async fn carry_out(
             }
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
-        Plan::Restart(recovery) => recovery,
+        Plan::Restart(recovery) => {
+            if config.force_new_cluster {
+                blocking(move || recover::refuse_if_stopped(&place)).await??;
+            }
+            recovery
+        }
         Plan::Force(recovery) => blocking(move || recover::force(&place, recovery)).await??,
     };
     warn_of_flags(config, &recovery.state, recovery.is_new);
@@ -66,7 +74,12 @@ pub(super) async fn carry_out(
     if is_forced {
         directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }
-    Ok(Data { recovery, directories, proofs, snapshot_id })
+    // This comes last, so that a forced start that is interrupted can be repeated as the first one.
+    let (place, has_force_flag) = (prepared.place.clone(), config.force_new_cluster);
+    blocking(move || force_marker::set(&place, has_force_flag)).await??;
+    let known = directories.known().clone();
+    let cluster = OwnCluster::new(recovery.identity, &Preview::of_tail(&recovery), known);
+    Ok(Data { recovery, cluster, directories, proofs, snapshot_id })
 }
 
 fn set_timing(config: &Config, limits: &Limits, recovery: &mut Recovery) -> Result<(), StartError> {

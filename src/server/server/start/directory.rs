@@ -2,9 +2,12 @@
 
 use kvorum_member::log::{BOOTSTRAP, HardState};
 use kvorum_member::peer::directories::{Age, Directories, Usage};
-use kvorum_member::raft::{Start, is_change, last_removal};
-use kvorum_member::startup::decision::{Directory, Flags, Mode, OwnMember};
-use kvorum_member::startup::recover::{self, Bootstrap, Recovery};
+use kvorum_member::raft::{Start, last_removal};
+use kvorum_member::startup::decision::{Directory, Flags, Mode, OwnCluster, OwnMember};
+use kvorum_member::startup::error::OpenError;
+use kvorum_member::startup::force_marker;
+use kvorum_member::startup::preview::Preview;
+use kvorum_member::startup::recover::{self, Bootstrap, DataLocation, Recovery};
 use kvorum_member::startup::stage::RESTORED;
 
 use crate::config::{ClusterState, Config, Url};
@@ -64,30 +67,39 @@ pub(super) async fn read(
         repair::open(place, for_opening, may_repair, &prepared.connector, timeouts, listeners)
             .await?;
 
-    let mut found = Found { flags, bootstrap, directory: Directory::Empty, recovery };
-    if let Some(recovery) = &found.recovery {
-        let (identity, age, random) = (recovery.identity, age(config, recovery), random()?);
-        let own_members = recovery.state.members().records();
-        let applied_index = recovery.state.applied().index;
-        let begins_with_restore = recovery.start.start == RESTORED;
-        let last_removed = last_removal(&recovery.start.entries).map(|removal| removal.member);
-        let has_changed_members = !recovery.state.members().removed().is_empty()
-            || recovery.start.entries.iter().any(is_change);
-        let member_dir = prepared.place.member_dir();
-        let peek =
-            move || Directories::peek(member_dir.as_deref(), identity.member_id, age, random);
-        let directories = blocking(peek).await?;
-        found.directory = Directory::Member(OwnMember {
-            identity,
-            members: own_members,
-            applied_index,
-            directories,
-            begins_with_restore,
-            last_removed,
-            has_changed_members,
-        });
-    }
-    Ok(found)
+    let Some(recovery) = recovery else {
+        return Ok(Found { flags, bootstrap, directory: Directory::Empty, recovery: None });
+    };
+    let (place, is_forced) = (prepared.place.clone(), flags.is_forced);
+    let (age, random) = (age(config, &recovery), random()?);
+    let read = move || (own_member(&place, &recovery, is_forced, age, random), recovery);
+    let (own, recovery) = blocking(read).await?;
+    Ok(Found { flags, bootstrap, directory: Directory::Member(own?), recovery: Some(recovery) })
+}
+
+/// What the decision needs to know about the member in the directory. Blocks.
+fn own_member(
+    place: &DataLocation,
+    recovery: &Recovery,
+    is_forced: bool,
+    age: Age,
+    random: u64,
+) -> Result<OwnMember, OpenError> {
+    let Recovery { state, start, identity, .. } = recovery;
+    // A forced member must know of each peer that it would remove. Another one need not read a long log twice.
+    let preview =
+        if is_forced { Preview::of_whole_log(recovery)? } else { Preview::of_tail(recovery) };
+    let directories =
+        Directories::peek(place.member_dir().as_deref(), identity.member_id, age, random);
+    Ok(OwnMember {
+        cluster: OwnCluster::new(*identity, &preview, directories),
+        committed_members: state.members().records(),
+        applied_index: state.applied().index,
+        begins_with_restore: start.start == RESTORED,
+        has_run: age == Age::Written,
+        last_removed: last_removal(&start.entries).map(|removal| removal.member),
+        was_forced: force_marker::exists(place)?,
+    })
 }
 
 fn flags(config: &Config, bootstrap: &Bootstrap) -> Flags {
@@ -107,10 +119,8 @@ fn flags(config: &Config, bootstrap: &Bootstrap) -> Flags {
         flags
     };
     flags.has_wal_dir = config.wal_dir.is_some();
-    let default_urls = texts(&Config::default().initial_advertise_peer_urls);
-    if has_discovery(config) && flags.own.urls != default_urls {
-        flags.urls_before_discovery = Some(default_urls);
-    }
+    flags.has_discovery = has_discovery(config);
+    flags.default_urls = texts(&Config::default().initial_advertise_peer_urls);
     flags
 }
 

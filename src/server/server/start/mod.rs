@@ -8,6 +8,7 @@
 //! | decide             | `plan`         | calls [`kvorum_member::startup::decision`]; waits and asks again; joins |
 //! | carry it out       | `data`         | creates or forces the member                                    |
 //! | start the threads  | `member`       | the member calls its peers from here on                         |
+//! | ask again          | `recheck`      | in the background, while a silent node can still matter         |
 //! | serve              | `serve`        | peers and metrics at once, clients when the member is ready     |
 
 mod client_ports;
@@ -15,6 +16,8 @@ mod data;
 mod directory;
 mod plan;
 mod questions;
+mod recheck;
+mod refusal;
 mod serve;
 mod warnings;
 
@@ -126,7 +129,11 @@ pub(super) async fn member(
 ) -> Result<Member, StartError> {
     let prepared = Prepared::new(config, listeners.runtime.clone(), hooks).await?;
     let found = directory::read(config, &prepared, listeners).await?;
+    let flags = found.flags.clone();
     let plan = plan::make(config, &prepared, found, listeners).await?;
     let data = data::carry_out(config, &prepared, plan, listeners).await?;
-    Member::start(config, prepared, data, signal)
+    let (connector, cluster) = (Arc::clone(&prepared.connector), data.cluster.clone());
+    let mut member = Member::start(config, prepared, data, signal)?;
+    listeners.runtime.enter(|| recheck::spawn(config, connector, flags, cluster, &mut member));
+    Ok(member)
 }

@@ -1,7 +1,7 @@
 //! The phases "ask the peers" and "decide" of a start: asks the other nodes and [decides](kvorum_member::startup::decision), until the
 //! decision is one that changes the data directory or starts the member.
 //!
-//! A node with `auto` waits here without a timeout, as a member of a new cluster waits for a quorum.
+//! A node waits here without a timeout, as a member of a new cluster waits for a quorum.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use kvorum_member::error::advice::FORCE_WITH_AUTO;
 use kvorum_member::invariant::Must as _;
 use kvorum_member::startup::decision::{
-    self, Answer, Answers, Decision, Directory, Mode, Objection, Refusal, decide,
+    self, Answer, Answers, Decision, Directory, Mode, Objection, decide,
 };
 use kvorum_member::startup::error::OpenError;
 use kvorum_member::startup::recover::{self, Bootstrap, DataLocation, Recovery};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::directory::Found;
 use super::questions::{Round, ask};
+use super::refusal;
 use super::warnings::warn_of_member_beside;
 use crate::config::Config;
 use crate::server::blocking::blocking;
@@ -105,6 +106,7 @@ impl Planner<'_> {
             ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
                 .await?;
         loop {
+            round.answers.waited = began.elapsed();
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
                 Decision::Create => {
                     // That member may be another node's, which has started meanwhile.
@@ -127,6 +129,7 @@ impl Planner<'_> {
                 }
                 Decision::Restart => {
                     self.warn_if_alone(&round.answers);
+                    self.warn_if_force_is_ignored();
                     return Ok(Plan::Restart(self.found.recovery.must("a member has its data")));
                 }
                 Decision::Force => {
@@ -138,7 +141,11 @@ impl Planner<'_> {
                     warn_at = Instant::now() + WARNING_INTERVAL;
                 }
                 Decision::Wait(_) => {}
-                Decision::Refuse(refusal) => return Err(self.error(refusal).into()),
+                Decision::Refuse(reason) => {
+                    return Err(
+                        refusal::error(self.calls.config, self.found.flags.mode, reason).into()
+                    );
+                }
             }
             sleep(backoff(began.elapsed())).await;
             // The operator may have replaced the file, or moved the member.
@@ -222,7 +229,7 @@ impl Planner<'_> {
         let Found { flags, directory, .. } = &self.found;
         let mut answer = Answer { cluster: flags.answer(directory), ..Answer::default() };
         match directory {
-            Directory::Member(own) => answer.directories = own.directories.advertised_ids(),
+            Directory::Member(own) => answer.directories = own.cluster.directories.advertised_ids(),
             // This says that the node only joins. The others then create no cluster.
             Directory::Empty if self.has_signs_of_data || self.member_in_volume.is_some() => {
                 answer.cluster.cluster_id = 0;
@@ -270,13 +277,14 @@ impl Planner<'_> {
             );
         }
         let own_id = flags.founder.must("a new member is listed").identity.cluster_id;
-        if let Some(other) = answers.received.iter().find(|of| of.cluster.cluster_id != own_id) {
+        let mut members = answers.received.iter().filter(|answer| !answer.is_empty());
+        if let Some(other) = members.find(|of| of.cluster.cluster_id != own_id) {
             tracing::warn!(
                 local_cluster_id = format!("{own_id:x}"),
                 peer_cluster_id = format!("{:x}", other.cluster.cluster_id),
                 "a peer belongs to another cluster: --initial-cluster and --initial-cluster-token \
-                 must be the same on all members. To join a running cluster instead, move this \
-                 data directory aside and set --initial-cluster-state=existing"
+                 must be the same on all members. Correct them where they are wrong, and move that \
+                 member's new data directory aside"
             );
         }
     }
@@ -284,10 +292,19 @@ impl Planner<'_> {
     fn warn_if_alone(&self, answers: &Answers) {
         let Found { flags, directory: Directory::Member(own), .. } = &self.found else { return };
         let nobody_runs = !flags.others.is_empty() && answers.received.iter().all(Answer::is_empty);
-        if flags.mode == Mode::Join && own.members.len() == 1 && nobody_runs {
+        if flags.mode == Mode::Join && own.cluster.members.len() == 1 && nobody_runs {
             tracing::warn!(
                 "no member answers at the URLs of --join, so this member serves its own data as a cluster of one. If \
                  those members have the data that you need, stop this one, and start them first"
+            );
+        }
+    }
+
+    fn warn_if_force_is_ignored(&self) {
+        if self.found.flags.is_forced {
+            tracing::warn!(
+                "ignored --force-new-cluster: the last start had it too, and another member is running, which may have \
+                 later writes. Remove the flag. To continue with this member alone, first stop all other members"
             );
         }
     }
@@ -303,46 +320,23 @@ impl Planner<'_> {
                         "waiting to create or join the cluster: {peer} {objection}"
                     );
                 }
+                Directory::Member(_)
+                    if matches!(
+                        objection,
+                        Objection::EmptyStore | Objection::MayHaveLaterWrites
+                    ) =>
+                {
+                    tracing::warn!(
+                        peer,
+                        error,
+                        "waiting to serve this member's data: {peer} {objection}"
+                    );
+                }
                 Directory::Member(_) => tracing::warn!(
                     peer,
                     error,
                     "waiting to serve the restored data: {peer} {objection}. If that server is gone for good, {FORCE_WITH_AUTO}"
                 ),
-            }
-        }
-    }
-
-    fn error(&self, refusal: Refusal) -> OpenError {
-        let config = self.calls.config;
-        match refusal {
-            Refusal::NotListed => OpenError::not_listed(&config.name),
-            Refusal::Emptied(id) if config.in_memory => OpenError::Emptied(id, "(memory)".into()),
-            Refusal::Emptied(id) => OpenError::Emptied(id, config.data_dir.clone()),
-            Refusal::Removed(id) => OpenError::CorrectFlags(format!(
-                "the member has been permanently removed from the cluster, and \
-                 --initial-cluster-state=new would give it its old ID {id:x}: run `etcdctl member add` \
-                 if you have not done so, and start with --initial-cluster-state=existing"
-            )),
-            Refusal::NoPeerAnswered => OpenError::NoPeerAnswered,
-            Refusal::Standalone => OpenError::CorrectFlags(format!(
-                "cannot become a server of the cluster that the flags describe: {} has the data of a cluster of one, \
-                 for example from the start after a package's installation. To continue without that data, move the \
-                 directory away. To keep the data, start without other servers in --initial-cluster and without \
-                 discovery, check the peer URL with `etcdctl member list`, and add the servers with `etcdctl member add`",
-                config.data_dir.display()
-            )),
-            Refusal::OtherCluster(url) => {
-                let setting = match self.found.flags.mode {
-                    Mode::Join => "--join (in Rust: Config::join)",
-                    Mode::Auto => "--initial-cluster-state=auto",
-                    Mode::New | Mode::Existing => "the other servers in --initial-cluster",
-                };
-                OpenError::CorrectFlags(format!(
-                    "cannot join the cluster: {} has the data of another cluster than the one at {url}, for example \
-                     after a restore or --force-new-cluster. To join, move that directory away. To serve its data, \
-                     stop the members of the other cluster, or leave out {setting}",
-                    config.data_dir.display()
-                ))
             }
         }
     }

@@ -90,7 +90,7 @@ impl Auto<'_> {
         let mut answer =
             Answer { url: url.to_owned(), cluster: flags.answer(directory), ..Answer::default() };
         if let Directory::Member(own) = directory {
-            answer.directories = own.directories.advertised_ids();
+            answer.directories = own.cluster.directories.advertised_ids();
         }
         Some(answer)
     }
