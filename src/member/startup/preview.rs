@@ -7,6 +7,7 @@ use crate::pb::kvorumpb::command::Request;
 use crate::pb::kvorumpb::{MemberChange, MemberRecord};
 use crate::raft::is_change;
 use crate::startup::recover::Recovery;
+use crate::startup::stage::RESTORED;
 use crate::state::members::Members;
 use crate::state::{StateMachine, protocol};
 
@@ -25,8 +26,10 @@ impl Preview {
     /// Begins with the state of a checkpoint.
     pub(crate) fn new(state: &StateMachine) -> Preview {
         let applied_index = state.applied().index;
-        // A joining member has yet to receive the store of its cluster.
-        let has_empty_store = applied_index > 0 && state.store().revision() == EMPTY_REVISION;
+        // A joining member has yet to receive the store of its cluster. A restored store is the operator's choice,
+        // even without keys.
+        let is_own = applied_index > 0 && state.applied() != RESTORED;
+        let has_empty_store = is_own && state.store().revision() == EMPTY_REVISION;
         Preview { applied_index, members: state.members().clone(), has_empty_store }
     }
 

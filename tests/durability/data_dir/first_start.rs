@@ -170,13 +170,11 @@ fn installed_alone(dir: &Path, state: &str, has_own_urls: bool) -> [TestServer; 
     let mut nodes = ["a", "b"].map(|name| TestServer::named(&server::kvorum(), dir, name, &[]));
     let both = format!("--initial-cluster={}", initial_cluster(&nodes));
     for node in &mut nodes {
-        let peer_port = node.peer_port;
         if !has_own_urls {
-            node.peer_port = 0;
+            node.flags = strings(&["--initial-advertise-peer-urls=http://localhost:2380"]);
         }
         node.serve();
         node.terminate();
-        node.peer_port = peer_port;
         node.flags = vec![both.clone(), format!("--initial-cluster-state={state}")];
     }
     nodes

@@ -128,7 +128,9 @@ impl Host {
         let mut preview = Preview::new(&state);
         preview.add(&log.entries);
         let directories = KnownDirectories::new(state.member_id(), 0, directory.stored.clone());
-        let cluster = OwnCluster::new(recover::identity(&state), &preview, directories);
+        let mut cluster = OwnCluster::new(recover::identity(&state), &preview, directories);
+        // A simulated restore has no snapshot, and so begins like a new member.
+        cluster.has_empty_store &= !directory.is_restored;
         Ok(decision::Directory::Member(OwnMember {
             cluster,
             committed_members: state.members().records(),
