@@ -117,6 +117,11 @@ impl Store {
         self.revision
     }
 
+    /// The revision that the next write gets.
+    pub(crate) fn next_revision(&self) -> i64 {
+        self.last_jump().next.max(self.revision + 1)
+    }
+
     /// The revision of the last compaction, which is the oldest revision that can be read; -1 before
     /// the first compaction.
     pub fn compact_revision(&self) -> i64 {
@@ -363,8 +368,7 @@ impl Store {
 
     /// Starts a write. All its changes get the same main revision.
     pub(crate) fn write(&mut self) -> WriteTxn<'_> {
-        let main = self.last_jump().next.max(self.revision + 1);
-        WriteTxn { main, next_sub: 0, changes: Vec::new(), store: self }
+        WriteTxn { main: self.next_revision(), next_sub: 0, changes: Vec::new(), store: self }
     }
 
     /// Marks everything below `revision` as compacted. Watchers and [`Store::hash_kv`] respect this

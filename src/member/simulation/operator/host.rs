@@ -152,10 +152,15 @@ impl Host {
     ) -> Result<(), Failure> {
         let directory = self.directory.as_mut().expect("a directory");
         if is_forced {
-            let (state, mut log, mut recovered) =
+            let (mut state, mut log, mut recovered) =
                 directory.disk.recover(directory.disk.open_store().as_mut(), false)?;
-            force::remove_other_members(&state, &mut log, &mut recovered, std::time::UNIX_EPOCH)
-                .map_err(|error| Failure::Violation(error.to_string()))?;
+            force::remove_other_members(
+                &mut state,
+                &mut log,
+                &mut recovered,
+                std::time::UNIX_EPOCH,
+            )
+            .map_err(|error| Failure::Violation(error.to_string()))?;
             directory.stored =
                 KnownDirectories::new(state.member_id(), random.next(), directory.stored.clone())
                     .forced();

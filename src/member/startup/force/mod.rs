@@ -5,11 +5,11 @@
 //!
 //! ```text
 //! before   … applied │ committed │ tail            the commit index is before the end of the tail
-//! after    … applied │ committed │ tail │ promote this, remove x, remove y, jump │ ◀─ commit index
+//! after    … applied │ committed │ jump │ tail │ promote this, remove x, remove y │ ◀─ commit index
 //! ```
 //!
-//! The other members may have acknowledged writes that this one lacks, so the last entry makes the revision jump
-//! (`mvcc::jump`).
+//! The other members may have acknowledged writes that this one lacks, so the revision jumps (`mvcc::jump`). The
+//! module `tail` says why it does so before the tail.
 //!
 //! All entries are in one log record, which is written completely or not at all. The operation is
 //! idempotent. The members are removed permanently; their IDs are never used again. The server also gives the data
@@ -23,6 +23,8 @@
 //! the member received that entry. Usually the other members tell it first, and later they may no
 //! longer exist to tell it again. So the member stores the removal in a file ([`StopFile`]).
 
+mod tail;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,9 +32,9 @@ use std::time::SystemTime;
 
 use prost::Message as _;
 
-use crate::log::{Entry, HardState, LogError, LogStore, Recovered};
+use crate::log::{Entry, HardState, LogError, LogId, LogStore, Recovered};
 use crate::pb::kvorumpb::{Command, MemberChange, command::Request, member_change::Change};
-use crate::raft::{self, RaftError, change_entry, is_change, normal_entry};
+use crate::raft::{self, RaftError, change_entry, is_change};
 use crate::runtime::revision_jump;
 use crate::runtime::stop_file::StopFile;
 use crate::state::StateMachine;
@@ -55,6 +57,17 @@ pub enum ForceError {
          data yet: use the data directory of another member, or restore a snapshot"
     )]
     NoData(u64),
+    /// A later version has written a committed entry.
+    #[error(
+        "--force-new-cluster: this version of kvorum does not know entry {0} of the raft log: use the \
+         version that wrote it, or a newer one"
+    )]
+    UnknownEntry(u64),
+    /// A committed entry needs a value that cannot be read.
+    #[error(
+        "--force-new-cluster: {0}. Use the data directory of another member, or restore a snapshot"
+    )]
+    Unreadable(String),
     /// The log entries cannot be created.
     #[error(transparent)]
     Raft(#[from] RaftError),
@@ -87,10 +100,12 @@ pub(crate) fn refuse_if_removed(member_dir: &Path, member_id: u64) -> Result<(),
 /// Durably appends committed entries that remove all members but this one, and adds them to `recovered`. `state` and
 /// `recovered` are the recovered state and log. All entries that may be uncommitted must be in `recovered.entries`.
 ///
+/// If this changes the applied index of `state`, the caller must load the state again from its checkpoint.
+///
 /// # Errors
 /// [`ForceError`]. Nothing has changed, unless writing to the log failed.
 pub(crate) fn remove_other_members(
-    state: &StateMachine,
+    state: &mut StateMachine,
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
     now: SystemTime,
@@ -101,7 +116,7 @@ pub(crate) fn remove_other_members(
     if applied == 0 {
         return Err(ForceError::NoData(own_id));
     }
-    let record = state.members().get(own_id).ok_or(ForceError::Removed(own_id))?;
+    let is_learner = state.members().get(own_id).ok_or(ForceError::Removed(own_id))?.is_learner;
     let committed = recovered.hard_state.commit.max(applied);
     let mut others: BTreeSet<u64> =
         state.members().records().iter().map(|member| member.id).collect();
@@ -139,13 +154,15 @@ pub(crate) fn remove_other_members(
     }
     // Raft needs a voter at all times, so promote this member first.
     let mut changes = Vec::new();
-    if record.is_learner {
+    if is_learner {
         changes.push((Change::Promote(own_id), raft::Change::AddVoter(own_id)));
     }
     for id in &others {
         changes.push((Change::Remove(*id), raft::Change::Remove(*id)));
     }
-    append_committed(log, recovered, changes, revision_jump::unconditional(now))?;
+    let entries =
+        tail::with_jump(state, log, recovered, committed, revision_jump::unconditional(now))?;
+    replace_tail(log, recovered, committed, entries, changes)?;
     tracing::warn!(
         local_member_id = format!("{own_id:x}"),
         removed_members = ?others.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>(),
@@ -157,34 +174,39 @@ pub(crate) fn remove_other_members(
     Ok(())
 }
 
-/// Appends one entry for each membership change and one for `jump`, commits the entries, and syncs the log. Updates
-/// `recovered` to match. Each pair has the same change twice: for the state machine's member list, and for raft's
-/// configuration.
-fn append_committed(
+/// Replaces the entries after the index `committed` with `entries` and one entry for each membership change, commits
+/// them, and syncs the log. Updates `recovered` to match. Each pair has the same change twice: for the state machine's
+/// member list, and for raft's configuration.
+fn replace_tail(
     log: &mut dyn LogStore,
     recovered: &mut Recovered,
+    committed: u64,
+    mut entries: Vec<Entry>,
     changes: Vec<(Change, raft::Change)>,
-    jump: Request,
 ) -> Result<(), ForceError> {
-    // The new entries follow the last one, and have the member's current term.
-    let mut log_id = recovered.last();
-    log_id.term = log_id.term.max(recovered.hard_state.term);
-    // No member proposed these commands, so they have no header and no waiting client.
-    let encode = |request| Command { request: Some(request), ..Command::default() }.encode_to_vec();
-    let mut entries = Vec::new();
+    let term = recovered.last().term.max(recovered.hard_state.term);
+    let mut log_id = LogId { index: committed + entries.len() as u64, term };
     for (change, conf_change) in changes {
         log_id.index += 1;
         let change = MemberChange { change: Some(change), ..MemberChange::default() };
-        entries.push(change_entry(log_id, conf_change, encode(Request::MemberChange(change)))?);
+        entries.push(change_entry(
+            log_id,
+            conf_change,
+            own_command(Request::MemberChange(change)),
+        )?);
     }
-    log_id.index += 1;
-    entries.push(normal_entry(log_id, encode(jump)));
-    let hard_state = HardState { term: log_id.term, commit: log_id.index, ..recovered.hard_state };
+    let hard_state = HardState { term, commit: log_id.index, ..recovered.hard_state };
     log.append(&entries, Some(hard_state))?;
     log.sync()?;
+    recovered.entries.retain(|entry| entry.index <= committed);
     recovered.entries.extend(entries);
     recovered.hard_state = hard_state;
     Ok(())
+}
+
+/// Encodes a command that no member has proposed, so it has no header and no waiting client.
+fn own_command(request: Request) -> Vec<u8> {
+    Command { request: Some(request), ..Command::default() }.encode_to_vec()
 }
 
 /// A membership change in the log.
@@ -207,5 +229,7 @@ fn member_change(entry: &Entry) -> Option<LoggedChange> {
     Some(LoggedChange { index: entry.index, change: change?, is_forced: command.header.is_none() })
 }
 
+#[cfg(test)]
+mod tail_tests;
 #[cfg(test)]
 mod tests;

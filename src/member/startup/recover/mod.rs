@@ -82,6 +82,7 @@ use crate::invariant::Must as _;
 use crate::log::{Identity, Log, LogStore, Recovered};
 use crate::raft::Start;
 use crate::runtime::stop_file::StopFile;
+use crate::snapshot::records;
 use crate::state::StateMachine;
 use crate::storage::{DiskGenerations, Generations, Storage};
 
@@ -257,14 +258,20 @@ fn open_on_disk(
 pub fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
-    let Recovery { state, mut log, identity, .. } = recovery;
+    let Recovery { mut state, mut log, identity, .. } = recovery;
     // The removals are appended to the log as committed entries. So raft's input is converted back to the log's content
     // here, and is built again at the end with those entries.
     let Start { hard_state, start: first, unread, entries, .. } = recovery.start;
     let mut recovered =
         Recovered { identity, hard_state, start: first, unread, entries, repaired: None };
     force::refuse_if_removed(&dirs.member_dir, state.member_id())?;
-    force::remove_other_members(&state, log.as_mut(), &mut recovered, SystemTime::now())?;
+    let applied = state.applied();
+    force::remove_other_members(&mut state, log.as_mut(), &mut recovered, SystemTime::now())?;
+    if state.applied() != applied {
+        // A member must start with the state of its checkpoint. Two states may not fit into memory.
+        drop(state);
+        state = StateMachine::restore(records::recover(recovery.storage.as_ref())?);
+    }
     // By forcing this member, the operator has chosen to keep its data, so later starts must not be refused.
     remove_stop_files(&dirs)?;
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
