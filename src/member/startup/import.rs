@@ -16,7 +16,8 @@
 //!
 //! - The log has only the entries that add the initial members: the directory was restored, or no client
 //!   has written yet. The directories of the other members are equal then, so each member is
-//!   imported separately. Its log begins where `kvorum snapshot restore` begins logs.
+//!   imported separately. Its log begins where `kvorum snapshot restore` begins logs. If the directory was restored,
+//!   the revision jumps as after that command.
 //! - The log ends at the applied index of the database. The member of a cluster of one continues at the
 //!   same raft index.
 //! - The log ends after the applied index of the database, because etcd was killed. The member continues
@@ -323,7 +324,9 @@ fn plan_member(
     let identity = Identity { cluster_id, member_id };
     // Without later entries, all members have the same data, so each one starts like a restored member.
     if has_only_founders {
-        return Ok(NewMember::restored(identity, members));
+        // A restore begins the log with a snapshot, which a new etcd does not have.
+        let revisions = if wal.snapshot_index > 0 { Revisions::Jump } else { Revisions::Continue };
+        return Ok(NewMember { revisions, ..NewMember::restored(identity, members) });
     }
     // kvorum's log starts at etcd's applied index, but at least one entry after `BOOTSTRAP`: a log that starts at
     // `BOOTSTRAP` implies an empty store.
@@ -335,29 +338,32 @@ fn plan_member(
             .find(|term| *term > 0)
             .unwrap_or(BOOTSTRAP.term),
     };
-    let entries = convert_entries(wal.unapplied, log_start, is_forced)
+    // A cluster of one commits every entry in its log. In a larger one, `--force-new-cluster` commits the rest.
+    let etcd_commit = if members.len() > 1 { wal.commit } else { wal.last_index };
+    let (entries, commit) = convert_entries(wal.unapplied, log_start, etcd_commit, is_forced)
         .map_err(|(what, index)| ImportError::Unapplied { data_dir, what, index })?;
-    let last_index = entries.last().map_or(log_start.index, |entry| entry.index);
     Ok(NewMember {
         identity,
         members,
         removed_members: contents.removed_members.clone(),
         log_start,
-        hard_state: HardState { term: wal.term.max(log_start.term), vote: 0, commit: last_index },
+        hard_state: HardState { term: wal.term.max(log_start.term), vote: 0, commit },
         revisions: Revisions::Continue,
         entries,
     })
 }
 
 /// Converts the entries that etcd's database has not applied to entries of kvorum's log: all that
-/// change data, without gaps. They are all committed, because a cluster of one commits every entry
-/// in its log. If an entry cannot be applied, returns what it changes, and its index.
+/// change data, without gaps. Also returns the commit index among them. If an entry cannot be applied, returns what it
+/// changes, and its index.
 fn convert_entries(
     unapplied: Vec<Unapplied>,
     log_start: LogId,
+    etcd_commit: u64,
     is_forced: bool,
-) -> Result<Vec<Entry>, (&'static str, u64)> {
+) -> Result<(Vec<Entry>, u64), (&'static str, u64)> {
     let mut last = log_start;
+    let mut commit = log_start.index;
     let mut entries = Vec::with_capacity(unapplied.len());
     for Unapplied { index, term, change } in unapplied {
         let command = match change {
@@ -372,8 +378,11 @@ fn convert_entries(
         // The entries are renumbered, because those that change no data are left out.
         last = LogId { index: last.index + 1, term: last.term.max(term) };
         entries.push(normal_entry(last, command.encode_to_vec()));
+        if index <= etcd_commit {
+            commit = last.index;
+        }
     }
-    Ok(entries)
+    Ok((entries, commit))
 }
 
 /// Moves etcd's log out of a `--wal-dir`, which is now the directory of kvorum's log.
@@ -389,4 +398,21 @@ fn move_logs(wal_dir: &Path, fsync: bool) -> Result<(), ImportError> {
     }
     // Opening the log syncs the removal of the old names, so the new ones must be durable by then.
     files::sync_directory(&aside).map_err(failed("sync", &aside))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_that_etcd_has_not_committed_stays_after_the_commit_index() {
+        let write = |index| Unapplied { index, term: 2, change: Change::Command(Box::default()) };
+        let log_start = LogId { index: 10, term: 2 };
+        for (etcd_commit, expected) in [(10, 10), (14, 11), (15, 12)] {
+            let converted =
+                convert_entries(vec![write(12), write(15)], log_start, etcd_commit, true);
+            let (entries, commit) = converted.unwrap();
+            assert_eq!((entries.len(), commit), (2, expected));
+        }
+    }
 }

@@ -184,6 +184,10 @@ impl Rig {
             etcdutl.args(["snapshot", "restore", "--data-dir"]).args([&rig.path("etcds"), &file]);
             let output = etcdutl.output().unwrap();
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+            // The directory of an etcd that has served keeps its revision, and so its hash.
+            let mut etcd = TestServer::new(&judges.etcd, rig.directory.path(), "etcds", &[]);
+            etcd.serve();
+            etcd.terminate();
             rig.copy_etcds();
             rig.import(None).await;
             assert!(is_in(layout, &rig.path("imported")));

@@ -482,16 +482,26 @@ async fn a_stopped_etcds_directory_is_opened() {
     assert_eq!(stage.etcd("data", &[]).hash_kv(0).await, hash);
 }
 
+/// Checks that the revision has jumped, and that the keys are those of the snapshot at its `last` revision. Returns the hash.
+async fn assert_restored(node: &Node, last: i64, keys: &[Vec<KeyValue>]) -> (u32, i64, i64) {
+    let hash @ (_, revision, compact_revision) = node.hash_kv(0).await;
+    assert!(revision > 1_000_000_000_000 && compact_revision == revision, "{hash:?}");
+    assert!(node.history(last, last).await == keys);
+    assert!(node.history(revision, revision).await == keys);
+    hash
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() {
     let mut stage = Stage::new();
     let minors = judge::find_minors(&["v3.6", "v3.5"]);
-    let hash = stage.saved("saved").await;
+    let (_, last, _) = stage.saved("saved").await;
+    let keys = stage.etcd("etcd-saved", &[]).history(last, last).await;
     let restored = ["snapshot", "restore", "saved", "--data-dir"];
     for (minor, judges) in &minors {
         stage.succeeds(&judges.etcdutl, &[&restored[..], &[*minor]].concat());
-        assert_eq!(stage.kvorum(minor, &[]).hash_kv(0).await, hash, "{minor}");
+        assert_restored(&stage.kvorum(minor, &[]), last, &keys).await;
     }
 
     let apart = [&restored[..], &["two", "--wal-dir", "wal"]].concat();
@@ -499,7 +509,7 @@ async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() 
     let missing = stage.refused("two", &[]);
     assert!(missing.contains("correct --wal-dir"), "{missing}");
     let mut kvorum = stage.kvorum("two", &["--wal-dir", "wal"]);
-    assert_eq!(kvorum.hash_kv(0).await, hash);
+    let hash = assert_restored(&kvorum, last, &keys).await;
     kvorum.started.terminate();
     assert_eq!(stage.kvorum("two", &["--wal-dir", "wal"]).hash_kv(0).await, hash);
     assert_eq!(fs::read_dir(stage.path("wal/wal.etcd")).unwrap().count(), 1);
@@ -509,7 +519,8 @@ async fn a_directory_that_etcdutl_restored_is_opened_with_a_log_elsewhere_too() 
 #[ignore = "needs etcd: just test-etcd"]
 async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
     let mut stage = Stage::new();
-    let hash = stage.saved("saved").await;
+    let hash @ (_, last, _) = stage.saved("saved").await;
+    let keys = stage.etcd("etcd-saved", &[]).history(last, last).await;
     let (etcdutl, kvorum) = (stage.judges.etcdutl.clone(), server::kvorum());
     for (data, program, wal) in [
         ("one", &etcdutl, "one/member/wal"),
@@ -521,7 +532,11 @@ async fn a_wal_dir_within_the_member_directory_is_restored_and_imported() {
         stage.succeeds(program, &[&restore[..], &["--bump-revision=0"]].concat());
         for _ in 0..2 {
             let mut node = stage.kvorum(data, &["--wal-dir", wal]);
-            assert_eq!(node.hash_kv(0).await, hash, "{wal}");
+            if *program == etcdutl {
+                assert_restored(&node, last, &keys).await;
+            } else {
+                assert_eq!(node.hash_kv(0).await, hash, "{wal}");
+            }
             assert!(node.started.terminate().success());
         }
     }

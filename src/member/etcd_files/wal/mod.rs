@@ -57,6 +57,8 @@ pub struct Wal {
     pub(crate) term: u64,
     /// The index of the last entry or snapshot.
     pub(crate) last_index: u64,
+    /// The last commit index in the log.
+    pub(crate) commit: u64,
     /// The index of the newest valid snapshot. A database with a lower applied index is older than
     /// the log, which may lack the entries in between.
     pub(crate) snapshot_index: u64,
@@ -196,9 +198,10 @@ pub fn read(dir: &Path, applied: u64) -> Result<Wal, WalError> {
     if !reading.has_metadata {
         return Err(WalError::Missing(dir.to_owned()));
     }
-    let Reading { mut wal, has_others, commit, snapshots, .. } = reading;
+    let Reading { mut wal, has_others, snapshots, .. } = reading;
     // As in etcd: a snapshot after the commit index is incomplete.
-    wal.snapshot_index = snapshots.into_iter().filter(|index| *index <= commit).max().unwrap_or(0);
+    wal.snapshot_index =
+        snapshots.into_iter().filter(|index| *index <= wal.commit).max().unwrap_or(0);
     let founders = wal.founders.len() as u64;
     wal.has_only_founders = !has_others && founders > 0 && founders == wal.last_index;
     Ok(wal)
@@ -213,8 +216,6 @@ struct Reading {
     unapplied_bytes: usize,
     /// There are entries other than those that add the initial members.
     has_others: bool,
-    /// The last commit index in the log.
-    commit: u64,
     snapshots: Vec<u64>,
 }
 
@@ -299,7 +300,7 @@ impl Reading {
             STATE => {
                 let state = RaftState::decode(data).map_err(|_| "invalid raft state")?;
                 self.wal.term = self.wal.term.max(state.term);
-                self.commit = self.commit.max(state.commit);
+                self.wal.commit = self.wal.commit.max(state.commit);
             }
             SNAPSHOT => {
                 let snapshot = RaftSnapshot::decode(data).map_err(|_| "invalid snapshot record")?;

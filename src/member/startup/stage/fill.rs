@@ -59,7 +59,7 @@ pub(crate) struct NewMember {
     pub(crate) hard_state: HardState,
     /// What becomes of the revision.
     pub(crate) revisions: Revisions,
-    /// The log entries after `log_start`. They are committed, and the first start applies them.
+    /// The log entries after `log_start`. The first start applies those that are committed.
     pub(crate) entries: Vec<Entry>,
 }
 
