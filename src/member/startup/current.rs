@@ -130,6 +130,7 @@ fn examine(dir: &Path) -> Result<Candidate, OpenError> {
     match read(dir) {
         Ok(candidate) => Ok(candidate),
         Err(RecoverError::Storage(error)) if !error.is_damage() => Err(error.into()),
+        Err(error @ RecoverError::Later(_)) => Err(error.into()),
         Err(RecoverError::Storage(error)) => Ok(Candidate::Damaged(error)),
         Err(error @ RecoverError::Record { .. }) => {
             let detail = error.to_string();

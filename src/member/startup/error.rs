@@ -235,6 +235,7 @@ impl OpenError {
         use OpenError::{Checkpoint, Choose, Log, MixedWithEtcd, PutBack, ReAdd, Restore, Storage};
         match self {
             Storage(StorageError::Locked { .. } | StorageError::NewerFormat { .. })
+            | Checkpoint(RecoverError::Later(_))
             | Log(LogError::Locked { .. } | LogError::Format { .. }) => String::new(),
             MixedWithEtcd(_)
             | PutBack { .. }

@@ -144,7 +144,7 @@ impl CheckpointThread {
         match read {
             Ok(()) => Ok(()),
             Err(RecoverError::Storage(error)) => Err(error),
-            Err(error @ RecoverError::Record { .. }) => {
+            Err(error @ (RecoverError::Record { .. } | RecoverError::Later(_))) => {
                 let dir = self.directory.clone().unwrap_or_default();
                 Err(StorageError::Damaged { dir, detail: error.to_string() })
             }

@@ -75,6 +75,13 @@ pub enum RecoverError {
         /// What is wrong with the record.
         reason: String,
     },
+    /// A record has a field that this version would drop, after which the member could diverge.
+    #[error(
+        "the database's table {0:?} has a field that this version of kvorum does not know: start the \
+         version that wrote it, or a newer one. To go back to this version, save a snapshot with the newer \
+         one (`kvorum snapshot save`) and restore it with this one, for all members"
+    )]
+    Later(Table),
 }
 
 /// The key of an MVCC record.
@@ -560,7 +567,7 @@ pub(crate) fn decode_found<M: Message + Default>(
     tables: &Tables,
     table: Table,
 ) -> impl Iterator<Item = M> {
-    tables.rows(table).filter_map(|(_, value)| M::decode(value.clone()).ok())
+    tables.rows(table).filter_map(move |(_, value)| decode(table, value.clone()).ok())
 }
 
 /// Calls `visit` for all records of a table, until it fails.
@@ -589,8 +596,13 @@ fn decode_all<M: Message + Default>(
     Ok(found)
 }
 
-fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, RecoverError> {
-    M::decode(value).map_err(|error| RecoverError::Record { table, reason: error.to_string() })
+/// Decodes a record, and refuses one with an unknown field.
+pub(super) fn decode<M: Message + Default>(table: Table, value: Bytes) -> Result<M, RecoverError> {
+    let stored_bytes = value.len();
+    let record = M::decode(value)
+        .map_err(|error| RecoverError::Record { table, reason: error.to_string() })?;
+    // prost skips unknown fields, as `state::protocol::decode` explains.
+    if record.encoded_len() < stored_bytes { Err(RecoverError::Later(table)) } else { Ok(record) }
 }
 
 #[cfg(test)]

@@ -421,8 +421,7 @@ pub fn fill(
 
 /// Converts the head of a received state to this member's head.
 fn installed(head: &[u8], cluster_id: u64, member_id: u64) -> Result<CheckpointHead, FillError> {
-    let mut head = CheckpointHead::decode(head)
-        .map_err(|error| RecoverError::Record { table: Table::Head, reason: error.to_string() })?;
+    let mut head: CheckpointHead = records::decode(Table::Head, Bytes::copy_from_slice(head))?;
     if head.cluster_id != cluster_id {
         return Err(FillError::OtherCluster { found: head.cluster_id, own: cluster_id });
     }

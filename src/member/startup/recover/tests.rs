@@ -401,3 +401,22 @@ fn a_forced_member_has_the_others_removals_in_its_log() {
     let dir = tempfile::tempdir().expect("a directory");
     assert_founded(&begin(dir.path(), &forces), true);
 }
+
+#[test]
+fn a_checkpoint_with_an_unknown_field_is_refused_and_not_repaired() {
+    // Field 99 at the top, and in a jump.
+    for unknown in [&[0x98, 0x06, 1][..], &[0x7a, 3, 0x98, 0x06, 1]] {
+        let dir = tempfile::tempdir().expect("a directory");
+        drop(begin(dir.path(), &founder()));
+        let (_, mut storage) = DiskGenerations::open(&dir.path().join("member")).expect("opens");
+        let head = storage.get(Table::Head, records::HEAD).expect("intact").expect("there");
+        let mut batch = Batch::new();
+        batch.put(Table::Head, records::HEAD, [&head[..], unknown].concat());
+        storage.write(batch).expect("written");
+        storage.sync().expect("synced");
+        drop(storage);
+        let error = refusal(dir.path(), &founder());
+        assert!(error.to_string().contains("start the version that wrote it"), "{error}");
+        assert!(!error.is_damaged_checkpoint() && error.advice().is_empty());
+    }
+}
