@@ -6,7 +6,7 @@ use std::path::Path;
 use test_common::ca::Ca;
 use test_support::wait::until_blocking;
 
-use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template, template_with};
+use super::nodes::{Node, assert_one_cluster, create, nodes, roll, template};
 
 fn section(title: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/statefulset.md");
@@ -107,9 +107,14 @@ fn the_steps_after_a_lost_quorum_keep_the_last_write_before_a_crash() {
     nodes[2].run_to_exit_code(commands[0], 3);
     nodes[2].run(commands[1]);
     nodes.iter_mut().for_each(Node::stop);
-    nodes[2].run(&between(&steps, "command: [", "]").replace(',', ""));
-    let moved = template_with(&[between(&steps, "5. Set `", "`")]);
-    nodes.iter_mut().for_each(|node| node.start(&moved));
+    let recovery = between(&steps, "command: [", "]").split(", ").map(str::to_owned);
+    let listeners = template().into_iter().filter(|flag| flag.starts_with("--listen-"));
+    let advertised = template().into_iter().filter(|flag| flag.starts_with("--advertise-"));
+    nodes[2].start(&Vec::from_iter(recovery.chain(listeners).chain(advertised)));
+    nodes[2].process.wait_for_log(between(&steps, "has both `", "`"));
+    nodes[2].process.wait_for_log(between(&steps, "member` and `", "`"));
+    nodes[2].stop();
+    nodes.iter_mut().for_each(|node| node.start(&template()));
     assert_one_cluster(&mut nodes);
 }
 

@@ -28,8 +28,8 @@ use crate::program::stdout;
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const WITHOUT_LEADER: &str = "this member has no leader, so the snapshot can lack the last writes. Save another \
-    member. If the quorum is lost, stop this one and give its data directory to `kvorum snapshot rescue`, which \
-    saves all that it has received";
+    member. If the quorum is lost for good, stop all members, and start the one with the newest data once with \
+    --force-new-cluster, which keeps all that it has received";
 
 /// Runs the command. Blocks.
 pub(crate) fn run(connection: &Connection, arguments: &Arguments) -> Result<String, Failure> {
