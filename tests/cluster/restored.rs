@@ -11,7 +11,7 @@ use test_common::cluster::{Ask as _, Cluster, LONG_TIMEOUTS, get, put};
 use test_support::member::TestServer;
 use test_support::process::strings;
 use test_support::server;
-use test_support::wait::until;
+use test_support::wait::{soon, until};
 
 /// Runs kvorum's own command in the cluster's directory.
 async fn snapshot(cluster: &Cluster, arguments: Vec<String>) {
@@ -80,6 +80,22 @@ async fn members_that_were_restored_from_different_files_refuse_each_other() {
         let found = until("a read", || async { cluster[at].read("k").await.ok() }).await;
         assert_eq!(found.unwrap().value, "newer");
     }
+}
+
+/// The others may have jumped, so the revision can be a valid one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_a_quorum_does_not_call_a_raised_revision_compacted() {
+    let mut cluster = Cluster::start(&[]).await;
+    let follower = cluster.follower().await;
+    (0..3).filter(|at| *at != follower).for_each(|at| cluster[at].kill());
+    let start_revision = 7_000_000_000_000;
+    let create = pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    let requests = tokio_stream::iter([pb::WatchRequest { request_union }]);
+    let mut client = pb::watch_client::WatchClient::new(cluster[follower].channel());
+    let mut responses = client.watch(requests).await.unwrap().into_inner();
+    let error = soon("the end of the stream", responses.message()).await.unwrap_err();
+    assert_eq!(error.code(), tonic::Code::Unavailable, "{error}");
 }
 
 /// Writes until it is told to stop.

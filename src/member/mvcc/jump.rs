@@ -19,6 +19,23 @@ use super::Store;
 use super::restore::NUMBER_MAX;
 use crate::pb::kvorumpb::RevisionJump;
 
+/// The clock has given higher revisions than this since April 2025. No store gets there by writes alone.
+pub(crate) const CLOCK_REVISION_MIN: i64 = 1_000_000_000_000;
+/// The highest revision that a jump may go to. It leaves more revisions than a cluster can ever use.
+pub(crate) const JUMP_REVISION_MAX: i64 = i64::MAX / 4;
+/// How far the clock's revision rises in one second. A recovery takes longer, so two jumps are further apart.
+const JUMP_DISTANCE_MIN: i64 = 100_000;
+
+/// Whether a client can have got `revision` only after a jump that a store at `store_revision` lacks. Unless the
+/// member is behind, the store has then been replaced with older or empty data.
+///
+/// etcd lets a watch wait for any future revision. That remains possible for revisions that no jump gives, such as the
+/// next ones, `i32::MAX` and `i64::MAX`.
+pub(crate) fn is_after_missing_jump(revision: i64, store_revision: i64) -> bool {
+    (CLOCK_REVISION_MIN..=JUMP_REVISION_MAX).contains(&revision)
+        && revision - store_revision > JUMP_DISTANCE_MIN
+}
+
 impl RevisionJump {
     /// Whether only a lost history can have had `revision`.
     fn has_lost(self, revision: i64) -> bool {
@@ -46,11 +63,19 @@ impl Store {
     }
 
     /// Adds a jump of a checkpoint, or of an entry of protocol version 3. Ignores one that is out of range.
-    pub(crate) fn add_jump(&mut self, jump: RevisionJump) {
+    pub(crate) fn add_jump(&mut self, mut jump: RevisionJump) {
+        // kvorum 0.2.0 drops this field when it writes a checkpoint, but keeps the empty record of the jump.
+        jump.is_compacted |= self.has_empty_record_of(jump);
         let next_max = if jump.is_compacted { self.revision + 1 } else { NUMBER_MAX };
         if self.last_jump().after < jump.after && jump.after < jump.next && jump.next <= next_max {
             self.jumps.push(jump);
         }
+    }
+
+    fn has_empty_record_of(&self, jump: RevisionJump) -> bool {
+        let revision = jump.next.saturating_sub(1);
+        let record = self.get(b"", revision);
+        revision > jump.after && record.is_some_and(|record| record.revision.main == revision)
     }
 
     /// Raises the revision to `revision`, which must be in the future.

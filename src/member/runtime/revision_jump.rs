@@ -5,6 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::mvcc::CLOCK_REVISION_MIN;
 use crate::pb::kvorumpb::JumpRequest;
 use crate::pb::kvorumpb::command::Request;
 
@@ -26,7 +27,26 @@ pub(crate) fn unconditional(now: SystemTime) -> Request {
     after_restore(i64::MAX, now)
 }
 
+/// Whether the clock is certainly wrong: it is before an earlier jump of the store, or before any possible one.
+pub(crate) fn is_clock_behind(revision: i64, now: SystemTime) -> bool {
+    clock_revision(now) <= revision.max(CLOCK_REVISION_MIN)
+}
+
 fn clock_revision(now: SystemTime) -> i64 {
     let elapsed = now.duration_since(UNIX_EPOCH + EPOCH).unwrap_or_default();
     i64::try_from(elapsed.as_millis()).unwrap_or(0).saturating_mul(REVISIONS_PER_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_is_behind_if_it_was_never_set_or_is_before_the_last_jump() {
+        let now = UNIX_EPOCH + EPOCH + Duration::from_secs(365 * 86_400);
+        assert!(is_clock_behind(8, UNIX_EPOCH));
+        assert!(!is_clock_behind(8, now));
+        assert!(!is_clock_behind(clock_revision(now) - 1, now));
+        assert!(is_clock_behind(clock_revision(now) + 1, now));
+    }
 }

@@ -40,7 +40,8 @@ pub(crate) struct Flags {
     #[arg(long)]
     skip_hash_check: bool,
     /// By default, the restore raises the revision above every revision that clients can have seen, so Kubernetes needs
-    /// no flag. 0 keeps the snapshot's revision instead. Any other number is a minimum for the increase
+    /// no flag. 0 keeps the snapshot's revision instead. Any other number goes with --mark-compacted, and raises
+    /// the revision at least as far as the default
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Discard the history before the raised revision (required if --bump-revision > 0, disallowed otherwise)

@@ -140,7 +140,7 @@ impl Connection {
             }
             Connection::Engine(engine) => {
                 tokio::task::coop::consume_budget().await;
-                engine.jump_if_restored().await?;
+                engine.before_watch(create.start_revision).await?;
                 let stream = engine.watch()?;
                 let mut leader_lost = JoinSet::new();
                 if requires_leader {

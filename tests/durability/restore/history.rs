@@ -1,9 +1,11 @@
 //! A restored member does not continue the history that its snapshot lacks.
 
 use kvorum::client::Compare;
-use kvorum::pb::etcdserverpb::DefragmentRequest;
+use kvorum::pb::etcdserverpb::watch_client::WatchClient;
+use kvorum::pb::etcdserverpb::watch_request::RequestUnion;
+use kvorum::pb::etcdserverpb::{DefragmentRequest, WatchCreateRequest, WatchRequest};
 use kvorum::{Config, Error, Server};
-use test_support::wait::WAIT_TIMEOUT;
+use test_support::wait::{WAIT_TIMEOUT, soon};
 
 use super::*;
 
@@ -109,7 +111,8 @@ async fn revision(node: &Node) -> i64 {
 
 /// The revision of the first event of a watch on the key.
 async fn first_event(client: &kvorum::Client, start_revision: i64) -> Result<i64, Error> {
-    Ok(client.watch("k").start_revision(start_revision).await?.recv().await?.revision)
+    let mut watch = client.watch("k").start_revision(start_revision).await?;
+    Ok(soon("an event", watch.recv()).await?.revision)
 }
 
 /// Checks a store whose key had the revisions `saved` and `lost` before a restore, and that has jumped to `jump`.
@@ -136,7 +139,7 @@ async fn assert_jump(node: &Node, saved: i64, lost: i64, jump: i64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_bump_is_a_minimum_and_only_0_keeps_the_revision() {
+async fn a_large_bump_is_a_minimum_and_only_0_keeps_the_revision() {
     const HIGH: i64 = 1_000_000_000_000_000;
     let site = Site(tempfile::tempdir().unwrap());
     let first = site.start("first", &[]);
@@ -191,4 +194,60 @@ async fn a_request_before_the_server_is_ready_waits_for_the_jump() {
     let later = client.put("later", "v").await.unwrap().revision;
     assert_eq!(watch.unwrap().recv().await.unwrap().revision, later);
     server.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn repeated_restores_with_the_usual_bump_never_lower_the_revision() {
+    let site = Site(tempfile::tempdir().unwrap());
+    site.save(&site.start("first", &[]), "old");
+    let mut seen = 0;
+    for (round, file) in ["old", "new-0", "old"].into_iter().enumerate() {
+        let data = format!("data-{round}");
+        site.snapshot(&format!(
+            "restore {file} --data-dir={data} --bump-revision=1000000000 --mark-compacted"
+        ));
+        let node = site.start(&data, &[]);
+        let written = connect(&node).await.put("k", "v").await.unwrap().revision;
+        assert!(written > seen, "round {round}: {written} after {seen}");
+        seen = written;
+        site.save(&node, &format!("new-{round}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_watch_from_after_a_restore_is_cancelled_on_an_earlier_directory() {
+    let site = Site(tempfile::tempdir().unwrap());
+    site.save(&site.start("plain", &[]), "backup");
+    let raised = revision(&site.start("raised", &["--initial-snapshot=backup"])).await;
+    // The revision of a restore one minute later.
+    let seen = raised + 6_000_000;
+    for data in ["plain", "raised"] {
+        let node = site.start(data, &[]);
+        let (client, current) = (connect(&node).await, revision(&node).await);
+        assert_eq!(first_event(&client, seen).await, Err(Error::Compacted), "{data}");
+
+        // Other future revisions can be watched, as in etcd. Events come after the cancellations on a stream.
+        let create = |start_revision| {
+            let create =
+                WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
+            WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+        };
+        let starts =
+            [seen, current + 1000, current.max(i32::MAX.into()) + 2, i64::MAX, current + 1];
+        let mut watch = WatchClient::new(node.channel());
+        let mut responses =
+            watch.watch(tokio_stream::iter(starts.map(create))).await.unwrap().into_inner();
+        client.put("k", "v").await.unwrap();
+        let mut cancelled = Vec::new();
+        loop {
+            let response = soon("a response", responses.message()).await.unwrap().unwrap();
+            if !response.events.is_empty() {
+                break;
+            }
+            if response.canceled {
+                cancelled.push((response.watch_id, response.compact_revision >= current));
+            }
+        }
+        assert_eq!(cancelled, [(0, true)], "{data}");
+    }
 }

@@ -36,7 +36,7 @@ struct Group {
 
 impl<O: Outbox> Stream<O> {
     /// Tells the client that the changes which this watcher needs are compacted.
-    fn end_compacted(&mut self, watch_id: i64, compact_revision: i64) {
+    pub(super) fn end_compacted(&mut self, watch_id: i64, compact_revision: i64) {
         self.ended.insert(watch_id);
         if self.ended.len() > ENDED_WATCHERS {
             self.ended.pop_first();

@@ -330,6 +330,24 @@ impl<O: Outbox> Watchers<O> {
         }
     }
 
+    /// Responds to a create request with `created`, and cancels the watcher at once as compacted at `revision`, the
+    /// store's latest revision.
+    pub(crate) fn create_compacted(
+        &mut self,
+        stream: StreamId,
+        request: &WatchCreateRequest,
+        revision: i64,
+    ) {
+        let Some(state) = self.streams.get_mut(&stream) else { return };
+        let watch_id = match admit(state, request) {
+            Ok((id, _)) => id,
+            Err(reason) => return self.refuse(stream, reason, revision),
+        };
+        let header = header(revision);
+        state.outbox.push(WatchResponse { header, watch_id, created: true, ..Default::default() });
+        state.end_compacted(watch_id, revision);
+    }
+
     /// Cancels a watcher and responds with `canceled` and the store's latest `revision`. It also
     /// responds, once, for a watcher that compaction has already cancelled. Does not respond if the
     /// watcher does not exist.

@@ -73,10 +73,10 @@ use self::state::{HubState, Limits};
 pub(crate) use self::stream::HeaderSource;
 use self::stream::{Control, HubEnd, StreamOutbox};
 pub use self::stream::{HubHandle, Requests, Responses, StreamEnded, WatchStream};
-use crate::mvcc::Change;
 use crate::mvcc::watch::{
     Compacted, History, Outbox, Page, StreamId, Watched, Watchers, change_bytes,
 };
+use crate::mvcc::{Change, is_after_missing_jump};
 use crate::os::task;
 use crate::pb::etcdserverpb::WatchRequest;
 use crate::pb::etcdserverpb::watch_request::RequestUnion;
@@ -404,9 +404,13 @@ impl<H: History + Send + 'static> WatchHub<H> {
                     }
                     let revision = self.history.revision();
                     // Until the first write after a jump of protocol version 3, its lost revisions are in the future.
-                    let compacted = self
-                        .history
-                        .last_jump()
+                    let jump = self.history.last_jump();
+                    // Such a watch would be silent for good. `Engine::before_watch` has checked that the member is not behind.
+                    if is_after_missing_jump(create.start_revision, revision.max(jump.next)) {
+                        self.watchers.create_compacted(id, &create, revision);
+                        continue;
+                    }
+                    let compacted = jump
                         .oldest_for_watch(create.start_revision, self.history.compact_revision());
                     self.watchers.create(id, create, revision, compacted);
                 }

@@ -9,11 +9,10 @@ use super::{Revisions, StageError};
 use crate::etcd_files::bolt::read::Database;
 use crate::etcd_files::decode::{self, Contents, DecodeError, major_minor};
 use crate::etcd_files::file::{FileError, SnapshotFile};
-use crate::mvcc::record_bytes;
+use crate::mvcc::{CLOCK_REVISION_MIN, JUMP_REVISION_MAX, record_bytes};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::state::auth::rows;
 use crate::state::auth::store::ROOT;
-use crate::state::machine::JUMP_REVISION_MAX;
 use crate::state::{AuthStore, AuthTable};
 use crate::storage::counted_bytes;
 use crate::version::ETCD_STORAGE_VERSION;
@@ -70,17 +69,21 @@ impl Source {
 
     /// What becomes of the revision with this value of `--bump-revision`.
     pub(in crate::startup) fn revisions(&self, bump: Option<u64>) -> Result<Revisions, StageError> {
-        match bump {
-            None => Ok(Revisions::Jump),
-            Some(0) => Ok(Revisions::Continue),
-            // etcdutl adds the number to the revision of the last record.
-            Some(bump) => match self.contents.last.main.checked_add_unsigned(bump) {
-                Some(at_least) if at_least <= JUMP_REVISION_MAX => {
-                    Ok(Revisions::JumpAndCompact { at_least })
-                }
-                _ => Err(StageError::Bump(bump)),
-            },
+        let bump = match bump {
+            None => return Ok(Revisions::Jump),
+            Some(0) => return Ok(Revisions::Continue),
+            Some(bump) => bump,
+        };
+        // etcdutl adds the number to the revision of the last record.
+        let last = self.contents.last.main;
+        let at_least = last.checked_add_unsigned(bump).filter(|sum| *sum <= JUMP_REVISION_MAX);
+        let at_least = at_least.ok_or(StageError::Bump(bump))?;
+        // A usual bump stands for the writes since the snapshot, which the clock covers. Added to a revision that came
+        // from the clock, it would lead into the future, and the next restore would go to a lower revision.
+        if last >= CLOCK_REVISION_MIN && at_least - last < CLOCK_REVISION_MIN {
+            return Ok(Revisions::JumpAndCompact { at_least: last + 1 });
         }
+        Ok(Revisions::JumpAndCompact { at_least })
     }
 
     /// Whether authentication is enabled although there is no user `root`, as after a rescue that has lost the users.

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::StateMachine;
 use super::leases::attach_lease;
 use super::versions::Versions;
-use super::{JUMP_REVISION_MAX, StateMachine};
 use crate::lease::Lessor;
 use crate::log::LogId;
-use crate::mvcc::{KeyRange, RangeEnd, Revision, Store};
+use crate::mvcc::{JUMP_REVISION_MAX, KeyRange, RangeEnd, Revision, Store};
 use crate::pb::etcdserverpb::AlarmType;
 use crate::pb::kvorumpb::{CheckpointHead, MemberRecord};
 use crate::pb::leasepb;

@@ -3,14 +3,12 @@
 use bytes::Bytes;
 
 use super::StateMachine;
-use crate::mvcc::Revision;
+use crate::mvcc::{JUMP_REVISION_MAX, Revision};
 use crate::pb::kvorumpb::{JumpRequest, RevisionJump};
 use crate::state::response::{Effects, Outcome, Response};
 
 /// The distance of a jump if the clock is behind the store's revision.
 const DISTANCE_WITHOUT_CLOCK: i64 = 1_000_000_000;
-/// The highest revision that a jump may go to. It leaves more revisions than a cluster can ever use.
-pub(crate) const JUMP_REVISION_MAX: i64 = i64::MAX / 4;
 
 impl StateMachine {
     /// The revision of the snapshot from which the member was restored, until the jump that is to follow it. Members

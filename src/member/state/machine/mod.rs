@@ -26,7 +26,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 pub(crate) use self::checkpoint::{Delta, Dirty, Restored};
-pub(crate) use self::jump::JUMP_REVISION_MAX;
 use self::leases::attach_lease;
 use self::versions::Versions;
 use super::auth::{Access, AuthStore, AuthTable, access};

@@ -1,4 +1,5 @@
 use super::*;
+use crate::mvcc::Restore;
 use crate::mvcc::watch::{Compacted, History as _};
 use crate::pb::kvorumpb::{CommandHeader, JumpRequest, RevisionJump};
 use crate::version::ProtocolVersion;
@@ -100,4 +101,23 @@ fn a_jump_of_protocol_version_3_is_applied_as_that_version_does() {
     assert_eq!(first_change(&member, 5), Err(Compacted { compact_revision: 999 }));
     member.done(compact(900));
     assert_eq!(first_change(&member, 901), Ok(1000));
+}
+
+#[test]
+fn a_jump_survives_a_checkpoint_of_a_version_that_drops_its_flag() {
+    let mut member = restored();
+    member.done(jump(3, 1000));
+    member.done(put("k", 0));
+    let mut head = member.state.head();
+    head.jumps[0].is_compacted = false;
+    let mut store = Restore::new(head.revision, head.compact_revision).expect("valid revisions");
+    for record in member.state.take_delta().dirty.records {
+        store.add(record, None).expect("a valid record");
+    }
+    let store = store.finish();
+    let (members, auth) = (member.state.members.records(), AuthStore::default());
+    member.state =
+        StateMachine::restore(Restored { head, members, leases: Vec::new(), auth, store });
+    assert_eq!(member.state.protocol(), ProtocolVersion::JUMPS);
+    assert_eq!(member.apply(compact(3)).err(), Some(Error::Compacted));
 }

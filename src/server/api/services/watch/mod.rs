@@ -16,10 +16,11 @@ mod spans;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use kvorum_member::engine::{self, WatchStream};
+use kvorum_member::engine::{self, Engine, WatchStream};
 use kvorum_member::error::Error;
 use kvorum_member::error::status::status;
 use kvorum_member::os::task;
+use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
 use kvorum_member::pb::etcdserverpb::{WatchRequest, WatchResponse};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -47,7 +48,20 @@ async fn watch(call: Call) -> Result<Body, Status> {
         .map_err(|error| Status::resource_exhausted(error.to_string()))?;
     let stream = engine.watch().map_err(status)?;
     let spans = engine.trace().cloned().map(Spans::new);
+    let requests = Box::pin(requests.then(move |request| when_ready(engine.clone(), request)));
     Ok(pieces::busy_stream(Responses::new(requests, stream, spans), shares_frames))
+}
+
+/// Delays a create request until the member can judge its start revision.
+async fn when_ready(
+    engine: Engine,
+    request: Result<WatchRequest, Status>,
+) -> Result<WatchRequest, Status> {
+    if let Ok(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }) = &request
+    {
+        engine.before_watch(create.start_revision).await.map_err(status)?;
+    }
+    request
 }
 
 /// The responses of one client's watch stream.
@@ -147,7 +161,6 @@ mod tests {
     use std::time::Duration;
 
     use kvorum_member::mvcc::watch::{Compacted, History, Page, Watched};
-    use kvorum_member::pb::etcdserverpb::watch_request::RequestUnion;
     use kvorum_member::pb::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchCreateRequest};
     use kvorum_member::runtime::watch_hub::{Feed, HubHandle, WatchConfig, WatchHub};
     use tokio::sync::mpsc;
