@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! ckpt-3
-//! format 2
+//! format 3
 //! crc32c 5a1b…
 //! ```
 //!
@@ -13,7 +13,10 @@
 //! before 0.1.0 wrote only the first line.
 
 /// The format version of the data directory that this code writes.
-pub(super) const FORMAT: u32 = 2;
+pub(super) const FORMAT: u32 = 3;
+/// The same files, of versions that drop unknown fields of a checkpoint. They must not open a directory of a later
+/// version, because the member could diverge.
+const FORMAT_LENIENT: u32 = 2;
 /// The same format, but the names of log segments end in `.log`. A start converts it.
 const FORMAT_OLD_NAMES: u32 = 1;
 const FORMAT_LINE: &str = "format ";
@@ -50,7 +53,9 @@ pub(super) fn decode(text: &[u8]) -> Result<u64, BadCurrent> {
     let (name, format) = (lines.next(), lines.next());
     let format = format.and_then(|line| line.strip_prefix(FORMAT_LINE)?.parse().ok());
     match format.ok_or(BadCurrent::Damaged)? {
-        FORMAT | FORMAT_OLD_NAMES => name.and_then(number_in).ok_or(BadCurrent::Damaged),
+        FORMAT | FORMAT_LENIENT | FORMAT_OLD_NAMES => {
+            name.and_then(number_in).ok_or(BadCurrent::Damaged)
+        }
         newer => Err(BadCurrent::Newer(newer)),
     }
 }
@@ -70,9 +75,16 @@ mod tests {
     fn current_is_read_as_written_and_nothing_else_is() {
         assert_eq!(decode(encode(37).as_bytes()), Ok(37));
         assert_eq!(decode(b"ckpt-37\n"), Ok(37), "as before 0.1.0");
-        let earlier = "ckpt-37\nformat 1\n";
-        let earlier = format!("{earlier}crc32c {:08x}\n", crc32c::crc32c(earlier.as_bytes()));
-        assert_eq!(decode(earlier.as_bytes()), Ok(37), "a member with peers could not repair it");
+        for format in [1, 2] {
+            let earlier = format!("ckpt-37\nformat {format}\n");
+            let earlier = format!("{earlier}crc32c {:08x}\n", crc32c::crc32c(earlier.as_bytes()));
+            assert_eq!(
+                decode(earlier.as_bytes()),
+                Ok(37),
+                "a member with peers could not repair it"
+            );
+            assert_ne!(encode(37), earlier, "kvorum 0.2.0 opens this format");
+        }
         let intact = encode(37).into_bytes();
         for at in 0..intact.len() {
             for bit in 0..8 {
@@ -86,8 +98,8 @@ mod tests {
         for other in ["", "\n", "ckpt-37", "ckpt-\n", "ckpt-+37\n", "ckpt-037\n", "ckpt-1/..\n"] {
             assert_eq!(decode(other.as_bytes()), Err(BadCurrent::Damaged), "{other:?}");
         }
-        let newer = "ckpt-1\nformat 3\nand more\n";
+        let newer = "ckpt-1\nformat 4\nand more\n";
         let newer = format!("{newer}crc32c {:08x}\n", crc32c::crc32c(newer.as_bytes()));
-        assert_eq!(decode(newer.as_bytes()), Err(BadCurrent::Newer(3)));
+        assert_eq!(decode(newer.as_bytes()), Err(BadCurrent::Newer(4)));
     }
 }
