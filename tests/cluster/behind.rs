@@ -297,13 +297,23 @@ async fn one_of_three_goes_on_alone_and_gets_new_members() {
     cluster[1].put("last", "v").await.unwrap();
     cluster.equal().await;
     let all = pb::RangeRequest { key: "k".into(), range_end: "m".into(), ..Default::default() };
+    let decode = |kv| <kvorum::pb::mvccpb::KeyValue as prost::Message>::decode(kv).unwrap();
     let before = cluster[1].kv().range(all.clone()).await.unwrap().into_inner().kvs;
+    let before = Vec::from_iter(before.into_iter().map(decode));
     for member in &mut cluster.members {
         member.kill();
     }
     cluster[1].spawn_with(&["--force-new-cluster"]);
     cluster[1].wait_until_healthy();
-    let after = cluster[1].kv().range(all).await.unwrap().into_inner().kvs;
+    let after = cluster[1].kv().range(all).await.unwrap().into_inner();
+    // The writes that the member did not know to be committed follow the jump, in their order.
+    let distance = after.header.unwrap().revision - before.last().unwrap().mod_revision;
+    let without_jump = |revision| if revision > distance { revision - distance } else { revision };
+    let mut after = Vec::from_iter(after.kvs.into_iter().map(decode));
+    for kv in &mut after {
+        kv.create_revision = without_jump(kv.create_revision);
+        kv.mod_revision = without_jump(kv.mod_revision);
+    }
     assert_eq!((after.len(), after), (51, before));
     let members = |cluster: &Cluster| {
         let mut members = cluster[1].members();

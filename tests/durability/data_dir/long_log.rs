@@ -89,9 +89,13 @@ async fn changes_of_the_members_in_a_long_log_take_effect() {
         if count == 2 {
             assert_eq!(hash(&server).await, before);
         } else {
-            // The revision of a forced member jumps, which changes the hash.
-            let last = server.client().get("key 9").await.unwrap().unwrap();
-            assert_eq!((last.mod_revision, last.value.len()), (before.1, VALUE_BYTES));
+            // The revision of a forced member jumps, which changes the hash. The log does not say that the last write
+            // is committed, so that write follows the jump.
+            let jump = hash(&server).await.2;
+            for (key, revision) in [("key 8", before.1 - 1), ("key 9", jump + 1)] {
+                let found = server.client().get(key).await.unwrap().unwrap();
+                assert_eq!((found.mod_revision, found.value.len()), (revision, VALUE_BYTES));
+            }
         }
         let list = server.engine().member_list(pb::MemberListRequest { linearizable: true }).await;
         let members = list.unwrap().members;
