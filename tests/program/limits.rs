@@ -87,7 +87,12 @@ fn a_configuration_cannot_grow_through_aliases_or_long_keys() {
 
 /// A server whose threads share one arena of glibc, because each arena takes address space.
 fn server() -> TestServer {
-    let mut server = TestServer::start(&kvorum(), &[]);
+    server_with(&[])
+}
+
+/// Like [`server`], with these flags.
+pub(crate) fn server_with(flags: &[&str]) -> TestServer {
+    let mut server = TestServer::start(&kvorum(), flags);
     server.kill();
     let arguments = server.arguments();
     server.run(&arguments, &[("MALLOC_ARENA_MAX", "1")]);
@@ -96,7 +101,7 @@ fn server() -> TestServer {
 }
 
 /// Lets the address space of a server grow by at most this much, as with `ulimit -v`.
-fn limit_memory(server: &TestServer, free_bytes: u64) {
+pub(crate) fn limit_memory(server: &TestServer, free_bytes: u64) {
     let pages = std::fs::read_to_string(format!("/proc/{}/statm", server.pid())).unwrap();
     let pages: u64 = pages.split(' ').next().unwrap().parse().unwrap();
     let bytes = Some(pages * rustix::param::page_size() as u64 + free_bytes);

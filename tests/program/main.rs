@@ -16,5 +16,7 @@ mod memory_lock;
 mod operations;
 mod shell;
 mod signals;
+#[cfg(target_os = "linux")]
+mod slow_clients;
 mod state;
 mod test_cluster;

@@ -20,6 +20,7 @@ use crate::mvcc::Store;
 use crate::os::task;
 use crate::pb::etcdserverpb::*;
 use crate::pb::kvorumpb::command::Request;
+use crate::state::allowance::Allowance;
 use crate::state::answer::{List, ListAnswer};
 use crate::state::txn::{RangeScan, TxnScan, replace_negative_revisions};
 use crate::state::{Access, check};
@@ -58,7 +59,9 @@ impl Engine {
         let access = Access::Read(&key, &range_end);
         // `run_scan` checks `access`, creates the scan with `begin`, and calls `step` until the range is complete.
         let begin = |store: &Store| RangeScan::of(request, store);
-        let scanned = self.run_scan(access, begin, RangeScan::at, RangeScan::step).await;
+        let scanned = self
+            .run_scan(access, begin, RangeScan::at, RangeScan::step, RangeScan::size_bytes)
+            .await;
         let read = match scanned {
             Ok(scan) => self.read_records(ListAnswer { range: scan.finish(), may_encode }).await,
             Err(error) => Err(error),
@@ -74,17 +77,24 @@ impl Engine {
     /// Writes a key.
     ///
     /// # Errors
-    /// An invalid request, [`Error::LeaseNotFound`], [`Error::NoSpace`], or no response from the
-    /// cluster.
+    /// An invalid request, [`Error::LeaseNotFound`], [`Error::NoSpace`], [`Error::ResponseTooLarge`],
+    /// or no response from the cluster.
     pub async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
         consume_budget().await;
         check::check_put(&request)?;
         let span = self.span("put", || spans::put(&request));
         let identity = self.authorize(Access::User)?;
         self.reserve_space(check::put_cost(&request)).await?;
+        let returns_record = request.prev_kv;
         let request = Request::Put(request);
+        let allowance = if returns_record {
+            // Boxed, so that the usual put stays small.
+            Box::pin(self.reserve_response(identity.as_ref(), &request)).await?
+        } else {
+            Allowance::default()
+        };
         let put = response!(Put, self.commit_traced(span.as_deref(), identity, request).await?)?;
-        self.read_records(put).await
+        self.respond_to_write(put, allowance).await
     }
 
     /// Deletes the keys of a range, in one revision.
@@ -128,7 +138,12 @@ impl Engine {
             let request = Request::Txn(request);
             let allowance = self.reserve_response(identity.as_ref(), &request).await?;
             let committed = self.commit_traced(span.as_deref(), identity, request).await?;
-            self.respond_to_write(response!(Txn, committed)?, allowance).await?
+            let answer = response!(Txn, committed)?;
+            if answer.has_writes() {
+                self.respond_to_write(answer, allowance).await?
+            } else {
+                self.read_records_within(answer, allowance).await?
+            }
         };
         self.parts.shared.metrics.mvcc_txn_total.inc();
         Ok(response)
@@ -161,7 +176,8 @@ impl Engine {
     /// Evaluates the compares of a read-only transaction, and finds the keys of the ranges in the chosen branch.
     async fn scan_txn(&self, request: &TxnRequest) -> Result<TxnScan, Error> {
         let begin = |store: &Store| TxnScan::new(store, request);
-        self.run_scan(Access::Txn(request), begin, TxnScan::at, TxnScan::step).await
+        self.run_scan(Access::Txn(request), begin, TxnScan::at, TxnScan::step, TxnScan::size_bytes)
+            .await
     }
 
     /// Compacts the history before a revision. With `physical`, this returns only after the

@@ -24,6 +24,7 @@ use super::caller::check_auth_revision;
 use super::read::KEYS_PER_STEP;
 use super::{Engine, spans};
 use crate::error::Error;
+use crate::os::memory::Reservation;
 use crate::os::task;
 use crate::pb::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use crate::pb::kvorumpb::Identity;
@@ -122,6 +123,13 @@ impl<M> Reader<M> {
             });
             match ready.await {
                 Ok(Ready::Nothing) => {
+                    let _rows = match Reservation::new(self.chunks.size_bytes()) {
+                        Ok(reservation) => reservation,
+                        Err(error) => {
+                            let _ = self.messages.send(Err(error.into())).await;
+                            return;
+                        }
+                    };
                     // Let other tasks on this thread run first.
                     tokio::task::yield_now().await;
                     if self.messages.is_closed() {
@@ -131,13 +139,14 @@ impl<M> Reader<M> {
                 Ok(Ready::Message) => {
                     // The values are loaded without the state's lock. A failed read is sent as the last message.
                     let message = self.engine.read_records(answer(self.chunks.take())).await;
+                    let message = message.map(self.as_message);
                     let Some(permit) =
                         wait_for_permit(&self.engine, &self.messages, &mut self.pin).await
                     else {
                         return;
                     };
                     let has_failed = message.is_err();
-                    permit.send(message.map(self.as_message));
+                    permit.send(message);
                     if has_failed {
                         return;
                     }

@@ -14,13 +14,16 @@
 //! A *record* (`Kv`) is one version of a key, as an encoded `KeyValue` in memory or on disk. The *read cache* is the
 //! member's own cache of data from disk, as opposed to the kernel's page cache.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+
+use tokio::sync::Semaphore;
 
 use super::Engine;
 use super::caller::check_auth_revision;
 use crate::error::Error;
 use crate::mvcc::Store;
+use crate::os::memory::{self, Priority, Reservation};
 use crate::os::task;
 use crate::pb::etcdserverpb::TxnRequest;
 use crate::state::Access;
@@ -35,6 +38,18 @@ pub(super) const KEYS_PER_STEP: usize = 4096;
 const RECORDS_IN_TASK_MAX: usize = 4 * KEYS_PER_STEP;
 /// The time between two calls of [`ReadCache::free_unread`].
 const READ_CACHE_PERIOD: Duration = Duration::from_secs(60);
+/// One thread at a time may build a large response for each this many bytes of the memory limit.
+const LIMIT_BYTES_PER_READER: u64 = 64 << 20;
+/// The bounds for the number of these threads. The upper one is tokio's limit of threads that may block.
+const READERS_MIN: u64 = 4;
+const READERS_MAX: u64 = 512;
+
+/// Limits the threads of this process that build large responses. Each has a stack and freed memory of its own, which
+/// no reservation counts.
+static READERS: LazyLock<Semaphore> = LazyLock::new(|| {
+    let readers = memory::limit_bytes().unwrap_or(u64::MAX) / LIMIT_BYTES_PER_READER;
+    Semaphore::new(readers.clamp(READERS_MIN, READERS_MAX) as usize)
+});
 
 impl Engine {
     /// Waits until a read may run.
@@ -119,11 +134,13 @@ impl Engine {
         // First, load the records that the read cache has. `on_disk` and `bytes` measure what is left to read. At most
         // `KEYS_PER_STEP` lookups run in this task, and further records count as being on disk.
         let mut records = 0;
+        let mut len = 0;
         let mut looked_up = 0;
         let mut on_disk = 0;
         let mut bytes = 0;
         answer.visit(&mut |kv| {
             records += 1;
+            len += kv.len();
             if kv.in_memory().is_none() {
                 looked_up += 1;
                 if looked_up > KEYS_PER_STEP || !cache.load(kv) {
@@ -132,6 +149,7 @@ impl Engine {
                 }
             }
         });
+        allowance.reserve(Allowance::least_cost(records, len))?;
         let mut may_block = records > RECORDS_IN_TASK_MAX || !values::is_short_read(on_disk, bytes);
         // Next, try a short read in this task. A record that is not in the page cache makes a blocking thread
         // necessary.
@@ -140,16 +158,22 @@ impl Engine {
         }
         let read = if may_block {
             let (cache, state) = (Arc::clone(cache), Arc::clone(state));
+            let is_large = Priority::of(len) == Priority::Large;
+            // Boxed, so that the usual read stays small. The semaphore is never closed.
+            let reader = if is_large { Box::pin(READERS.acquire()).await.ok() } else { None };
             let reading = task::spawn_blocking(move || {
+                let _reader = reader;
                 // Do the cache lookups that were skipped above.
                 if looked_up > KEYS_PER_STEP {
                     answer.visit(&mut |kv| _ = cache.load(kv));
                 }
                 // With this, the records that are read from disk are offered to the read cache.
                 allowance.cache = Some(cache);
-                state.guard(|| answer.response(&mut allowance))?
+                // The reservation must also cover the time for which the response waits for its task.
+                (state.guard(|| answer.response(&mut allowance)), allowance)
             });
-            reading.await.map_err(|_| Error::Stopped)?
+            let (read, _allowance) = reading.await.map_err(|_| Error::Stopped)?;
+            read?
         } else {
             state.guard(|| answer.response(&mut allowance))?
         };
@@ -202,13 +226,15 @@ impl Engine {
 
     /// Checks that the client has `access`, creates a scan with `begin`, and calls `step` until the scan is done.
     /// Returns the finished scan. Each step holds the state's lock, and writes continue between the steps. `at` returns
-    /// the revision that the scan reads, which is pinned against compaction meanwhile.
+    /// the revision that the scan reads, which is pinned against compaction meanwhile. `size_bytes` returns the memory
+    /// that the scan has taken so far.
     pub(super) async fn run_scan<S>(
         &self,
         access: Access<'_>,
         begin: impl FnOnce(&Store) -> Result<S, Error>,
         at: fn(&S) -> i64,
         step: fn(&mut S, &Store, usize) -> ScanProgress,
+        size_bytes: fn(&S) -> usize,
     ) -> Result<S, Error> {
         let identity = self.identity()?;
         let shared = &self.parts.shared;
@@ -231,6 +257,8 @@ impl Engine {
         })?;
         let Some(pin) = pin else { return Ok(scan) };
         loop {
+            // Many scans can grow at the same time. The list of rows doubles when it is full.
+            let _rows = Reservation::new(size_bytes(&scan))?;
             // Let other tasks on this thread run first.
             tokio::task::yield_now().await;
             let next = shared.read(|state| {

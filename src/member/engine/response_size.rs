@@ -3,13 +3,14 @@
 //! The size is that of the records that the write would return now. Other writes can add records
 //! before it is applied. If the response does not fit then, the error says that the write happened.
 //!
-//! A *record* is an encoded `KeyValue`. Only records on disk count, because the others are sent without a copy.
+//! A *record* is an encoded `KeyValue`.
 
 use bytes::Bytes;
 
 use super::Engine;
 use crate::error::Error;
 use crate::mvcc::Store;
+use crate::os::memory::{self, Priority};
 use crate::pb::etcdserverpb::{RangeRequest, RequestOp, request_op};
 use crate::pb::kvorumpb::Identity;
 use crate::pb::kvorumpb::command::Request;
@@ -18,12 +19,12 @@ use crate::state::allowance::Allowance;
 use crate::state::answer::Answer;
 use crate::state::txn::RangeScan;
 
-/// Writes that return up to this many single keys are neither measured nor refused, because that would
+/// Writes that return up to this many single keys are measured only while the memory is low, because that would
 /// slow down the usual transaction. `--max-request-bytes` limits the size of each key.
 const SINGLE_KEYS_UNMEASURED: usize = 4;
 
 impl Engine {
-    /// Measures the records that a delete or a transaction would return now, and reserves their memory. Returns the
+    /// Measures the records that a write would return now, and reserves their memory. Returns the
     /// reservation as an `Allowance`, or fails with `ResponseTooLarge` before anything is written.
     pub(super) async fn reserve_response(
         &self,
@@ -31,24 +32,34 @@ impl Engine {
         request: &Request,
     ) -> Result<Allowance, Error> {
         let mut allowance = Allowance::default();
-        let deleted;
-        // Which branch of a transaction runs is known only when it is applied, so the larger one counts. A delete is
-        // treated as a transaction with one operation.
-        let branches: [&[RequestOp]; 2] = match request {
+        let single;
+        // Which branch of a transaction runs is known only when it is applied, so the larger one counts. A put or a
+        // delete is treated as a transaction with one operation.
+        let mut branches: [&[RequestOp]; 2] = match request {
             Request::DeleteRange(delete) if delete.prev_kv => {
                 let request = Some(request_op::Request::RequestDeleteRange(delete.clone()));
-                deleted = [RequestOp { request }];
-                [&deleted, &[]]
+                single = [RequestOp { request }];
+                [&single, &[]]
+            }
+            Request::Put(put) if put.prev_kv => {
+                single =
+                    [RequestOp { request: Some(request_op::Request::RequestPut(put.clone())) }];
+                [&single, &[]]
             }
             Request::Txn(txn) => [&txn.success, &txn.failure],
             _ => return Ok(allowance),
         };
-        // An admitted response is so small that it needs no reservation, and is never refused for its size.
-        allowance.is_admitted = branches.into_iter().all(is_small);
-        // An unauthorized client must not learn the size of the data. Its write fails when it is applied. The
-        // future is lazy, so a small response does not take the state's lock.
+        if branches.into_iter().all(is_small) {
+            if !memory::is_low(Priority::Optional) {
+                return Ok(allowance);
+            }
+            // An update of Kubernetes reads its key only if the comparison fails, and must not be refused for that.
+            let [success, _] = branches;
+            branches = [success, &[]];
+        }
+        // An unauthorized client must not learn the size of the data. Its write fails when it is applied.
         let allowed = self.parts.shared.read(|state| state.authorize_command(identity, request));
-        if allowance.is_admitted || allowed.await.is_err() {
+        if allowed.await.is_err() {
             return Ok(allowance);
         }
         let mut largest = 0;
@@ -57,7 +68,7 @@ impl Engine {
             for_each_returned_range(operations, &mut |range| ranges.push(range.clone()));
             let mut bytes = 0;
             for range in ranges {
-                bytes += Box::pin(self.range_bytes(range)).await;
+                bytes += Box::pin(self.range_bytes(range)).await?;
             }
             largest = largest.max(bytes);
         }
@@ -65,13 +76,23 @@ impl Engine {
         Ok(allowance)
     }
 
-    /// Scans a range, and returns the memory that its records need; 0 if the scan fails. The caller has checked the
-    /// client's permission for the keys.
-    async fn range_bytes(&self, range: RangeRequest) -> usize {
+    /// Scans a range, and returns the memory that its records need. The caller has checked the client's permission for
+    /// the keys.
+    async fn range_bytes(&self, range: RangeRequest) -> Result<usize, Error> {
         let begin = |store: &Store| RangeScan::of(range, store);
-        // The write itself reports errors, such as a compacted revision.
-        let scanned = self.run_scan(Access::User, begin, RangeScan::at, RangeScan::step).await;
-        scanned.map_or(0, |scan| scan.finish().cost())
+        let scanning = self.run_scan(
+            Access::User,
+            begin,
+            RangeScan::at,
+            RangeScan::step,
+            RangeScan::size_bytes,
+        );
+        match scanning.await {
+            Ok(scan) => Ok(scan.finish().cost()),
+            Err(error @ Error::ResponseTooLarge { .. }) => Err(error),
+            // The write itself reports other errors, such as a compacted revision.
+            Err(_) => Ok(0),
+        }
     }
 
     /// Builds the response to an applied write. If the response is too large, the error says that the write

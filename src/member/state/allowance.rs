@@ -1,7 +1,7 @@
 //! Reads the records of one response, within the memory limit of the process.
 //!
-//! A *record* (`Kv`) is an encoded `KeyValue`, in memory or on disk. A response is *small* below `LARGE_BYTES`, and
-//! needs no reservation. A larger one reserves its memory from the budget of the process, and can be refused.
+//! A *record* (`Kv`) is an encoded `KeyValue`, in memory or on disk. A response reserves its memory from the budget of
+//! the process, and can be refused unless it is small. It is *large* if its records from disk have `LARGE_BYTES`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::os::memory::{LARGE_BYTES, Reservation, SpareBuffers, TooLarge};
 use crate::values::{Kv, ReadCache, ReadError, read_all_with, read_into};
 
 /// Memory overhead of each record of a response: its entries in the lists that refer to it.
-const RECORD_OVERHEAD_BYTES: usize = 48;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 48;
 /// [`Allowance::encode`] copies in-memory records only if they are at most a quarter of the encoding, or less than
 /// [`LARGE_BYTES`]. Copying more would waste memory, because they can be sent without a copy.
 const IN_MEMORY_PART_MAX: usize = 4;
@@ -23,10 +23,8 @@ const FITS: &str = "the records fit into the buffer of their response";
 /// The memory budget of one response.
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
-    /// The memory that was reserved before the request changed anything.
+    /// The reserved memory that no part of the response has taken yet.
     reserved: Reservation,
-    /// Whether the response is known to be small enough, and is never refused.
-    pub(crate) is_admitted: bool,
     /// The total memory that the parts of the response have needed so far.
     needed_bytes: usize,
     /// The cache to which records and blocks are offered after they are read from disk.
@@ -34,7 +32,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// The memory that a record needs in a response. An in-memory record needs none: it is sent without a copy.
+    /// The memory that a record needs in a large response. An in-memory record is sent without a copy.
     pub(crate) fn cost(kv: &Kv) -> usize {
         match kv {
             Kv::Disk(_) => kv.len() + RECORD_OVERHEAD_BYTES,
@@ -42,27 +40,29 @@ impl Allowance {
         }
     }
 
-    /// Reserves memory for records that are read later.
+    /// The memory that so many records with this total length need even if all are in memory: their list, and the
+    /// copy that waits in the buffers of the connection.
+    pub(crate) fn least_cost(records: usize, len: usize) -> usize {
+        records * RECORD_OVERHEAD_BYTES + len.min(LARGE_BYTES)
+    }
+
+    /// Reserves memory for records that are read later, unless that much is reserved already.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), Error> {
-        if bytes >= LARGE_BYTES {
-            self.reserved = Reservation::new(bytes)?;
-        }
-        Ok(())
+        Ok(self.reserved.grow_to(bytes)?)
     }
 
     /// Charges `bytes` for a part of the response, and returns their reservation. Returns `None` while all parts
-    /// together are small.
+    /// together are not large, because [`Allowance::least_cost`] covers them.
     ///
-    /// With `is_admitted`, the reservation is granted even beyond the limit. Otherwise it comes from the memory that
-    /// was reserved in advance, then from the budget of the process, and fails if that is exhausted.
+    /// The reservation comes from the memory that was reserved in advance, then from the budget of the process, and
+    /// fails if that is exhausted.
     pub(super) fn take(&mut self, bytes: usize) -> Result<Option<Reservation>, TooLarge> {
         let is_large = bytes > 0 && self.needed_bytes + bytes >= LARGE_BYTES;
-        let reservation = if !is_large {
-            None
-        } else if self.is_admitted {
-            Some(Reservation::admitted(bytes))
+        let reservation = if is_large {
+            self.reserved.grow_to(bytes)?;
+            Some(self.reserved.split_off(bytes))
         } else {
-            Some(self.reserved.take(bytes)?)
+            None
         };
         self.needed_bytes += bytes;
         Ok(reservation)
@@ -97,7 +97,8 @@ impl Allowance {
         }
         // In-memory records have no cost of their own, but are copied into the buffer here.
         let Ok(reservation) = self.take(cost + in_memory) else { return Ok(None) };
-        let mut buffer = reservation.unwrap_or_default().into_buffer(len, self.spares());
+        let reservation = reservation.unwrap_or_else(|| std::mem::take(&mut self.reserved));
+        let mut buffer = reservation.into_buffer(len, self.spares());
         // Write the tag and length of each record, and leave a gap for its bytes. `read_into` fills the gaps.
         let mut parts = Vec::with_capacity(kvs.len());
         let mut rest = buffer.bytes.as_mut_slice();

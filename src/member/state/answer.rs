@@ -123,10 +123,22 @@ pub(crate) enum OpAnswer {
 impl RangeAnswer {
     /// The memory that the response needs, at most.
     pub(crate) fn cost(&self) -> usize {
-        match &self.by_value {
+        let from_disk = match &self.by_value {
             Some(order) => order.cost(),
             None => self.kvs.iter().map(Allowance::cost).sum(),
-        }
+        };
+        from_disk.max(Allowance::least_cost(self.kvs.len(), self.kvs.iter().map(Kv::len).sum()))
+    }
+}
+
+impl TxnAnswer {
+    /// Whether the branches that ran have a put or a delete.
+    pub(crate) fn has_writes(&self) -> bool {
+        self.operations.iter().any(|operation| match operation {
+            OpAnswer::Put(_) | OpAnswer::Delete(_) => true,
+            OpAnswer::Txn(txn) => txn.has_writes(),
+            OpAnswer::Range(_) | OpAnswer::Nothing => false,
+        })
     }
 }
 

@@ -186,8 +186,8 @@ impl<O: Outbox> Watcher<O> {
         if self.batch.events.is_empty() {
             return 0;
         }
-        let Batch { events, first, last, .. } = std::mem::take(&mut self.batch);
-        if !self.outbox.has_room() {
+        let Batch { events, bytes, first, last, .. } = std::mem::take(&mut self.batch);
+        if !self.outbox.has_room_for_events(bytes) {
             self.next = first;
             self.batch.refused = true;
             return 0;

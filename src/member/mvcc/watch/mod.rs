@@ -83,6 +83,12 @@ pub(crate) trait Outbox: Clone {
     /// [`Watchers::room`] for this stream as soon as there is room again.
     fn has_room(&self) -> bool;
 
+    /// Like [`Outbox::has_room`], for a response whose events have this many bytes. It may have to
+    /// wait for memory, unlike a response without events.
+    fn has_room_for_events(&self, _bytes: usize) -> bool {
+        self.has_room()
+    }
+
     /// Queues `response`, whose header contains only the revision. It never fails: the caller has
     /// checked [`Outbox::has_room`] and queues one response, in one or more fragments.
     fn push(&self, response: WatchResponse);

@@ -1,12 +1,14 @@
-//! The memory that this process may use, and the part of it that large responses have reserved.
+//! The memory that this process may use, and the part of it that responses have reserved.
 
+mod budget;
 mod limit;
 mod reservation;
 mod spare_buffers;
 
+pub(crate) use self::budget::check_free;
+pub use self::budget::{LARGE_BYTES, Priority, SMALL_BYTES, TooLarge, is_low};
 pub use self::limit::limit_bytes;
-pub(crate) use self::reservation::{Free, TooLarge};
-pub use self::reservation::{LARGE_BYTES, Reservation};
+pub use self::reservation::{Reservation, Uncounted};
 pub(crate) use self::spare_buffers::SpareBuffers;
 
 /// Makes glibc reuse the buffers of lists. Otherwise it returns each one to the system at once, and the next

@@ -1,22 +1,21 @@
 //! Refuses new watches and streams before the memory runs out. A request limits the keys of one watch, but not how many
 //! watches a client leaks.
 //!
-//! The free memory is measured. Some of it must remain, because the existing watches can still need more.
+//! Watches stay for long, so they do not add to the margin of unread responses, which would hold back their own events.
+//! Instead, a new one needs about as much free memory as the existing ones take.
 
 use std::sync::atomic::Ordering;
 
 use super::HubHandle;
-use crate::os::memory::Free;
+use crate::os::memory::{self, Priority, Reservation, TooLarge};
 
-/// What must stay free for other requests, in bytes, but at most `1 / REQUESTS_PART_MAX` of the memory.
-const REQUESTS_BYTES: u64 = 16 << 20;
-const REQUESTS_PART_MAX: u64 = 16;
-/// What must stay free for each watch, in bytes. The tables of the watchers double when they are full.
+/// About the memory of a watch without its keys, in bytes. The tables of the watchers double when they are full.
 const WATCH_BYTES: u64 = 512;
-/// What must stay free for the responses of each stream, in bytes.
+/// About the memory of a stream, in bytes.
 const STREAM_BYTES: u64 = 16 << 10;
-/// A watch whose keys have more bytes than this needs half of the memory to be free. That leaves room for the others.
-const LARGE_KEYS_BYTES: usize = 4096;
+/// The existing watches are assumed to have keys as long as those of the new one, but only so many of them. So
+/// leaked watches with long keys leave room for others.
+const LIKE_KEYS_MAX: usize = 1024;
 
 /// Why a watch or a stream is refused.
 #[derive(Debug, thiserror::Error)]
@@ -24,10 +23,10 @@ const LARGE_KEYS_BYTES: usize = 4096;
     "kvorum: only {} MiB of this member's {} MiB of memory are free, which is too little for another watch beside \
      its {watches} watches on {streams} streams. Cancel watches that are not needed, watch shorter keys, or give the \
      member more memory",
-    free.bytes >> 20, free.limit_bytes >> 20
+    sizes.free_bytes >> 20, sizes.limit_bytes >> 20
 )]
 pub struct NoMemory {
-    free: Free,
+    sizes: TooLarge,
     watches: usize,
     streams: usize,
 }
@@ -38,14 +37,17 @@ pub(super) fn check_memory(
     streams: usize,
     keys_bytes: usize,
 ) -> Result<(), NoMemory> {
-    let free = Free::recent();
-    let mut needed_bytes = REQUESTS_BYTES.min(free.limit_bytes / REQUESTS_PART_MAX)
-        + watches as u64 * WATCH_BYTES
-        + streams as u64 * STREAM_BYTES;
-    if keys_bytes > LARGE_KEYS_BYTES {
-        needed_bytes = needed_bytes.max(free.limit_bytes / 2);
-    }
-    if free.bytes < needed_bytes { Err(NoMemory { free, watches, streams }) } else { Ok(()) }
+    let needed_bytes = watches as u64 * WATCH_BYTES
+        + streams as u64 * STREAM_BYTES
+        + (watches + 1).min(LIKE_KEYS_MAX) as u64 * keys_bytes as u64;
+    memory::check_free(needed_bytes, Priority::Medium).map_err(|sizes| NoMemory {
+        sizes,
+        watches,
+        streams,
+    })?;
+    // This lowers the free memory until it is measured again.
+    drop(Reservation::allocated(keys_bytes));
+    Ok(())
 }
 
 impl HubHandle {

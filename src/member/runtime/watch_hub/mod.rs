@@ -17,7 +17,9 @@
 //!   reader has emptied half of it, which wakes the hub; the stream's watchers then read the
 //!   history. The hub handles a stream's requests only while its queue has space, so there is
 //!   always space for a response, after the events that were sent before it.
-//! * There is no polling. The hub sleeps until it has work, or until the next periodic progress
+//! * While the memory is low, a stream gets no events either, and its watchers fall behind in the same way. Nothing
+//!   reports that memory is free again, so the hub checks that at intervals ([`memory`]).
+//! * There is no other polling. The hub sleeps until it has work, or until the next periodic progress
 //!   notification. While no stream is open, writes do not wake it.
 //!
 //! The hub works in turns of limited size: some requests, some feed messages, and one read of the
@@ -46,6 +48,7 @@
 mod admission;
 mod early_progress;
 mod feed;
+mod memory;
 mod permissions;
 mod quick;
 mod state;
@@ -272,15 +275,21 @@ impl<H: History + Send + 'static> WatchHub<H> {
                 continue;
             }
             let woken = shared.wake.notified();
-            let next_timer = hub.lock().progress_timers.first().copied();
+            let next_timer = hub.lock().next_timer();
             match next_timer {
-                Some((at, _)) => {
+                Some(at) => {
                     // After a timeout or a wake-up, the next turn finds the work.
                     let _ = timeout_at(at, woken).await;
                 }
                 None => woken.await,
             }
         }
+    }
+
+    /// When the hub has work without being woken.
+    fn next_timer(&self) -> Option<Instant> {
+        let progress = self.progress_timers.first().map(|&(at, _)| at);
+        progress.into_iter().chain(self.shared.starved.lock().retry_at()).min()
     }
 
     /// Runs one turn that may block, and more while watchers catch up. Returns whether there may be more work.
@@ -300,6 +309,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         self.needs_blocking_turn = false;
         let mut more = self.handle_control_messages();
         more |= self.drain_feed(may_block);
+        self.resume_starved();
         if may_block {
             // `catch_up` reads the history once for watchers that are behind, and `has_turns` says whether more
             // streams wait for such a read. A watcher that a read did not advance waits for the next wake-up, because
@@ -312,6 +322,14 @@ impl<H: History + Send + 'static> WatchHub<H> {
         self.early_progress.send(&self.watchers);
         self.update_stats();
         more
+    }
+
+    /// Lets streams catch up that have waited for memory.
+    fn resume_starved(&mut self) {
+        let resumed = self.shared.starved.lock().take_due(crate::os::memory::is_low);
+        for stream in resumed {
+            self.watchers.room(stream);
+        }
     }
 
     fn update_stats(&self) {
@@ -352,6 +370,7 @@ impl<H: History + Send + 'static> WatchHub<H> {
         self.watchers.close(stream);
         self.streams.remove(&stream);
         self.early_progress.forget(stream);
+        self.shared.starved.lock().forget(stream);
         // Its entry in `progress_timers`, if any, is skipped later.
         if self.streams.is_empty() {
             self.shared.has_streams.store(false, Ordering::SeqCst);

@@ -6,6 +6,7 @@ use std::sync::{OnceLock, Weak};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::memory::{LastEvents, Starved};
 use super::quick::QuickDelivery;
 
 /// Maximum queued responses per stream. When it is reached, the stream's watchers fall behind.
@@ -60,6 +61,8 @@ pub(super) struct HubState {
     pub(super) auth_changes: AtomicU64,
     /// The hub, once its task runs. The reference is weak, because the end of that task must end the streams.
     pub(super) hub: OnceLock<Weak<Mutex<dyn QuickDelivery>>>,
+    pub(super) starved: Mutex<Starved>,
+    pub(super) last_events: Mutex<LastEvents>,
     pub(super) next_stream: AtomicU64,
     pub(super) stats: WatchStats,
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 
@@ -12,6 +13,7 @@ use super::permissions::{Check, Permissions};
 use super::state::{HubState, Limits, WatchStats};
 use crate::error::Error;
 use crate::mvcc::watch::{Outbox, StreamId};
+use crate::os::memory::{self, Priority, Reservation, SMALL_BYTES, Uncounted};
 use crate::pb::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 
 /// Maximum queued requests per stream.
@@ -58,6 +60,7 @@ impl HubHandle {
             stream: StreamId(self.shared.next_stream.fetch_add(1, Ordering::Relaxed)),
             responses: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
+            uncounted: Mutex::default(),
             published: AtomicI64::new(0),
             unread: AtomicUsize::new(0),
             unread_max: AtomicUsize::new(usize::MAX),
@@ -129,7 +132,8 @@ pub struct Responses {
 }
 
 impl Responses {
-    /// Enables the limit [`UNREAD_BATCHES`], for a remote client, whose connection has buffers of its own.
+    /// Enables the limit [`UNREAD_BATCHES`], for a remote client, whose connection has buffers of its own. Events then
+    /// count in the memory budget until they are dropped.
     #[doc(hidden)]
     pub fn set_remote(&self) {
         self.gate.unread_max.store(UNREAD_BATCHES, Ordering::SeqCst);
@@ -175,6 +179,8 @@ pub(super) struct Queued {
     pub(super) response: WatchResponse,
     /// The approximate size of the response.
     pub(super) bytes: usize,
+    /// Counts it in the memory budget, or the small responses up to it.
+    reservation: Option<Arc<Reservation>>,
 }
 
 /// Flow control for one stream: counts the queued responses, and wakes the hub when there is space again.
@@ -183,6 +189,7 @@ pub(super) struct Gate {
     pub(super) stream: StreamId,
     pub(super) responses: AtomicUsize,
     pub(super) bytes: AtomicUsize,
+    uncounted: Mutex<Uncounted>,
     /// The latest published revision when the last response was queued. It changes once for each batch of writes.
     published: AtomicI64,
     /// The batches for which responses were queued since the reader last took a response.
@@ -244,7 +251,28 @@ impl Gate {
         {
             self.notify_hub();
         }
-        queued.response
+        let Queued { mut response, reservation, bytes } = queued;
+        // The connection of a remote client keeps the events until they are read, and sends the last one last.
+        if let Some(reservation) = reservation
+            && bytes >= SMALL_BYTES
+            && self.unread_max.load(Ordering::Relaxed) == UNREAD_BATCHES
+            && let Some(last) = response.events.last_mut()
+        {
+            *last = reservation.hold_shared(std::mem::take(last));
+        }
+        response
+    }
+
+    /// Counts a response of this size in the memory budget.
+    fn reserve(&self, response: &WatchResponse, bytes: usize) -> Option<Arc<Reservation>> {
+        if bytes >= SMALL_BYTES {
+            return Some(self.shared.last_events.lock().reserve(&response.events, bytes));
+        }
+        // A reader that keeps up has no queue to count.
+        if self.responses.load(Ordering::Relaxed) == 0 {
+            return None;
+        }
+        self.uncounted.lock().add(bytes).map(Arc::new)
     }
 }
 
@@ -269,6 +297,21 @@ impl Outbox for StreamOutbox {
         self.gate.is_half_empty()
     }
 
+    /// The longer the queue, the earlier the stream stops when the memory is low. The hub resumes it later.
+    fn has_room_for_events(&self, bytes: usize) -> bool {
+        if !self.has_room() {
+            return false;
+        }
+        let priority = || Priority::of(self.gate.bytes.load(Ordering::SeqCst) + bytes);
+        if !memory::is_low(priority()) {
+            return true;
+        }
+        // The events may also pass once the queue is shorter. As in `has_room`, the reader may have drained it already.
+        self.gate.blocked.store(true, Ordering::SeqCst);
+        self.gate.shared.starved.lock().add(self.gate.stream, priority());
+        false
+    }
+
     /// Queues a response, and counts it against the stream's limits without enforcing them. The caller sets only the
     /// revision in the header, and this function adds the cluster, member and term.
     fn push(&self, mut response: WatchResponse) {
@@ -289,6 +332,7 @@ impl Outbox for StreamOutbox {
         let event_bytes: usize = response.events.iter().map(|event| event.len()).sum();
         let bytes = RESPONSE_OVERHEAD_BYTES + event_bytes;
         let gate = &self.gate;
+        let reservation = gate.reserve(&response, bytes);
         gate.shared.stats.pending_events.fetch_add(events, Ordering::Relaxed);
         gate.responses.fetch_add(1, Ordering::SeqCst);
         gate.bytes.fetch_add(bytes, Ordering::SeqCst);
@@ -300,7 +344,7 @@ impl Outbox for StreamOutbox {
             gate.published.store(published, Ordering::Relaxed);
             gate.unread.fetch_add(1, Ordering::SeqCst);
         }
-        if let Err(unsent) = self.queue.send(Queued { response, bytes }) {
+        if let Err(unsent) = self.queue.send(Queued { response, bytes, reservation }) {
             // The reader is gone, so the counts are undone. The message that closes the stream is on its way to the
             // hub.
             gate.on_dequeued(unsent.0);

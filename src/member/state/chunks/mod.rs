@@ -69,6 +69,11 @@ impl Chunks {
         self.scan.at()
     }
 
+    /// See [`RangeScan::size_bytes`].
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.scan.size_bytes()
+    }
+
     /// Processes at most `max_keys` more keys, live or deleted.
     pub(crate) fn step(&mut self, store: &impl Reads, max_keys: usize) -> Ready {
         // Look for one key beyond the message, to know whether it is the last message.

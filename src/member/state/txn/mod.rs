@@ -143,6 +143,11 @@ impl TxnScan {
         step
     }
 
+    /// See [`RangeScan::size_bytes`].
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.scans.iter().map(RangeScan::size_bytes).sum()
+    }
+
     /// Returns the response, after the last step.
     pub(crate) fn finish(self) -> TxnAnswer {
         let operations = self.scans.into_iter().map(|scan| OpAnswer::Range(scan.finish()));

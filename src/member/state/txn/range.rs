@@ -161,6 +161,11 @@ impl RangeScan {
         self.finish()
     }
 
+    /// About how much memory the rows that were found so far take, in bytes.
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.rows.size_bytes()
+    }
+
     /// The number of rows that [`RangeScan::take_kvs`] can take.
     pub(crate) fn ready(&self) -> usize {
         self.rows.kvs.len()

@@ -13,6 +13,7 @@ use crate::mvcc::Version;
 use crate::pb::etcdserverpb::RangeRequest;
 use crate::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::pb::mvccpb::KeyValue;
+use crate::state::allowance::RECORD_OVERHEAD_BYTES;
 use crate::state::by_value::ByValue;
 use crate::state::check::{has_revision_filters, is_in_key_order};
 use crate::values::Kv;
@@ -98,6 +99,14 @@ impl Rows {
             // One row beyond the limit shows that there are more.
             Order::AsStored => self.limit.saturating_add(1).saturating_sub(self.taken),
         }
+    }
+
+    /// About how much memory the rows take, in bytes. With `keys_only`, they are not those of the store.
+    pub(super) fn size_bytes(&self) -> usize {
+        let last = self.kvs.last().or(self.ranked.last().map(|row| &row.kv));
+        let copy_bytes = last.filter(|_| self.request.keys_only).map_or(0, Kv::len);
+        let rows = self.kvs.len() + self.ranked.len() + self.versions.len();
+        rows * (RECORD_OVERHEAD_BYTES + copy_bytes)
     }
 
     /// Takes the next key of the scan, and keeps its row if the filters and the limit allow it.

@@ -179,6 +179,8 @@ fn calls_by_path() -> BTreeMap<&'static str, Arc<Call>> {
             client_streaming: method.is_client_streaming(),
             server_streaming: method.is_server_streaming(),
             is_endless: [rpc::WATCH.path, rpc::OBSERVE.path].contains(&grpc_path),
+            is_list: [rpc::RANGE.path, rpc::LEASE_TIME_TO_LIVE.path, rpc::LEASE_LEASES.path]
+                .contains(&grpc_path),
         };
         routes.insert(path, Arc::new(call));
     }
@@ -202,6 +204,8 @@ struct Call {
     server_streaming: bool,
     /// Whether its responses go on until the client leaves.
     is_endless: bool,
+    /// Whether it changes nothing and can have a large response, so that it may be refused for lack of memory.
+    is_list: bool,
 }
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {

@@ -10,7 +10,7 @@
 //! slows the sender.
 
 use http_body::Frame;
-use kvorum_member::os::memory::{LARGE_BYTES, Reservation};
+use kvorum_member::os::memory::{LARGE_BYTES, Reservation, SMALL_BYTES};
 
 use super::convert::{Converter, IN_PARTS_BYTES};
 use super::*;
@@ -26,6 +26,12 @@ const STEP_BYTES: usize = 64 << 10;
 /// Memory that a line needs for each byte of its message. Values grow by a third in base64, and a WebSocket copies the
 /// line. Deletes of short keys grow by about as much through the names of their fields.
 const JSON_GROWTH: usize = 3;
+
+/// A message of a stream up to this size, in bytes, waits until the memory for its line is free. A larger one may never
+/// fit, so it ends the stream instead.
+const WAITING_MESSAGE_BYTES_MAX: usize = 4 * LARGE_BYTES;
+/// The interval at which a waiting message checks the memory.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Splits a body into JSON objects.
 pub(super) struct JsonObjects {
@@ -223,10 +229,14 @@ pub(super) struct Replies {
     call: Arc<Call>,
     /// The message that has begun.
     converter: Option<Converter>,
+    /// Its length in bytes.
+    length: usize,
     /// JSON that is not returned yet.
     json: Vec<u8>,
-    /// The memory for `json`, if that is a large line.
+    /// The memory for `json`, unless the message is small.
     reservation: Option<Reservation>,
+    /// Set while the next line or part waits for memory.
+    memory_retry: Option<Pin<Box<tokio::time::Sleep>>>,
     /// Whether a part of this message was returned.
     is_within_message: bool,
     deadline: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -246,8 +256,10 @@ impl Replies {
             input: BytesMut::new(),
             call,
             converter: None,
+            length: 0,
             json: Vec::new(),
             reservation: None,
+            memory_retry: None,
             is_within_message: false,
             deadline,
             first: None,
@@ -287,8 +299,15 @@ impl Replies {
         }
         let converted_before = self.json.len();
         loop {
+            if let Some(retry) = &mut self.memory_retry {
+                std::task::ready!(retry.as_mut().poll(cx));
+                self.memory_retry = None;
+            }
             if let Some(json) = self.convert()? {
                 return Poll::Ready(Ok(Some(json)));
+            }
+            if self.memory_retry.is_some() {
+                continue;
             }
             if self.json.len() >= converted_before + IN_PARTS_BYTES {
                 // A large line must not delay the other tasks of this thread.
@@ -313,30 +332,57 @@ impl Replies {
         }
     }
 
+    /// Reserves the memory for the next line or part of the message, or sets `memory_retry`.
+    fn reserve(&mut self) -> Result<(), Status> {
+        let length = self.length;
+        if length < SMALL_BYTES || self.reservation.is_some() {
+            return Ok(());
+        }
+        // A part has whole values, so it can be larger than usual.
+        let length =
+            if self.call.server_streaming { length } else { length.min(2 * IN_PARTS_BYTES) };
+        match Reservation::for_admitted(length.saturating_mul(JSON_GROWTH)) {
+            Ok(reservation) => self.reservation = Some(reservation),
+            Err(error) if self.call.is_list && self.converter.is_none() => {
+                return Err(Status::resource_exhausted(format!(
+                    "kvorum: {error}. Try again later, read fewer keys at once, or use gRPC"
+                )));
+            }
+            Err(_) if length <= WAITING_MESSAGE_BYTES_MAX => {
+                self.memory_retry = Some(Box::pin(tokio::time::sleep(MEMORY_RETRY_INTERVAL)));
+            }
+            Err(error) => {
+                return Err(Status::resource_exhausted(format!(
+                    "kvorum: {error}. Watch with fragment, or without prev_kv, or use gRPC"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Converts the input that has arrived. Returns a frame if there is enough for one.
     fn convert(&mut self) -> Result<Option<Bytes>, Status> {
         let is_line = self.call.server_streaming;
-        let converter = match &mut self.converter {
-            Some(converter) => converter,
-            None => {
-                let Some(&[compressed, a, b, c, d]) = self.input.first_chunk::<PREFIX_BYTES>()
-                else {
-                    return Ok(None);
-                };
-                if compressed != 0 {
-                    return Err(broken("the reply is compressed, which was not asked for"));
-                }
-                let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
-                self.input.advance(PREFIX_BYTES);
-                if is_line {
-                    if length >= LARGE_BYTES {
-                        self.reservation = Some(reserve_line(length)?);
-                    }
-                    self.json.extend_from_slice(b"{\"result\":");
-                }
-                self.converter.insert(Converter::new(self.call.output.clone(), length))
+        if self.converter.is_none() {
+            let Some(&[compressed, a, b, c, d]) = self.input.first_chunk::<PREFIX_BYTES>() else {
+                return Ok(None);
+            };
+            if compressed != 0 {
+                return Err(broken("the reply is compressed, which was not asked for"));
             }
-        };
+            self.length = usize::try_from(u32::from_be_bytes([a, b, c, d])).map_err(broken)?;
+        }
+        self.reserve()?;
+        if self.memory_retry.is_some() {
+            return Ok(None);
+        }
+        let converter = self.converter.get_or_insert_with(|| {
+            self.input.advance(PREFIX_BYTES);
+            if is_line {
+                self.json.extend_from_slice(b"{\"result\":");
+            }
+            Converter::new(self.call.output.clone(), self.length)
+        });
         if converter.convert(&mut self.input, &mut self.json)? {
             self.converter = None;
             if is_line {
@@ -346,21 +392,13 @@ impl Replies {
             return Ok(None);
         }
         self.is_within_message = self.converter.is_some();
-        let json = std::mem::take(&mut self.json);
-        Ok(Some(match self.reservation.take() {
-            Some(reservation) => reservation.hold(json),
-            None => json.into(),
-        }))
+        let mut json = std::mem::take(&mut self.json);
+        let Some(_estimate) = self.reservation.take() else { return Ok(Some(json.into())) };
+        // A slow client keeps both buffers, so they must not stay larger than needed.
+        self.input = BytesMut::from(&self.input[..]);
+        json.shrink_to_fit();
+        Ok(Some(Reservation::allocated(json.len()).hold(json)))
     }
-}
-
-/// Reserves the memory for the JSON of a message with `length` bytes.
-fn reserve_line(length: usize) -> Result<Reservation, Status> {
-    Reservation::new(length.saturating_mul(JSON_GROWTH)).map_err(|error| {
-        Status::resource_exhausted(format!(
-            "kvorum: {error}. Watch with fragment, or without prev_kv, or use gRPC"
-        ))
-    })
 }
 
 impl http_body::Body for Replies {

@@ -620,6 +620,7 @@ async fn parts_of_large_reply(server_streaming: bool) -> Vec<Bytes> {
         output,
         client_streaming: false,
         is_endless: false,
+        is_list: false,
         server_streaming,
     };
     let mut replies = Replies::new(Body::from(reply), Arc::new(call), None);

@@ -35,15 +35,19 @@ const LIBRARIES: [&str; 5] = ["grpc-go/", "grpc-java-", "grpc-c/", "grpc-node-js
 /// A method of a service.
 pub(super) type Method = fn(Call) -> BoxFuture<Response, Infallible>;
 
-/// A [`Method`] that passes its request to a method of the engine, and returns the response unchanged.
+/// A [`Method`] that passes its request to a method of the engine, and returns the response unchanged. The second
+/// argument can name another function of `pieces` than `encode`.
 macro_rules! forward {
     ($method:ident) => {
+        forward!($method, encode)
+    };
+    ($method:ident, $encode:ident) => {
         |call| {
             $crate::api::services::call::answer(async {
                 let (engine, request) = call.request().await?;
                 let response =
                     engine.$method(request).await.map_err(kvorum_member::error::status::status)?;
-                $crate::api::services::pieces::encode(&response)
+                $crate::api::services::pieces::$encode(&response)
             })
         }
     };

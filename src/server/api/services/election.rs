@@ -25,7 +25,7 @@ use super::call::{Call, Method, answer};
 use super::concurrency::{
     CallLease, Failure, Queue, Watcher, acquire, first_kv, put_if, release, revision,
 };
-use super::pieces::{self, InPieces, encode};
+use super::pieces::{self, InPieces, Piece, Pieces, encode};
 
 /// Number of values that are buffered for a slow observer.
 const OBSERVED_VALUES: usize = 16;
@@ -112,7 +112,25 @@ async fn observe(call: Call) -> Result<Body, Status> {
     Ok(pieces::stream(ReceiverStream::new(stream)))
 }
 
-impl InPieces for LeaderResponse {}
+impl InPieces for LeaderResponse {
+    /// All observers share the value.
+    fn pieces(mut self) -> Pieces {
+        let kv = self.kv.take();
+        let mut pieces = vec![Piece::Fields(self.encode_to_vec())];
+        if let Some(mut kv) = kv {
+            pieces.push(Piece::Begin(2, kv.encoded_len()));
+            let value = std::mem::take(&mut kv.value);
+            let lease =
+                mvccpb::KeyValue { lease: std::mem::take(&mut kv.lease), ..Default::default() };
+            pieces.push(Piece::Fields(kv.encode_to_vec()));
+            if !value.is_empty() {
+                pieces.push(Piece::Record(5, value));
+            }
+            pieces.push(Piece::Fields(lease.encode_to_vec()));
+        }
+        Box::new(pieces.into_iter())
+    }
+}
 
 /// The channel to which [`send_values`] sends values.
 type Values = mpsc::Sender<Result<LeaderResponse, Status>>;

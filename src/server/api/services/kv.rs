@@ -51,7 +51,7 @@ async fn range_stream(call: Call) -> Result<Body, Status> {
     // The engine's queue is bounded, so a slow client slows the read. If the client
     // disconnects, the read ends.
     let (engine, request) = call.request().await?;
-    let chunks = engine.list_stream(request, true, pieces::Chunk).await.map_err(status)?;
+    let chunks = engine.list_stream(request, true, pieces::Chunk::counted).await.map_err(status)?;
     Ok(pieces::stream(ReceiverStream::new(chunks).map(|chunk| chunk.map_err(status))))
 }
 

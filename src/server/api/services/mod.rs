@@ -21,6 +21,7 @@ mod watch;
 mod call;
 mod concurrency;
 mod pieces;
+mod unsent;
 pub(super) mod until_stopped;
 
 use std::convert::Infallible;

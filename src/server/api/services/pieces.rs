@@ -2,6 +2,9 @@
 //!
 //! tonic's codec is not used: it encodes a whole message into one buffer, which doubles the memory of a
 //! response, and it allocates 8 KiB for the smallest one.
+//!
+//! What waits for a client counts in the memory budget until it is sent. Only [`encode_read`] refuses a response here.
+//! The engine has admitted the others.
 
 use std::iter::once;
 use std::pin::Pin;
@@ -10,7 +13,9 @@ use std::task::{Context, Poll};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use http_body::Frame;
-use kvorum_member::os::memory::{LARGE_BYTES, keep_buffers};
+use kvorum_member::os::memory::{
+    self, LARGE_BYTES, Priority, Reservation, SMALL_BYTES, keep_buffers,
+};
 use kvorum_member::pb::etcdserverpb::response_op::Response as Op;
 use kvorum_member::pb::etcdserverpb::{
     DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse, WatchResponse,
@@ -22,10 +27,13 @@ use tokio_stream::Stream;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::unsent::Unsent;
 use crate::api::intercept::PREFIX_BYTES;
 
 /// Messages and records are copied into a frame until it is this large, in bytes. A larger record is not copied.
 const FRAME_BYTES: usize = 64 << 10;
+/// The same while the memory is low. The watchers of a large event then share it, instead of having a copy each.
+const LOW_MEMORY_FRAME_BYTES: usize = SMALL_BYTES;
 
 /// A part of an encoded message.
 pub(super) enum Piece {
@@ -39,13 +47,14 @@ pub(super) enum Piece {
     Shared(Bytes),
 }
 
-type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
+pub(super) type Pieces = Box<dyn Iterator<Item = Piece> + Send>;
 
 /// A message of a stream, or one that can be large. The numbers in the implementations are those of its fields.
 pub(super) trait InPieces: Message + Sized + 'static {
     /// The default is one piece with a copy of the whole message. A message with many records needs its own.
     fn pieces(self) -> Pieces {
-        Box::new(once(Piece::Shared(self.encode_to_vec().into())))
+        let encoded = self.encode_to_vec();
+        Box::new(once(Piece::Shared(Reservation::allocated(encoded.len()).hold(encoded))))
     }
 
     /// Whether it has a frame of its own for all clients.
@@ -108,8 +117,9 @@ impl InPieces for ResponseOp {
 
 /// A message of a body.
 pub(super) trait Sent: 'static {
-    /// Writes the prefix to `frame`, and the message too unless it returns its pieces.
-    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status>;
+    /// Writes the prefix to `frame`, and the message too unless it returns its pieces. A message of `frame_bytes` or
+    /// more has pieces.
+    fn begin(self, frame: &mut BytesMut, frame_bytes: usize) -> Result<Option<Pieces>, Status>;
 
     /// See [`InPieces::is_alone`].
     fn needs_own_frame(&self) -> bool {
@@ -118,9 +128,9 @@ pub(super) trait Sent: 'static {
 }
 
 impl<M: InPieces> Sent for M {
-    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+    fn begin(self, frame: &mut BytesMut, frame_bytes: usize) -> Result<Option<Pieces>, Status> {
         let len = self.encoded_len();
-        if len >= FRAME_BYTES {
+        if len >= frame_bytes {
             return put_prefix(frame, len).map(|()| Some(self.pieces()));
         }
         let start = frame.len();
@@ -147,19 +157,49 @@ fn list_pieces(List { response, encoded_kvs }: List) -> Pieces {
 }
 
 impl Sent for List {
-    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+    fn begin(self, frame: &mut BytesMut, _: usize) -> Result<Option<Pieces>, Status> {
         put_prefix(frame, self.encoded_len()).map(|()| Some(list_pieces(self)))
     }
 }
 
 /// A list as a `RangeStreamResponse`.
-pub(super) struct Chunk(pub(super) List);
+pub(super) struct Chunk(List);
+
+impl Chunk {
+    pub(super) fn counted(list: List) -> Counted<Chunk> {
+        Counted::new(list.response.encoded_len(), Chunk(list))
+    }
+}
 
 impl Sent for Chunk {
-    fn begin(self, frame: &mut BytesMut) -> Result<Option<Pieces>, Status> {
+    fn begin(self, frame: &mut BytesMut, _: usize) -> Result<Option<Pieces>, Status> {
         let len = self.0.encoded_len();
         put_prefix(frame, encoding::key_len(1) + encoding::encoded_len_varint(len as u64) + len)?;
         Ok(Some(Box::new(once(Piece::Begin(1, len)).chain(list_pieces(self.0)))))
+    }
+}
+
+/// A message that counts in the memory budget until its last piece is taken.
+pub(super) struct Counted<M> {
+    message: M,
+    reservation: Reservation,
+}
+
+impl<M> Counted<M> {
+    /// `len` is the length of its records. Beyond [`LARGE_BYTES`], they are the store's or have a reservation.
+    fn new(len: usize, message: M) -> Counted<M> {
+        Counted { message, reservation: Reservation::allocated(len.min(LARGE_BYTES)) }
+    }
+}
+
+impl<M: Sent> Sent for Counted<M> {
+    fn begin(self, frame: &mut BytesMut, frame_bytes: usize) -> Result<Option<Pieces>, Status> {
+        let Counted { message, reservation } = self;
+        let Some(mut pieces) = message.begin(frame, frame_bytes)? else { return Ok(None) };
+        Ok(Some(Box::new(std::iter::from_fn(move || {
+            let _kept = &reservation;
+            pieces.next()
+        }))))
     }
 }
 
@@ -169,14 +209,25 @@ pub(super) fn encode(message: &impl Message) -> Result<Body, Status> {
     let mut data = Vec::with_capacity(PREFIX_BYTES + len);
     put_prefix(&mut data, len)?;
     message.encode_raw(&mut data);
-    Ok(Body::new(OneMessage::Data(data.into())))
+    Ok(Body::new(OneMessage::Data(Reservation::allocated(len).hold(data))))
+}
+
+/// Like [`encode`], but fails if the memory is low. The call must have changed nothing.
+pub(super) fn encode_read(message: &impl Message) -> Result<Body, Status> {
+    // `encode` counts the buffer itself.
+    drop(Reservation::new(message.encoded_len()).map_err(|error| {
+        Status::resource_exhausted(format!(
+            "kvorum: {error}. Try again later, or give the member more memory"
+        ))
+    })?);
+    encode(message)
 }
 
 /// The body of a unary call whose message can be large.
 pub(super) fn respond(message: impl InPieces + Unpin) -> Result<Body, Status> {
     let len = message.encoded_len();
     if len >= LARGE_BYTES {
-        return Ok(stream(tokio_stream::once(Ok(message))));
+        return Ok(stream(tokio_stream::once(Ok(Counted::new(len, message)))));
     }
     if len >= FRAME_BYTES {
         keep_buffers();
@@ -209,7 +260,8 @@ pub(super) fn busy_stream<M: Sent>(
     shares_frames: bool,
 ) -> Body {
     let (encoded, messages) = (Bytes::new(), Some(messages));
-    Body::new(Messages { encoded, messages, pieces: None, end: None, shares_frames })
+    let unsent = Unsent::default();
+    Body::new(Messages { encoded, messages, pieces: None, end: None, shares_frames, unsent })
 }
 
 /// Writes gRPC's prefix for a message of this length.
@@ -270,6 +322,7 @@ struct Messages<S> {
     /// The status that follows the last message, until it is sent.
     end: Option<Status>,
     shares_frames: bool,
+    unsent: Unsent,
 }
 
 impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for Messages<S> {
@@ -281,18 +334,23 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut frame = BytesMut::new();
-        while frame.len() < FRAME_BYTES && self.encoded.is_empty() {
+        let mut frame_bytes = FRAME_BYTES;
+        if memory::is_low(Priority::Optional) {
+            std::task::ready!(self.unsent.poll_sent(cx));
+            frame_bytes = LOW_MEMORY_FRAME_BYTES;
+        }
+        while frame.len() < frame_bytes && self.encoded.is_empty() {
             match self.pieces.as_mut().and_then(Iterator::next) {
                 Some(Piece::Fields(fields)) => frame.put_slice(&fields),
                 Some(Piece::Shared(fields)) => self.encoded = fields,
-                Some(Piece::Record(field, record)) if record.len() >= FRAME_BYTES => {
+                Some(Piece::Record(field, record)) if record.len() >= frame_bytes => {
                     put_field_header(&mut frame, field, record.len());
                     self.encoded = record;
                 }
                 Some(Piece::Record(field, record)) => {
                     // A frame that grows would copy its records again. The last one ends after the limit.
-                    if frame.capacity() < FRAME_BYTES {
-                        frame.reserve(FRAME_BYTES + 2 * record.len());
+                    if frame.capacity() < frame_bytes {
+                        frame.reserve(frame_bytes + 2 * record.len());
                     }
                     encoding::bytes::encode(field, &record, &mut frame)
                 }
@@ -308,7 +366,7 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
                     let is_alone =
                         !self.shares_frames || next.as_ref().is_ok_and(M::needs_own_frame);
                     let start = frame.len();
-                    match next.and_then(|message| message.begin(&mut frame)) {
+                    match next.and_then(|message| message.begin(&mut frame, frame_bytes)) {
                         // To split the buffer would need another allocation.
                         Ok(None) if is_alone && start == 0 => break,
                         Ok(None) if is_alone => self.encoded = frame.split_off(start).freeze(),
@@ -320,7 +378,8 @@ impl<M: Sent, S: Stream<Item = Result<M, Status>> + Unpin> http_body::Body for M
         }
         // h2 accepts at most 2 GiB at once, and a list can be larger. Any size below that would do.
         let len = self.encoded.len().min(LARGE_BYTES);
-        let frame = if frame.is_empty() { self.encoded.split_to(len) } else { frame.freeze() };
+        let frame =
+            if frame.is_empty() { self.encoded.split_to(len) } else { self.unsent.add(frame) };
         if !frame.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(frame))));
         }

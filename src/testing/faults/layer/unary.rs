@@ -203,6 +203,8 @@ async fn note_effect(
         return Ok(response);
     }
     let (head, body) = response.into_parts();
+    // While the memory is low, a body waits until its earlier frames are dropped.
+    let body = body.map_frame(|frame| frame.map_data(|data| Bytes::copy_from_slice(&data)));
     let body = body.collect().await.map_err(|error| Status::unavailable(error.to_string()))?;
     if let Some(error) = body.trailers().and_then(error_in) {
         return Err(error);

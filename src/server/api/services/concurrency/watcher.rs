@@ -15,6 +15,8 @@ pub(crate) struct Watcher {
 impl Watcher {
     pub(crate) async fn open(engine: &Engine, create: WatchCreateRequest) -> Result<Self, Failure> {
         let stream = engine.watch()?;
+        // An observer's values wait for its client, and must count in the memory budget meanwhile.
+        stream.responses.set_remote();
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         stream.requests.send(request).await.map_err(|_| Error::Stopped)?;
         Ok(Watcher { stream })

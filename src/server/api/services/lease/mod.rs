@@ -32,8 +32,8 @@ pub(super) fn method(name: &str) -> Option<Method> {
     Some(match name {
         "LeaseGrant" => forward!(lease_grant),
         "LeaseRevoke" => forward!(lease_revoke),
-        "LeaseTimeToLive" => forward!(lease_time_to_live),
-        "LeaseLeases" => forward!(lease_leases),
+        "LeaseTimeToLive" => forward!(lease_time_to_live, encode_read),
+        "LeaseLeases" => forward!(lease_leases, encode_read),
         "LeaseKeepAlive" => |call| answer(lease_keep_alive(call)),
         _ => return None,
     })
