@@ -31,7 +31,7 @@ const JUMP_DISTANCE_MIN: i64 = 100_000;
 ///
 /// etcd lets a watch wait for any future revision. That remains possible for revisions that no jump gives, such as the
 /// next ones, `i32::MAX` and `i64::MAX`.
-pub(crate) fn is_after_missing_jump(revision: i64, store_revision: i64) -> bool {
+pub fn is_after_missing_jump(revision: i64, store_revision: i64) -> bool {
     (CLOCK_REVISION_MIN..=JUMP_REVISION_MAX).contains(&revision)
         && revision - store_revision > JUMP_DISTANCE_MIN
 }

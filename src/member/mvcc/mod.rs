@@ -44,7 +44,8 @@ use crate::values::Kv;
 
 pub(crate) use by_revision::RevisionWalk;
 pub(crate) use hash::HashKv;
-pub(crate) use jump::{CLOCK_REVISION_MIN, JUMP_REVISION_MAX, is_after_missing_jump};
+pub use jump::is_after_missing_jump;
+pub(crate) use jump::{CLOCK_REVISION_MIN, JUMP_REVISION_MAX};
 pub(crate) use record::read_records_with;
 pub(crate) use record::{Record, StoredRecord, key_of, read_records, record_bytes};
 pub use restore::Restore;

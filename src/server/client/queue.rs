@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use kvorum_member::error::Error;
+use kvorum_member::mvcc::is_after_missing_jump;
 use kvorum_member::os::task;
 use kvorum_member::pb::mvccpb::KeyValue;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
@@ -284,12 +285,13 @@ impl Place {
 
     async fn leave(&self, written: Written) -> Result<(), Error> {
         if self.is_holder.load(Ordering::SeqCst) {
-            self.delete_if(self.created_at(written.create_revision)).await
+            self.delete_if(self.created_at(written.create_revision), written.mod_revision).await
         } else if written.was_first {
             // If the key is from a late put of this session, `late_put` deletes it.
             Ok(())
         } else {
-            self.delete_if(Compare::mod_revision(&self.key).equal(written.mod_revision)).await
+            let is_unchanged = Compare::mod_revision(&self.key).equal(written.mod_revision);
+            self.delete_if(is_unchanged, written.mod_revision).await
         }
     }
 
@@ -369,9 +371,10 @@ impl Place {
         while deletion(self.client(), self.key.clone(), seen).await.is_err() {
             sleep(RETRY_BACKOFF).await;
             let read = self.client().txn().when(self.created_at(created));
-            match read.then(self.client().get(&self.key)).await {
+            let get = self.client().get(&self.key);
+            match read.then(get.clone()).otherwise(get).await {
                 Ok(read) if read.succeeded => seen = read.revision,
-                Ok(_) => return,
+                Ok(read) => return self.end_session_if_renumbered(created, read.responses),
                 // The guard knows that it is lost.
                 Err(_) if self.session.is_lost() => std::future::pending().await,
                 Err(_) => {}
@@ -379,21 +382,32 @@ impl Place {
         }
     }
 
-    async fn delete_if(&self, condition: Compare) -> Result<(), Error> {
-        let delete = self.client().txn().when(condition);
-        let delete = delete.then(self.client().delete(&self.key));
+    /// `--force-new-cluster` gives the last writes new revisions. No condition of this task then finds its key, which
+    /// would block the queue for as long as the session lives. `written` is a revision of the key, and `found` the
+    /// result of a later read.
+    fn end_session_if_renumbered(&self, written: i64, found: Vec<OpResponse>) {
+        if found_keys(found).iter().any(|key| is_after_missing_jump(key.mod_revision, written)) {
+            self.session.end();
+        }
+    }
+
+    async fn delete_if(&self, condition: Compare, written: i64) -> Result<(), Error> {
+        let delete = self.client().txn().when(condition).then(self.client().delete(&self.key));
+        let delete = delete.otherwise(self.client().get(&self.key));
         let attempts = async {
             loop {
                 match delete.clone().await {
                     Err(error) if error.is_temporary() && !self.session.is_lost() => {
                         sleep(RETRY_BACKOFF).await;
                     }
-                    done => return done.map(drop),
+                    done => return done,
                 }
             }
         };
         let done = timeout(self.session.ttl(), attempts).await.unwrap_or(Err(Error::Timeout));
-        done.inspect_err(|_| self.session.end())
+        let done = done.inspect_err(|_| self.session.end())?;
+        self.end_session_if_renumbered(written, done.responses);
+        Ok(())
     }
 }
 

@@ -246,3 +246,21 @@ async fn a_put_with_a_lost_response_ends_neither_the_lock_nor_the_session() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(holds(&client, &guard).await && !elected.is_lost());
 }
+
+/// The lock's key is the last write before the members are killed, so the forced member gives it a new revision.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_whose_key_was_renumbered_by_a_forced_start_does_not_block_its_queue() {
+    let mut cluster = test_common::cluster::Cluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let client = Client::connect([cluster[leader].client_url()]).await.unwrap();
+    let session = client.session(2 * TTL.as_secs().cast_signed()).await.unwrap();
+    let guard = client.mutex("jobs").lock(&session).await.unwrap();
+    cluster[leader].kill();
+    cluster.members.iter_mut().for_each(|member| member.kill());
+    cluster[leader].spawn_with(&["--force-new-cluster"]);
+    cluster[leader].wait_until_healthy();
+    drop(guard);
+    queued(&client, "jobs", 0).await;
+    // Until here, the session would have kept the key.
+    drop(session);
+}
