@@ -180,6 +180,33 @@ async fn empty_servers_with_the_old_token_do_not_outvote_a_restored_member() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_cluster_with_the_ids_of_a_restored_member_does_not_replace_its_data() {
+    let mut cluster = backed_up().await;
+    let members = format!("--initial-cluster={}", cluster.initial());
+    let restore_with_flags = |cluster: &Cluster, at: usize| {
+        let own_url = format!("--initial-advertise-peer-urls={}", cluster[at].peer_url());
+        restore(cluster, at, &[&format!("--name={}", cluster[at].name), &own_url, &members]);
+    };
+    restore_with_flags(&cluster, 0);
+    for at in [1, 2] {
+        fs::remove_dir_all(cluster[at].data_dir()).unwrap();
+        cluster[at].spawn();
+    }
+    (1..3).for_each(|at| cluster[at].wait_until_healthy());
+    cluster[0].spawn();
+    for at in [1, 2] {
+        assert_fails(&mut cluster[at], "was restored from a snapshot, and this one was not");
+    }
+    for at in [1, 2] {
+        restore_with_flags(&cluster, at);
+        cluster[at].spawn();
+    }
+    for at in 0..3 {
+        assert_has(&mut cluster[at], "key").await;
+    }
+}
+
 /// The flags of the forced member name no peer, and it is killed, so it has its peers only in the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forgotten_force_flag_is_ignored_while_another_member_runs() {
@@ -224,4 +251,61 @@ async fn a_start_without_the_force_flag_makes_the_next_one_with_it_count() {
     cluster[0].spawn_with(&[FORCE]);
     cluster[0].wait_until_healthy();
     assert!(cluster[1].ended().success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_of_a_member_with_a_forgotten_force_flag_is_forced_beside_its_cluster() {
+    let mut cluster = three();
+    cluster[0].flags.push(FORCE.to_owned());
+    serve_alone(&mut cluster[0]).await;
+    add(&mut cluster, 1).await;
+    cluster[0].terminate();
+    let (original, copy) = (cluster[0].data_dir(), cluster[2].data_dir());
+    assert!(Command::new("cp").arg("-a").args([original, copy]).status().unwrap().success());
+    cluster[0].serve();
+    let flags = only_itself(&cluster[2]);
+    cluster[2].spawn_with(&[&flags, FORCE]);
+    assert_has(&mut cluster[2], "key").await;
+    cluster[2].put("only in the copy", "v").await.unwrap();
+    assert!(cluster[1].read("only in the copy").await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_store_with_only_users_stops_an_empty_cluster() {
+    let mut cluster = three();
+    let flags = only_itself(&cluster[0]);
+    cluster[0].spawn_with(&[&flags]);
+    cluster[0].wait_until_healthy();
+    let endpoint = cluster[0].client_url();
+    kvorum(
+        &cluster,
+        &[&["etcdctl", "--endpoints", &endpoint], &LONG_TIMEOUTS[..], &["role", "add", "app"]]
+            .concat(),
+    );
+    cluster[0].kill();
+    (1..3).for_each(|at| cluster[at].spawn());
+    (1..3).for_each(|at| cluster[at].wait_until_healthy());
+    cluster[0].serve();
+    (1..3).for_each(|at| assert_fails(&mut cluster[at], "no key has been written here"));
+}
+
+/// The last release can open the directory until the member has started with it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refused_start_keeps_the_format_of_the_directory() {
+    let mut cluster = three();
+    for at in 0..2 {
+        serve_alone(&mut cluster[at]).await;
+    }
+    cluster[0].terminate();
+    let path = cluster[0].data_dir().join("member/CURRENT");
+    let raised = fs::read_to_string(&path).unwrap();
+    let lines = format!("{}\nformat 2\n", raised.lines().next().unwrap());
+    let earlier = format!("{lines}crc32c {:08x}\n", crc32c::crc32c(lines.as_bytes()));
+    fs::write(&path, &earlier).unwrap();
+    cluster[0].spawn();
+    assert_fails(&mut cluster[0], OTHER_CLUSTER);
+    assert_eq!(fs::read_to_string(&path).unwrap(), earlier);
+    cluster[1].kill();
+    cluster[0].serve();
+    assert_eq!(fs::read_to_string(&path).unwrap(), raised);
 }

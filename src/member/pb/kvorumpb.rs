@@ -611,9 +611,55 @@ pub struct Responder {
     /// Identifies the data of --initial-snapshot with which it would create its member, or has created it in this run. 0 if unknown.
     #[prost(fixed64, tag = "9")]
     pub initial_snapshot: u64,
-    /// No key has ever been written to its store. False if that is unknown.
-    #[prost(bool, tag = "10")]
-    pub has_empty_store: bool,
+    #[prost(enumeration = "responder::Content", tag = "10")]
+    pub content: i32,
+}
+/// Nested message and enum types in `Responder`.
+pub mod responder {
+    /// What clients have ever written to its store, from the least to the most.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Content {
+        Unknown = 0,
+        Nothing = 1,
+        /// Users or roles, but no key.
+        Users = 2,
+        Keys = 3,
+    }
+    impl Content {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Nothing => "NOTHING",
+                Self::Users => "USERS",
+                Self::Keys => "KEYS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "NOTHING" => Some(Self::Nothing),
+                "USERS" => Some(Self::Users),
+                "KEYS" => Some(Self::Keys),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmRequest {

@@ -59,7 +59,7 @@ pub fn reason(status: &Status) -> String {
 }
 
 /// Whether the called machine has answered that no server listens at the port.
-pub(crate) fn is_connection_refused(status: &Status) -> bool {
+pub fn is_connection_refused(status: &Status) -> bool {
     causes(status)
         .filter_map(|cause| cause.downcast_ref::<io::Error>())
         .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)

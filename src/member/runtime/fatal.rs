@@ -124,7 +124,8 @@ impl FatalCell {
     pub fn raise_removal_by_force(&self) {
         self.raise_removal_as(&format!(
             "the member has been permanently removed from the cluster, because another member was started with \
-             --force-new-cluster. If the flag was a mistake, stop the forced member, and start this one again. \
+             --force-new-cluster. If the flag was a mistake, stop the forced member, move its data directory away \
+             so that it cannot remove this one again, and start this one. \
              Keep this data directory: it can have writes that the forced member lacks. To join that member, move \
              the directory aside. {JOIN_AGAIN}"
         ));

@@ -3,23 +3,36 @@
 //! The checkpoint alone can be far behind: a member that was killed may have all its keys and peers only in the log.
 
 use crate::log::{Entry, LogError};
+use crate::pb::kvorumpb::auth_change::Change;
 use crate::pb::kvorumpb::command::Request;
-use crate::pb::kvorumpb::{MemberChange, MemberRecord};
+use crate::pb::kvorumpb::responder::Content;
+use crate::pb::kvorumpb::{AuthChange, MemberChange, MemberRecord};
 use crate::raft::is_change;
 use crate::startup::recover::Recovery;
 use crate::startup::stage::RESTORED;
 use crate::state::members::Members;
 use crate::state::{StateMachine, protocol};
 
-/// The revision of a store to which no key has ever been written.
-pub const EMPTY_REVISION: i64 = 1;
+/// The revision of a new store, and also its auth revision.
+const FIRST_REVISION: u8 = 1;
+
+/// What has been written to a store with these revisions.
+pub fn content_at(revision: i64, auth_revision: u64) -> Content {
+    if revision > FIRST_REVISION.into() {
+        Content::Keys
+    } else if auth_revision > FIRST_REVISION.into() {
+        Content::Users
+    } else {
+        Content::Nothing
+    }
+}
 
 /// The state after the entries that were added. Those that are not committed count too.
 #[derive(Debug)]
 pub struct Preview {
     applied_index: u64,
     members: Members,
-    has_empty_store: bool,
+    content: Content,
 }
 
 impl Preview {
@@ -28,16 +41,19 @@ impl Preview {
         let applied_index = state.applied().index;
         // A joining member has yet to receive the store of its cluster. A restored store is the operator's choice,
         // even without keys.
-        let is_own = applied_index > 0 && state.applied() != RESTORED;
-        let has_empty_store = is_own && state.store().revision() == EMPTY_REVISION;
-        Preview { applied_index, members: state.members().clone(), has_empty_store }
+        let content = if applied_index == 0 || state.applied() == RESTORED {
+            Content::Keys
+        } else {
+            content_at(state.store().revision(), state.auth().revision())
+        };
+        Preview { applied_index, members: state.members().clone(), content }
     }
 
     /// The preview from the part of the log that is in memory. It misses the membership changes before that part.
     pub fn of_tail(recovery: &Recovery) -> Preview {
         let mut preview = Preview::new(&recovery.state);
         if recovery.start.unread.iter().any(|span| span.last.index > preview.applied_index) {
-            preview.has_empty_store = false;
+            preview.content = Content::Keys;
         }
         preview.add(&recovery.start.entries);
         preview
@@ -66,8 +82,8 @@ impl Preview {
             }
             if is_change(entry) {
                 self.change_members(entry);
-            } else if self.has_empty_store && may_write_keys(entry) {
-                self.has_empty_store = false;
+            } else if self.content < Content::Keys {
+                self.content = self.content.max(written_by(entry));
             }
         }
     }
@@ -84,17 +100,20 @@ impl Preview {
         self.members.records()
     }
 
-    /// Whether no key has ever been written to the store. False if that is unknown.
-    pub(super) fn has_empty_store(&self) -> bool {
-        self.has_empty_store
+    /// The most that can have been written to the store.
+    pub(super) fn content(&self) -> Content {
+        self.content
     }
 }
 
-fn may_write_keys(entry: &Entry) -> bool {
-    match protocol::decode(&entry.data) {
-        Ok(command) => {
-            matches!(command.request, Some(Request::Put(_) | Request::Txn(_) | Request::Jump(_)))
-        }
-        Err(_) => true,
+/// The most that an entry can write.
+fn written_by(entry: &Entry) -> Content {
+    let Ok(command) = protocol::decode(&entry.data) else { return Content::Keys };
+    match command.request {
+        Some(Request::Put(_) | Request::Txn(_) | Request::Jump(_)) => Content::Keys,
+        // The members set the token key themselves.
+        Some(Request::Auth(AuthChange { change: Some(Change::TokenKey(_)) })) => Content::Nothing,
+        Some(Request::Auth(_)) => Content::Users,
+        _ => Content::Nothing,
     }
 }

@@ -16,6 +16,7 @@ use kvorum_member::metrics::PeerMetrics;
 use kvorum_member::os::task;
 use kvorum_member::pb::etcdserverpb::*;
 use kvorum_member::pb::kvorumpb::join_response::Outcome;
+use kvorum_member::pb::kvorumpb::responder::Content;
 use kvorum_member::pb::kvorumpb::{
     self, CanServeResponse, JoinRequest, JoinResponse, MembersResponse, Refusal, Responder,
     RollingHash, RollingHashesRequest, RollingHashesResponse, SnapshotChunk, SnapshotProgress,
@@ -34,7 +35,7 @@ use kvorum_member::runtime::messages::{Proposal, ProposedChange, RaftInput, Trac
 use kvorum_member::runtime::proposer::change_of;
 use kvorum_member::runtime::stop_file::StopFile;
 use kvorum_member::snapshot::transfer::OutgoingSnapshots;
-use kvorum_member::startup::preview::EMPTY_REVISION;
+use kvorum_member::startup::preview::content_at;
 use kvorum_member::state::{Access, protocol};
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt as _;
@@ -67,7 +68,7 @@ const OTHER_CLUSTER: &str =
 /// See the module documentation.
 pub(super) struct PeerService {
     pub(super) engine: Engine,
-    /// Who this member says that it is, and whether its store was empty at its start.
+    /// Who this member says that it is, and what its store had at its start.
     pub(super) responder: Responder,
     pub(super) raft: Mailbox<RaftInput>,
     pub(super) incoming: Incoming,
@@ -338,11 +339,10 @@ impl Receiver for PeerService {
         let has_leader =
             if linearizable { self.is_up_to_date().await } else { self.engine.has_leader() };
         let last_removed = self.engine.shared().published.last_removed();
-        // The revision alone does not tell, because the member may have yet to apply its log.
-        let has_empty_store =
-            self.responder.has_empty_store && self.engine.header().revision == EMPTY_REVISION;
+        // The revisions alone do not tell, because the member may have yet to apply its log.
+        let content = self.responder.content().max(content(&self.engine)).into();
         let responder =
-            Some(Responder { has_leader, last_removed, has_empty_store, ..self.responder.clone() });
+            Some(Responder { has_leader, last_removed, content, ..self.responder.clone() });
         Ok(MembersResponse { responder, ..self.engine.members_response() })
     }
 
@@ -376,6 +376,11 @@ impl PeerService {
         let queue = trace.stage("queue");
         Some(Traced { trace, queue })
     }
+}
+
+/// What the entries that a member has applied have written.
+pub(super) fn content(engine: &Engine) -> Content {
+    content_at(engine.header().revision, engine.auth_status().auth_revision)
 }
 
 fn verifies_peers(config: &Config) -> bool {

@@ -9,6 +9,7 @@ use super::super::random::Random;
 use super::super::{Failure, Planted};
 use crate::log::BOOTSTRAP;
 use crate::pb::kvorumpb::MemberRecord;
+use crate::pb::kvorumpb::responder::Content;
 use crate::peer::directories::{KnownDirectories, Stored, Usage};
 use crate::startup::decision::{self, OwnCluster, OwnMember};
 use crate::startup::error::OpenError;
@@ -130,7 +131,9 @@ impl Host {
         let directories = KnownDirectories::new(state.member_id(), 0, directory.stored.clone());
         let mut cluster = OwnCluster::new(recover::identity(&state), &preview, directories);
         // A simulated restore has no snapshot, and so begins like a new member.
-        cluster.has_empty_store &= !directory.is_restored;
+        if directory.is_restored {
+            cluster.content = Content::Keys;
+        }
         Ok(decision::Directory::Member(OwnMember {
             cluster,
             committed_members: state.members().records(),
@@ -139,7 +142,7 @@ impl Host {
             has_run: !log.entries.is_empty() || log.start.index > BOOTSTRAP.index,
             last_removed: crate::raft::last_removal(&log.entries).map(|removal| removal.member),
             // The operator never leaves the flag in place.
-            was_forced: false,
+            forced_with_urls: None,
         }))
     }
 

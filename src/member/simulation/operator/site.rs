@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -155,7 +156,8 @@ impl Site {
             Flags::new(Mode::New, bootstrap)
         };
         let directory = self.hosts[host].read_directory()?;
-        let mut answers = Answers::default();
+        // A start is one step here, so the waits that end by themselves are over.
+        let mut answers = Answers { waited: Duration::MAX, ..Answers::default() };
         for node in nodes_to_ask(&flags, &directory) {
             let answer = self.listener(&node.urls).and_then(|to| self.answer_at(&node.urls[0], to));
             answers.received.extend(answer);

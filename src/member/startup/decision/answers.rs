@@ -3,13 +3,16 @@
 //! In Kubernetes a pod can get the former address of another pod, while DNS still has the stale record. So a response
 //! identifies its sender. The called URL is used only for `--join`, which names no node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::inputs::Node;
 use super::outcome::Objection;
-use crate::log::BOOTSTRAP;
-use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
+use crate::log::{BOOTSTRAP, Identity};
+use crate::pb::kvorumpb::responder::Content;
+use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::DirectoryIds;
+use crate::startup::stage::RESTORED;
 use crate::state::reconfig::quorum;
 
 /// A response to the `Members` RPC.
@@ -31,6 +34,8 @@ pub struct Answers {
     pub was_removed: bool,
     /// The time since the first round.
     pub waited: Duration,
+    /// The URLs at which a machine answers that no server listens, each with the time for which it has done so.
+    pub closed_for: BTreeMap<String, Duration>,
 }
 
 impl Answers {
@@ -48,6 +53,31 @@ impl Answers {
             Some(other) => Err(Objection::OtherNode(other.name.clone())),
             None => Err(Objection::Silent),
         }
+    }
+
+    /// Whether the restored member `restored` can be outvoted: the voters that have not answered with keys are a quorum.
+    /// If they start empty with the same flags, they elect a leader that lacks the restored data.
+    pub(super) fn can_outvote(&self, restored: Identity, members: &[MemberRecord]) -> bool {
+        let has_keys = |id| {
+            self.received.iter().any(|answer| {
+                let is_member = answer.cluster.cluster_id == restored.cluster_id
+                    && answer.member_id() == Some(id);
+                is_member && answer.content() == Content::Keys
+            })
+        };
+        let voters = Vec::from_iter(members.iter().filter(|member| !member.is_learner));
+        let others =
+            voters.iter().filter(|voter| voter.id != restored.member_id && !has_keys(voter.id));
+        others.count() >= quorum(voters.len())
+    }
+
+    /// Whether `answer` is from a member that was restored, has not run since, and can be outvoted.
+    pub(super) fn is_lone_restore(&self, answer: &Answer) -> bool {
+        let MembersResponse { cluster_id, members, applied_index, .. } = &answer.cluster;
+        let Some(member_id) = answer.member_id() else { return false };
+        *applied_index == RESTORED.index
+            && !members.iter().any(|member| answer.is_used(member))
+            && self.can_outvote(Identity { cluster_id: *cluster_id, member_id }, members)
     }
 }
 
@@ -81,9 +111,12 @@ impl Answer {
         !self.is_empty() && (has_entries || members.iter().any(|member| self.is_used(member)))
     }
 
-    /// Whether the node is known to be a member to whose store no key has ever been written.
-    pub(super) fn has_empty_store(&self) -> bool {
-        self.cluster.responder.as_ref().is_some_and(|responder| responder.has_empty_store)
+    /// The most that can have been written to the node's store.
+    pub(super) fn content(&self) -> Content {
+        match self.cluster.responder.as_ref().map(Responder::content) {
+            None | Some(Content::Unknown) => Content::Keys,
+            Some(content) => content,
+        }
     }
 
     /// Whether the node is a running member that has a leader.

@@ -11,11 +11,10 @@
 use std::collections::BTreeSet;
 
 use super::answers::{Answer, Answers};
-use super::inputs::{Flags, Founder, Mode};
+use super::inputs::{Flags, Founder, Mode, Node};
 use super::outcome::{Decision, Objection, Refusal};
-use crate::log::Identity;
+use crate::log::{BOOTSTRAP, Identity};
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse};
-use crate::state::reconfig::quorum;
 
 /// Decides whether a node without data creates a cluster, joins one, waits or refuses to start.
 pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
@@ -43,33 +42,30 @@ pub(super) fn decide(flags: &Flags, answers: &Answers) -> Decision {
 /// place of another node's data. As in etcd, no response is needed, because the members of a new cluster start in any
 /// order.
 fn create_unless_data_exists(flags: &Flags, founder: Founder, answers: &Answers) -> Decision {
-    let members = Vec::from_iter(answers.received.iter().filter(|answer| !answer.is_empty()));
+    let mut members = answers.received.iter().filter(|answer| !answer.is_empty());
     if let Some(refusal) =
-        members.iter().find_map(|answer| refusal_to_create(flags, founder, answer))
+        members.find_map(|answer| refusal_to_create(flags, founder, answers, answer))
     {
         return Decision::Refuse(refusal);
     }
-    // A cluster that is further than this node's first state has data. Its voters without that data must not be a
-    // quorum, because they could elect a leader that lacks it. So a node that was restored alone is not outvoted.
-    let has_data = |answer: &Answer| answer.cluster.applied_index > founder.first_index;
-    for node in &flags.others {
-        let Ok(answer) = answers.of(node) else { continue };
-        let lacks_data = |voter: &&MemberRecord| {
-            let has_answered =
-                |other: &&Answer| other.member_id() == Some(voter.id) && has_data(other);
-            !answer.is_used(voter) && !members.iter().any(has_answered)
-        };
-        let can_be_outvoted =
-            answer.voters().filter(lacks_data).count() >= quorum(answer.voters().count());
-        if has_data(answer) && can_be_outvoted {
-            return Decision::Wait(vec![(node.name.clone(), Objection::HasData)]);
+    // Once enough servers are restored, this one gets the data from them. With `--initial-snapshot`, it has its own.
+    let is_lone_restore =
+        |node: &&Node| answers.of(node).is_ok_and(|answer| answers.is_lone_restore(answer));
+    match flags.others.iter().find(is_lone_restore) {
+        Some(node) if founder.first_index == BOOTSTRAP.index => {
+            Decision::Wait(vec![(node.name.clone(), Objection::Restored)])
         }
+        _ => Decision::Create,
     }
-    Decision::Create
 }
 
 /// Why `--initial-cluster-state=new` is wrong for this node, given the answer of a member.
-fn refusal_to_create(flags: &Flags, founder: Founder, answer: &Answer) -> Option<Refusal> {
+fn refusal_to_create(
+    flags: &Flags,
+    founder: Founder,
+    answers: &Answers,
+    answer: &Answer,
+) -> Option<Refusal> {
     let Identity { cluster_id, member_id } = founder.identity;
     let is_same_cluster = answer.cluster.cluster_id == cluster_id;
     // After a restore with another token, or a change of peer URLs, the member of this node has another ID.
@@ -83,6 +79,9 @@ fn refusal_to_create(flags: &Flags, founder: Founder, answer: &Answer) -> Option
         None if is_same_cluster => Some(Refusal::Removed(member_id)),
         // A member that has only been created may be the one whose flags are wrong.
         _ if is_same_cluster || !answer.has_history() => None,
+        Some(_) if answers.is_lone_restore(answer) => {
+            Some(Refusal::NotRestored(answer.url.clone()))
+        }
         Some(_) => Some(Refusal::Added(answer.url.clone())),
         None => Some(Refusal::NotAdded(answer.url.clone())),
     }

@@ -1,6 +1,7 @@
 //! The local inputs of the decision: the flags and the content of the data directory.
 
 use crate::log::{BOOTSTRAP, Identity};
+use crate::pb::kvorumpb::responder::Content;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::KnownDirectories;
 use crate::startup::preview::Preview;
@@ -129,7 +130,7 @@ impl Flags {
                 answer.members.clone_from(&own.committed_members);
                 answer.applied_index = own.applied_index;
                 responder.member_id = own.cluster.identity.member_id;
-                responder.has_empty_store = own.cluster.has_empty_store;
+                responder.set_content(own.cluster.content);
                 // An empty node does not create itself as a member whose removal is in the log.
                 responder.last_removed = own.last_removed.unwrap_or(0);
             }
@@ -177,11 +178,19 @@ pub struct OwnMember {
     pub has_run: bool,
     /// The ID in the log's last member removal, which the checkpoint may not include yet.
     pub last_removed: Option<u64>,
-    /// Whether its last start had `--force-new-cluster`.
-    pub was_forced: bool,
+    /// The peer URLs that its last start has advertised, if that had `--force-new-cluster`.
+    pub forced_with_urls: Option<Vec<String>>,
 }
 
 impl OwnMember {
+    /// Whether this start and the last one both have `--force-new-cluster`. A copy of the directory that is forced at
+    /// other peer URLs does not count: it must not take part in the cluster of the original.
+    pub fn is_forced_again(&self, flags: &Flags) -> bool {
+        let Some(last_urls) = &self.forced_with_urls else { return false };
+        let has_stored_url = self.cluster.record().is_some_and(|own| flags.own.has_url_of(own));
+        flags.is_forced && (*last_urls == flags.own.urls || has_stored_url)
+    }
+
     /// Whether the member was restored, and its directory is still unused: the member has neither been forced nor
     /// worked with another member since. The cluster that the snapshot came from may then still exist.
     pub(super) fn is_restored(&self) -> bool {
@@ -203,14 +212,13 @@ pub struct OwnCluster {
     pub members: Vec<MemberRecord>,
     /// The IDs of the members' data directories.
     pub directories: KnownDirectories,
-    /// Whether no key has ever been written to the store.
-    pub has_empty_store: bool,
+    /// The most that can have been written to the store.
+    pub content: Content,
 }
 
 impl OwnCluster {
     pub fn new(identity: Identity, preview: &Preview, directories: KnownDirectories) -> OwnCluster {
-        let (members, has_empty_store) = (preview.members(), preview.has_empty_store());
-        OwnCluster { identity, members, directories, has_empty_store }
+        OwnCluster { identity, members: preview.members(), directories, content: preview.content() }
     }
 
     /// This member, unless it was removed.

@@ -4,12 +4,18 @@
 //! *directory ID*, which the peers remember, and which forcing replaces. `own` is the member in this node's directory,
 //! and its *peers* are the others in its member list. An *objection* is a reason to wait for a node.
 
+use std::time::Duration;
+
 use super::answers::{Answer, Answers};
-use super::inputs::{Flags, Mode, Node, OwnMember};
-use super::other_cluster::{Keys, conflicts, is_peer};
-use super::outcome::{Decision, FORCE_AGAIN_AFTER, Objection, Refusal};
+use super::inputs::{Flags, Mode, Node, OwnCluster, OwnMember};
+use super::other_cluster::{conflicts, is_peer};
+use super::outcome::{CLOSED_PEER_TIMEOUT, Decision, Objection, Refusal, SILENT_PEER_TIMEOUT};
 use super::running;
+use crate::pb::kvorumpb::responder::Content;
 use crate::peer::directories::Usage;
+
+/// A node that has asked just before this one began to answer has created its member by then, and answers itself.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns a decision if its condition holds.
 pub(super) type Rule = fn(&Flags, &OwnMember, &Answers) -> Option<Decision>;
@@ -30,12 +36,15 @@ pub(super) fn nodes_to_ask(flags: &Flags, own: &OwnMember) -> Vec<Node> {
         return Vec::new();
     }
     let mut nodes = flags.listed_beside_member().to_vec();
-    if is_forced_again(flags, own) {
+    if own.is_forced_again(flags) {
         // The flags can be older than the peers.
         let mut peers = Vec::from_iter(own.cluster.peers().map(Node::of_member));
         peers.retain(|peer| nodes.iter().all(|node| node.urls != peer.urls));
         nodes.extend(peers);
-    } else if !flags.is_forced && running::nodes_to_ask(flags, &own.cluster).is_empty() {
+    } else if !flags.is_forced
+        && !is_restored_with_own_flags(flags, own)
+        && running::nodes_to_ask(flags, &own.cluster).is_empty()
+    {
         // Peers are checked later, when they connect, so a start need not wait for peers that are down. With etcd's
         // flags, the list of a member that has run can also name machines that are long gone.
         let is_list_current = matches!(flags.mode, Mode::Auto | Mode::Join) || !own.has_run;
@@ -97,7 +106,7 @@ fn is_from_default_flags(flags: &Flags, own: &OwnMember) -> bool {
     }
     // Discovery gives a member with data no nodes that it could ask.
     let cannot_ask = flags.has_discovery && own.cluster.directories.stored().usage == Usage::Alone;
-    own.cluster.has_empty_store || cannot_ask
+    own.cluster.content == Content::Nothing || cannot_ask
 }
 
 /// A running peer can have acknowledged writes that this member lacks. The member restarts instead of failing, because
@@ -107,44 +116,81 @@ fn ignore_forgotten_force_flag(
     own: &OwnMember,
     answers: &Answers,
 ) -> Option<Decision> {
-    if !is_forced_again(flags, own) || own.cluster.is_alone() {
+    if !own.is_forced_again(flags) || own.cluster.is_alone() {
         return None;
     }
     if answers.received.iter().any(|answer| is_peer(&own.cluster, answer)) {
         return Some(Decision::Restart);
     }
-    if answers.waited >= FORCE_AGAIN_AFTER {
+    let is_closed =
+        |url| answers.closed_for.get(url).is_some_and(|time| *time >= CLOSED_PEER_TIMEOUT);
+    let are_stopped = own.cluster.peers().flat_map(|peer| &peer.peer_urls).all(is_closed);
+    if are_stopped || answers.waited >= SILENT_PEER_TIMEOUT {
         return None;
     }
     let silent = |peer| (Node::of_member(peer).name, Objection::MayHaveLaterWrites);
     Some(Decision::Wait(own.cluster.peers().map(silent).collect()))
 }
 
-fn is_forced_again(flags: &Flags, own: &OwnMember) -> bool {
-    flags.is_forced && own.was_forced
-}
-
-/// Refuses to start beside another store. If only this member has keys, it waits instead: the other members stop by
+/// Refuses to start beside another store. If that has less data, this member waits instead: the other members stop by
 /// themselves if they list it (`running`). `--join` names the other cluster on purpose, so waiting is of no use there.
 fn avoid_second_store(flags: &Flags, own: &OwnMember, answers: &Answers) -> Option<Decision> {
     let is_alone = flags.is_forced || own.cluster.is_alone();
     let mut objections = Vec::new();
     for conflict in conflicts(flags, &own.cluster, is_alone, answers) {
-        if conflict.keys != Keys::OnlyOurs || flags.mode == Mode::Join {
-            return Some(Decision::Refuse(conflict.refusal(flags)));
+        if conflict.own_content.is_le() || flags.mode == Mode::Join {
+            return Some(Decision::Refuse(conflict.refusal(flags, answers)));
         }
         objections.push((conflict.node.name.clone(), Objection::EmptyStore));
     }
     wait_for(objections)
 }
 
-/// With `auto`, all nodes have the same flags and can start in any order. So a restored member can start before the
-/// cluster of its snapshot, and waits for the listed nodes that are not its peers and have given no usable answer.
 fn wait_before_serving_a_restore(
     flags: &Flags,
     own: &OwnMember,
     answers: &Answers,
 ) -> Option<Decision> {
+    wait_for_unknown_nodes(flags, own, answers)
+        .or_else(|| wait_for_empty_peers(flags, own, answers))
+}
+
+/// Whether this is the first start of a restored member, and an empty node with the same flags would become its peer.
+fn is_restored_with_own_flags(flags: &Flags, own: &OwnMember) -> bool {
+    let cluster_id = flags.founder.map(|founder| founder.identity.cluster_id);
+    let is_first_start = own.begins_with_restore && !own.has_run;
+    matches!(flags.mode, Mode::New | Mode::Auto)
+        && !flags.is_forced
+        && is_first_start
+        && cluster_id == Some(own.cluster.identity.cluster_id)
+}
+
+/// A leader of empty peers would replace the restored data. So the member only answers, until they have seen it and
+/// have stopped (`running`), or until enough peers have the data too.
+fn wait_for_empty_peers(flags: &Flags, own: &OwnMember, answers: &Answers) -> Option<Decision> {
+    let OwnCluster { identity, members, .. } = &own.cluster;
+    if !is_restored_with_own_flags(flags, own) || !answers.can_outvote(*identity, members) {
+        return None;
+    }
+    let mut objections = Vec::new();
+    for node in &flags.others {
+        if answers
+            .of(node)
+            .is_ok_and(|answer| is_peer(&own.cluster, answer) && answer.content() < Content::Keys)
+        {
+            objections.push((node.name.clone(), Objection::EmptyStore));
+        }
+    }
+    if answers.waited < CREATION_TIMEOUT {
+        Some(Decision::Wait(objections))
+    } else {
+        wait_for(objections)
+    }
+}
+
+/// With `auto`, all nodes have the same flags and can start in any order. So a restored member can start before the
+/// cluster of its snapshot, and waits for the listed nodes that are not its peers and have given no usable answer.
+fn wait_for_unknown_nodes(flags: &Flags, own: &OwnMember, answers: &Answers) -> Option<Decision> {
     if flags.mode != Mode::Auto || !own.is_restored() {
         return None;
     }

@@ -26,13 +26,13 @@
 //! |------------------|------------------------------------------------------------------------|----------|
 //! | `auto`, `--join` | it is the removed learner of an interrupted join, without `--wal-dir`  | discard  |
 //! | not forced       | the flags name other nodes, and it is unused since a run without flags | refuse   |
-//! | forced           | its last start was forced too, and a peer answers within 15 seconds    | restart  |
+//! | forced           | its last start was forced too, and a peer answers before a timeout     | restart  |
 //! | any              | a listed node has another store (`other_cluster`)                      | refuse   |
-//! | `auto`           | it was restored, and a listed node that is not its peer is silent      | wait     |
+//! | `auto`, `new`    | it was restored, and other nodes may have the old or an empty store    | wait     |
 //! | forced           | any others                                                             | force    |
 //! | any              | any others                                                             | restart  |
 //!
-//! A member with keys waits instead of being refused if the other store is empty. Nodes that were silent at the start
+//! A member waits instead of being refused if the other store has less data. Nodes that were silent at the start
 //! are asked again while the member runs ([`running`]). `search` tries all these rules together.
 //!
 //! After "discard", the first table applies. An answer counts only for the node that gave it (`answers`).

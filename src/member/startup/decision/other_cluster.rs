@@ -2,6 +2,8 @@
 //!
 //! Only answers count here, and not the history of a directory. A starting and a running member use the same rule.
 
+use std::cmp::Ordering;
+
 use super::answers::{Answer, Answers};
 use super::inputs::{Flags, Node, OwnCluster};
 use super::outcome::Refusal;
@@ -11,25 +13,20 @@ use crate::pb::kvorumpb::MemberRecord;
 pub(super) struct Conflict<'a> {
     pub(super) node: &'a Node,
     pub(super) answer: &'a Answer,
-    pub(super) keys: Keys,
-}
-
-/// Which of two stores have had a key written to them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keys {
-    OnlyOurs,
-    OnlyTheirs,
-    BothOrNeither,
+    /// How this member's store compares with the node's. One with keys has more than one with only users, and that
+    /// has more than one to which nothing has been written.
+    pub(super) own_content: Ordering,
 }
 
 impl Conflict<'_> {
-    pub(super) fn refusal(&self, flags: &Flags) -> Refusal {
+    pub(super) fn refusal(&self, flags: &Flags, answers: &Answers) -> Refusal {
         let url = self.answer.url.clone();
-        if self.keys != Keys::OnlyTheirs {
+        if self.own_content != Ordering::Less {
             return Refusal::OtherCluster(url);
         }
-        // If this node has run in their cluster, it has lost that directory.
         match self.answer.member_at(&flags.own) {
+            Some(_) if answers.is_lone_restore(self.answer) => Refusal::NotRestored(url),
+            // This node has run in their cluster, so it has lost that directory.
             Some(earlier) if !earlier.client_urls.is_empty() => Refusal::Emptied(earlier.id),
             _ => Refusal::DataElsewhere(url),
         }
@@ -53,25 +50,23 @@ pub(super) fn conflicts<'a>(
             members.push((node, answer));
         }
     }
-    // This member may only have yet to catch up.
-    let peer_has_keys = members.iter().any(|(_, answer)| {
-        is_peer(own, answer) && answer.lists(own.identity.member_id) && !answer.has_empty_store()
-    });
-    let has_keys = !own.has_empty_store || peer_has_keys;
-
+    // This member may only have yet to catch up with its peers.
+    let mut content = own.content;
+    for (_, answer) in &members {
+        let is_listed = answer.lists(own.identity.member_id);
+        if is_peer(own, answer) && is_listed && !answers.is_lone_restore(answer) {
+            content = content.max(answer.content());
+        }
+    }
     let mut conflicts = Vec::new();
     for (node, answer) in members {
-        if !has_other_store(own, answer) {
-            continue;
-        }
-        let keys = match (has_keys, !answer.has_empty_store()) {
-            (true, false) => Keys::OnlyOurs,
-            (false, true) => Keys::OnlyTheirs,
-            (true, true) | (false, false) => Keys::BothOrNeither,
-        };
+        let own_content = content.cmp(&answer.content());
         let is_meant_for_theirs = !own.has_peer(node) && is_part_of(own, &answer.cluster.members);
-        if is_alone || keys == Keys::OnlyTheirs || is_meant_for_theirs {
-            conflicts.push(Conflict { node, answer, keys });
+        let gives_way = is_alone || own_content.is_lt() || is_meant_for_theirs;
+        // A restore with the flags of this member's cluster has the IDs of a peer.
+        let would_replace_restore = own_content.is_lt() && answers.is_lone_restore(answer);
+        if gives_way && has_other_store(own, answer) || would_replace_restore {
+            conflicts.push(Conflict { node, answer, own_content });
         }
     }
     conflicts

@@ -5,8 +5,11 @@ use std::time::Duration;
 use crate::error::advice::FORCE_WITH_AUTO;
 use crate::pb::kvorumpb::MembersResponse;
 
-/// How long a member that is forced for the second time in a row waits for its peers. They may be restarting too.
-pub(super) const FORCE_AGAIN_AFTER: Duration = Duration::from_secs(15);
+/// How long a member that is forced for the second time in a row waits for peers whose machines refuse connections.
+/// Their servers may be restarting too.
+pub(super) const CLOSED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for peers whose machines do not answer. They may be booting, or this machine's network may be late.
+pub(super) const SILENT_PEER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of [`decide`](super::decide).
 #[derive(Debug, PartialEq)]
@@ -65,14 +68,21 @@ pub enum Objection {
     )]
     OtherCluster,
     #[error(
+        "has restored data, and the servers without it could replace it with an empty store; restore the same snapshot \
+         on this server too"
+    )]
+    Restored,
+    #[error(
         "serves another cluster, to which no key has been written. If it does not stop by itself, stop it and \
          move its data directory away"
     )]
     EmptyStore,
     #[error(
-        "does not answer, and may have later writes; --force-new-cluster removes it after {} seconds. If the flag is \
-         left from an earlier recovery, stop this server now, and remove the flag",
-        FORCE_AGAIN_AFTER.as_secs()
+        "does not answer, and may have later writes. --force-new-cluster, which the last start had too, removes it \
+         after {} seconds, or after {} if its machine refuses connections. If the flag is left from an earlier \
+         recovery, stop this server now, and remove the flag. To force it at once, stop it, delete the file \
+         member/forced, and start it again",
+        SILENT_PEER_TIMEOUT.as_secs(), CLOSED_PEER_TIMEOUT.as_secs()
     )]
     MayHaveLaterWrites,
 }
@@ -92,9 +102,11 @@ pub enum Refusal {
     NotAdded(String),
     /// The same, but `member add` has added this node to that cluster.
     Added(String),
+    /// The node at this URL was restored as a member of a cluster with this node, which has no keys.
+    NotRestored(String),
     /// The directory has the data of another cluster than the one at this URL.
     OtherCluster(String),
-    /// The same, but only the store at this URL has keys.
+    /// The same, but the store in the directory has no keys, and less data than the other one.
     DataElsewhere(String),
     /// The flags describe a server of a cluster, and the directory has a cluster of one from a start without flags.
     Standalone,

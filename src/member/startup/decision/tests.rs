@@ -3,9 +3,10 @@
 
 use super::inputs::Founder;
 use super::other_cluster::is_part_of;
-use super::outcome::FORCE_AGAIN_AFTER;
+use super::outcome::{CLOSED_PEER_TIMEOUT, SILENT_PEER_TIMEOUT};
 use super::*;
 use crate::log::Identity;
+use crate::pb::kvorumpb::responder::Content;
 use crate::pb::kvorumpb::{MemberRecord, MembersResponse, Responder};
 use crate::peer::directories::{DirectoryIds, KnownDirectories, Stored, Usage};
 
@@ -51,7 +52,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         identity: IDENTITY,
         members: records(members),
         directories: KnownDirectories::new(1, 0, stored),
-        has_empty_store: false,
+        content: Content::Keys,
     };
     OwnMember {
         cluster,
@@ -60,7 +61,7 @@ fn own(members: &[u64], directories: &str, usage: Usage) -> OwnMember {
         begins_with_restore: false,
         has_run: true,
         last_removed: None,
-        was_forced: false,
+        forced_with_urls: None,
     }
 }
 
@@ -148,7 +149,7 @@ fn with_etcds_flags_an_empty_node_is_refused_if_it_has_run_or_another_cluster_ha
         (Mode::New, Some(of_other_cluster(running.clone())), Refuse(Refusal::Added(url()))),
         (Mode::New, Some(of_other_cluster(first_state(1))), Create),
         (Mode::New, Some(published(with_other_ids)), Refuse(Refusal::Emptied(11))),
-        (Mode::New, Some(first_state(2)), waits_for(2, Objection::HasData)),
+        (Mode::New, Some(first_state(2)), waits_for(2, Objection::Restored)),
         (Mode::Existing, Some(running.clone()), StartAsAdded(1, running.cluster.clone())),
         (Mode::Existing, Some(published(running.clone())), Refuse(Refusal::Emptied(1))),
         (Mode::Existing, Some(empty(2)), Refuse(Refusal::NoPeerAnswered)),
@@ -284,7 +285,7 @@ fn a_cluster_of_one_serves_unless_a_listed_node_has_another_store() {
     use Decision::{Force, Restart};
     let alone = Directory::Member(own(&[1], "1=a", Usage::Alone));
     let other = || of_other_cluster(member(2, &[2], "2=b"));
-    let without_keys = with_responder(other(), |responder| responder.has_empty_store = true);
+    let without_keys = with_responder(other(), |responder| responder.set_content(Content::Users));
     let copy = with_responder(member(2, &[1], "1=a"), |responder| responder.member_id = 1);
     let renamed = Flags { founder: None, ..flags(Mode::New, &[1, 2]) };
     let itself = at(2, member(1, &[1], "1=a"));
@@ -341,14 +342,13 @@ fn a_restore_without_flags_that_has_served_keeps_serving() {
 #[test]
 fn a_member_that_has_yet_to_catch_up_does_not_stop_for_a_node_with_old_data() {
     let own =
-        OwnCluster { has_empty_store: true, ..own(&[1, 2, 3], "1=a,2=b", Usage::Used).cluster };
+        OwnCluster { content: Content::Nothing, ..own(&[1, 2, 3], "1=a,2=b", Usage::Used).cluster };
     let old = of_other_cluster(member(3, &THREE, "3=f"));
-    let peer = |has_empty_store| {
-        with_responder(member(2, &THREE, "2=b"), |it| it.has_empty_store = has_empty_store)
-    };
-    for (peer, expected) in
-        [(peer(false), None), (peer(true), Some(Refusal::DataElsewhere("u3".to_owned())))]
-    {
+    let peer = |content| with_responder(member(2, &THREE, "2=b"), |it| it.set_content(content));
+    for (peer, expected) in [
+        (peer(Content::Keys), None),
+        (peer(Content::Nothing), Some(Refusal::DataElsewhere("u3".to_owned()))),
+    ] {
         let answers = Answers { received: vec![peer, old.clone()], ..Answers::default() };
         assert_eq!(running::reason_to_stop(&flags(Mode::New, &THREE), &own, &answers), expected);
     }
@@ -356,19 +356,31 @@ fn a_member_that_has_yet_to_catch_up_does_not_stop_for_a_node_with_old_data() {
 
 #[test]
 fn a_second_forced_start_in_a_row_asks_the_stored_peers_and_waits_for_them() {
+    use Decision::{Force, Restart};
+    let forced_with_urls = Some(vec!["advertised".to_owned()]);
     let directory =
-        Directory::Member(OwnMember { was_forced: true, ..own(&[1, 2], "1=a,2=b", Usage::Used) });
+        Directory::Member(OwnMember { forced_with_urls, ..own(&[1, 2], "1=a,2=b", Usage::Used) });
     let flags = forced(Mode::New, &[1]);
     assert_eq!(nodes_to_ask(&flags, &directory)[0].urls, ["u2"]);
-    let from_before_the_first = member(2, &THREE, "1=f,2=b,3=c");
-    for (received, waited, expected) in [
-        (vec![member(2, &[1, 2], "1=a,2=b")], FORCE_AGAIN_AFTER, Decision::Restart),
-        (vec![], FORCE_AGAIN_AFTER / 2, waits_for(2, Objection::MayHaveLaterWrites)),
-        (vec![], FORCE_AGAIN_AFTER, Decision::Force),
-        (vec![from_before_the_first], FORCE_AGAIN_AFTER, Decision::Force),
+    let peer = || vec![member(2, &[1, 2], "1=a,2=b")];
+    let from_before_the_first = vec![member(2, &THREE, "1=f,2=b,3=c")];
+    let waits = || waits_for(2, Objection::MayHaveLaterWrites);
+    let (short, long) = (CLOSED_PEER_TIMEOUT, SILENT_PEER_TIMEOUT);
+    for (case, received, waited, closed_for, expected) in [
+        ("the peer runs", peer(), long, None, Restart),
+        ("its machine is silent", vec![], long / 2, None, waits()),
+        ("its machine has just booted", vec![], long / 2, Some(short / 2), waits()),
+        ("it is stopped", vec![], short, Some(short), Force),
+        ("its machine is gone", vec![], long, None, Force),
+        ("an old member has its address", from_before_the_first, long, None, Force),
     ] {
-        let answers = Answers { received, waited, ..Answers::default() };
-        assert_eq!(decide(&flags, &directory, &answers), expected);
+        let closed_for = closed_for.map(|time| ("u2".to_owned(), time)).into_iter().collect();
+        let answers = Answers { received, waited, closed_for, ..Answers::default() };
+        assert_eq!(decide(&flags, &directory, &answers), expected, "{case}");
+    }
+    for (url, expected) in [("advertised", Restart), ("of a copy", Force)] {
+        let flags = Flags { own: Node { urls: vec![url.to_owned()], ..node(1) }, ..flags.clone() };
+        assert_eq!(decided(&flags, &directory, peer()), expected, "{url}");
     }
 }
 

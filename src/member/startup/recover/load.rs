@@ -64,7 +64,9 @@ impl MemberDirs<'_> {
         generations.discard();
         // An earlier kvorum does not find the segments once they are renamed from `.log` to `.segment`. The format
         // version in `CURRENT` is raised first, so that it reports a newer format, and not a missing log.
-        generations.raise_format()?;
+        if generations.has_format_of_old_names() {
+            generations.raise_format()?;
+        }
         log.rename_old_segments()?;
         Ok(Recovery {
             start: start(&state, recovered),

@@ -154,10 +154,15 @@ pub fn open(location: &DataLocation, bootstrap: &Bootstrap) -> Result<Recovery, 
     // `--force-new-cluster` removes the other members only if this one has data, from an earlier run or a snapshot.
     let starts_from_snapshot = bootstrap.initial_snapshot.is_some() && !bootstrap.joins;
     let has_data = !recovery.is_new || starts_from_snapshot;
-    if bootstrap.force_new_cluster && has_data { force(location, recovery) } else { Ok(recovery) }
+    if bootstrap.force_new_cluster && has_data {
+        force(location, recovery)
+    } else {
+        restart(location, recovery, false)
+    }
 }
 
-/// Like [`open`], but returns `None` instead of creating a member, and leaves the call of [`force`] to the caller.
+/// Like [`open`], but returns `None` instead of creating a member, and leaves the call of [`restart`] or
+/// [`force`] to the caller. Until then, the last release can still open the directory.
 ///
 /// # Errors
 /// [`OpenError`].
@@ -255,9 +260,10 @@ fn open_on_disk(
 ///
 /// # Errors
 /// [`OpenError::Force`], or an I/O error.
-pub fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, OpenError> {
+pub fn force(location: &DataLocation, mut recovery: Recovery) -> Result<Recovery, OpenError> {
     let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(recovery) };
     let dirs = MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync);
+    recovery.generations.raise_format()?;
     let Recovery { mut state, mut log, identity, .. } = recovery;
     // The removals are appended to the log as committed entries. So raft's input is converted back to the log's content
     // here, and is built again at the end with those entries.
@@ -277,14 +283,21 @@ pub fn force(location: &DataLocation, recovery: Recovery) -> Result<Recovery, Op
     Ok(Recovery { start: start(&state, recovered), state, log, ..recovery })
 }
 
-/// Makes the check that [`open_existing`] has left out for a member with `--force-new-cluster`, if it restarts without
-/// being forced. Blocks.
+/// Prepares the start of a member that [`open_existing`] has opened, and that is not forced. `has_force_flag` is
+/// [`Bootstrap::force_new_cluster`], with which that function overlooks stop files. Blocks.
 ///
 /// # Errors
 /// [`OpenError::Stopped`], or an I/O error.
-pub fn refuse_if_stopped(location: &DataLocation) -> Result<(), OpenError> {
-    let DataLocation::Disk { data_dir, wal_dir, fsync } = location else { return Ok(()) };
-    refuse_if_stop_file_exists(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)
+pub fn restart(
+    location: &DataLocation,
+    mut recovery: Recovery,
+    has_force_flag: bool,
+) -> Result<Recovery, OpenError> {
+    if has_force_flag && let DataLocation::Disk { data_dir, wal_dir, fsync } = location {
+        refuse_if_stop_file_exists(&MemberDirs::of(data_dir, wal_dir.as_deref(), *fsync), false)?;
+    }
+    recovery.generations.raise_format()?;
+    Ok(recovery)
 }
 
 fn remove_stop_files(dirs: &MemberDirs<'_>) -> Result<(), OpenError> {

@@ -32,7 +32,16 @@ pub(super) enum BadCurrent {
 
 /// The content of `CURRENT` that names the checkpoint with this number.
 pub(super) fn encode(number: u64) -> String {
-    let text = format!("ckpt-{number}\n{FORMAT_LINE}{FORMAT}\n");
+    encode_as(FORMAT, number)
+}
+
+/// Whether `text` names this checkpoint, in a format whose log segments have today's names.
+pub(super) fn has_new_names(text: &[u8], number: u64) -> bool {
+    [FORMAT, FORMAT_LENIENT].into_iter().any(|format| text == encode_as(format, number).as_bytes())
+}
+
+fn encode_as(format: u32, number: u64) -> String {
+    let text = format!("ckpt-{number}\n{FORMAT_LINE}{format}\n");
     let checksum = crc32c::crc32c(text.as_bytes());
     format!("{text}{CHECKSUM_LINE}{checksum:08x}\n")
 }

@@ -82,6 +82,15 @@ pub trait Generations: Send {
     /// After [`StorageError::is_full`], the previous checkpoint is still current. After other
     /// errors, only a restart can tell which one is.
     fn switch(&mut self) -> Result<(), StorageError>;
+
+    /// Durably marks the directory with this version's format, unless it has that. Earlier versions refuse it from then
+    /// on. Only a directory on disk has a format.
+    ///
+    /// # Errors
+    /// An I/O error.
+    fn raise_format(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 /// The checkpoints in a member directory.
@@ -207,15 +216,10 @@ impl DiskGenerations {
         Ok((generations, dir))
     }
 
-    /// Durably writes this version's format into `CURRENT`, unless it is there. Earlier versions refuse
-    /// the directory from then on.
-    ///
-    /// # Errors
-    /// An I/O error.
-    pub(crate) fn raise_format(&mut self) -> Result<(), StorageError> {
+    /// Whether `CURRENT` is from a version that gave the log segments other names.
+    pub(crate) fn has_format_of_old_names(&self) -> bool {
         let text = fs::read(self.member_dir.join(CURRENT));
-        let is_raised = text.is_ok_and(|text| text == current::encode(self.number).as_bytes());
-        if is_raised { Ok(()) } else { self.name(self.number) }
+        !text.is_ok_and(|text| current::has_new_names(&text, self.number))
     }
 
     /// Locks a member whose checkpoint cannot be used. Changes nothing else.
@@ -363,6 +367,12 @@ fn checkpoints(member_dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 impl Generations for DiskGenerations {
+    fn raise_format(&mut self) -> Result<(), StorageError> {
+        let text = fs::read(self.member_dir.join(CURRENT));
+        let is_raised = text.is_ok_and(|text| text == current::encode(self.number).as_bytes());
+        if is_raised { Ok(()) } else { self.name(self.number) }
+    }
+
     fn begin(&mut self, layout: Layout) -> Result<Box<dyn Storage>, StorageError> {
         Ok(Box::new(self.begin_next(layout)?))
     }

@@ -278,7 +278,7 @@ fn responder(config: &Config, cluster: &OwnCluster, initial_snapshot_id: Option<
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(Url::to_string).collect(),
         initial_snapshot: initial_snapshot_id.unwrap_or(0),
-        has_empty_store: cluster.has_empty_store,
+        content: cluster.content.into(),
         ..Responder::default()
     }
 }

@@ -15,7 +15,7 @@ use kvorum_member::startup::stage::RESTORED;
 use super::directory::age;
 use super::plan::Plan;
 use super::warnings::warn_of_flags;
-use crate::config::Config;
+use crate::config::{Config, Url};
 use crate::server::StartError;
 use crate::server::blocking::blocking;
 use crate::server::first_start::PeerListeners;
@@ -46,10 +46,8 @@ pub(super) async fn carry_out(
             blocking(move || recover::open(&place, &bootstrap)).await??
         }
         Plan::Restart(recovery) => {
-            if config.force_new_cluster {
-                blocking(move || recover::refuse_if_stopped(&place)).await??;
-            }
-            recovery
+            let has_force_flag = config.force_new_cluster;
+            blocking(move || recover::restart(&place, recovery, has_force_flag)).await??
         }
         Plan::Force(recovery) => blocking(move || recover::force(&place, recovery)).await??,
     };
@@ -75,8 +73,10 @@ pub(super) async fn carry_out(
         directories.force().await.map_err(|error| Fatal::new(error.to_string()))?;
     }
     // This comes last, so that a forced start that is interrupted can be repeated as the first one.
-    let (place, has_force_flag) = (prepared.place.clone(), config.force_new_cluster);
-    blocking(move || force_marker::set(&place, has_force_flag)).await??;
+    let place = prepared.place.clone();
+    let urls = || config.initial_advertise_peer_urls.iter().map(Url::to_string).collect();
+    let forced_with_urls = config.force_new_cluster.then(urls);
+    blocking(move || force_marker::write(&place, forced_with_urls)).await??;
     let known = directories.known().clone();
     let cluster = OwnCluster::new(recovery.identity, &Preview::of_tail(&recovery), known);
     Ok(Data { recovery, cluster, directories, proofs, snapshot_id })

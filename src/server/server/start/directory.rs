@@ -98,7 +98,7 @@ fn own_member(
         begins_with_restore: start.start == RESTORED,
         has_run: age == Age::Written,
         last_removed: last_removal(&start.entries).map(|removal| removal.member),
-        was_forced: force_marker::exists(place)?,
+        forced_with_urls: force_marker::read(place)?,
     })
 }
 

@@ -3,6 +3,7 @@
 //!
 //! A node waits here without a timeout, as a member of a new cluster waits for a quorum.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -102,11 +103,17 @@ impl Planner<'_> {
     async fn run(mut self) -> Result<Plan, StartError> {
         let began = Instant::now();
         let mut warn_at = began + FIRST_WARNING_AFTER;
+        let mut closed_since = BTreeMap::new();
         let mut round =
             ask(self.calls, &self.found.flags, &self.found.bootstrap, &self.found.directory)
                 .await?;
         loop {
             round.answers.waited = began.elapsed();
+            closed_since.retain(|url, _| round.closed.contains(url));
+            for url in &round.closed {
+                let since = closed_since.entry(url.clone()).or_insert_with(Instant::now);
+                round.answers.closed_for.insert(url.clone(), since.elapsed());
+            }
             match decide(&self.found.flags, &self.found.directory, &round.answers) {
                 Decision::Create => {
                     // That member may be another node's, which has started meanwhile.

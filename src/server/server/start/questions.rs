@@ -26,6 +26,8 @@ pub(super) struct Round {
     pub(super) answers: Answers,
     /// For the log: why the calls to a node have failed, by its name.
     pub(super) errors: BTreeMap<String, Vec<String>>,
+    /// The URLs whose machines have answered that no server listens there.
+    pub(super) closed: Vec<String>,
 }
 
 /// Asks the nodes whose answers the decision needs.
@@ -44,8 +46,7 @@ pub(super) async fn ask(
         return ask_for_member_list(calls, bootstrap, &nodes).await;
     }
     // A second forced start in a row waits for its peers anyway, and must not miss a slow one.
-    let is_forced_again =
-        flags.is_forced && matches!(directory, Directory::Member(own) if own.was_forced);
+    let is_forced_again = matches!(directory, Directory::Member(own) if own.is_forced_again(flags));
     let limit = match flags.mode {
         Mode::New | Mode::Existing if !is_forced_again => OPTIONAL_ANSWER_TIMEOUT,
         _ => ACCEPT_TIMEOUT,
@@ -93,6 +94,9 @@ pub(super) async fn ask_each(calls: Calls<'_>, nodes: &[Node], limit: Duration) 
         match result {
             Ok(answer) => round.answers.received.push(answer),
             Err(status) => {
+                if refusal::is_connection_refused(&status) {
+                    round.closed.push(url.clone());
+                }
                 let error = format!("{url}: {}", refusal::reason(&status));
                 round.errors.entry(name.clone()).or_default().push(error);
             }

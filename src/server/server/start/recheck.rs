@@ -6,7 +6,6 @@ use std::time::Duration;
 use kvorum_member::engine::Engine;
 use kvorum_member::peer::{ACCEPT_TIMEOUT, Connector};
 use kvorum_member::startup::decision::{Flags, OwnCluster, running};
-use kvorum_member::startup::preview::EMPTY_REVISION;
 use tokio::time::{Instant, sleep};
 
 use super::questions::ask_each;
@@ -14,6 +13,7 @@ use super::refusal;
 use crate::config::Config;
 use crate::server::join::{Calls, backoff};
 use crate::server::member::Member;
+use crate::server::peer_service;
 use crate::server::stop::spawn_task;
 
 /// The longest pause between two rounds. Two stores can serve for this long.
@@ -66,7 +66,7 @@ impl Recheck {
     }
 
     fn update(&self, cluster: &mut OwnCluster) {
-        cluster.has_empty_store &= self.engine.header().revision == EMPTY_REVISION;
+        cluster.content = cluster.content.max(peer_service::content(&self.engine));
         cluster.directories = self.engine.peers().directories().known().clone();
         if self.engine.shared().published.has_caught_up() {
             cluster.members = self.engine.member_records();

@@ -37,8 +37,13 @@ pub(super) fn error(config: &Config, mode: Mode, refusal: Refusal) -> OpenError 
         ),
         Refusal::Added(url) => format!(
             "cannot create a new cluster: the server at {url} already has a cluster, which lists this server. To join \
-             it, start with --initial-cluster-state=existing. If the servers are to create the cluster together, give \
-             them the same --initial-cluster and --initial-cluster-token"
+             it, start with --initial-cluster-state=existing, and with exactly its members in --initial-cluster. If the \
+             servers are to create the cluster together, give them the same --initial-cluster and --initial-cluster-token"
+        ),
+        Refusal::NotRestored(url) => format!(
+            "the server at {url} was restored from a snapshot, and this one was not, so it would serve an empty store. \
+             Move {data_dir} away if it exists, and restore the same snapshot here, with the --initial-cluster and \
+             --initial-cluster-token of that restore"
         ),
         Refusal::OtherCluster(url) => format!(
             "{data_dir} has the data of another cluster than the one at {url}, for example after a restore or \

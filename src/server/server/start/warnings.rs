@@ -34,7 +34,8 @@ pub(super) fn warn_of_flags(config: &Config, state: &StateMachine, is_new: bool)
         warn_of_other_cluster(config, members);
         warn_of_unlisted_members(config, members);
     }
-    let has_others = (joins || !is_new) && members.records().len() > 1;
+    // A forced member has yet to apply the removal of the others.
+    let has_others = (joins || !is_new) && members.records().len() > 1 && !config.force_new_cluster;
     let Some(member) = members.get(state.member_id()).filter(|_| has_others) else { return };
     let advertised: BTreeSet<&str> =
         config.initial_advertise_peer_urls.iter().map(|url| url.as_str()).collect();

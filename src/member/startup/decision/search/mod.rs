@@ -2,16 +2,18 @@
 //! changed token or peer URL, and each order of starts, also simultaneous ones. A node that is refused stays down, so
 //! these include the situations of one and two nodes.
 //!
-//! `world` has the nodes, `setup` their flags and directories, and `properties` what must hold. `procedures` has the
+//! `setup` has the flags and directories of a `node`, `world` starts the nodes, and `properties` what must hold. `procedures` has the
 //! steps that must end with one serving cluster.
 
+mod node;
 mod procedures;
 mod properties;
 mod setup;
 mod world;
 
-use self::setup::{Change, KINDS, Kind, List, NODES, Setup};
-use self::world::{Phase, Rules, World};
+use self::node::{Kind, NODES, Phase};
+use self::setup::{Change, KINDS, List, Setup};
+use self::world::{Rules, World};
 use super::{Decision, Mode, Objection, Refusal, member};
 
 /// The orders in which three nodes can start. The nodes of a group start at the same time.
@@ -46,7 +48,7 @@ fn start_groups(setup: &Setup, world: &World, order: &[Vec<usize>]) -> Result<us
     for kinds in choices(setup, group.len()) {
         let mut world = world.clone();
         for (&node, &kind) in group.iter().zip(&kinds) {
-            setup.install(&mut world, node, kind);
+            world.nodes[node] = setup.node(node, kind);
         }
         world.start(group);
         states += 1;
@@ -119,8 +121,7 @@ searches! {
 fn the_search_fails_without_any_one_rule() {
     use Decision::{Join, Refuse, Wait};
     use Rules::{CreateInsteadOf, RunDespite};
-    // The first rule is for interrupted joins, which only the simulation has.
-    let mut all = Vec::from_iter((1..member::RULES.len()).map(Rules::WithoutMemberRule));
+    let mut all = Vec::from_iter((0..member::RULES.len()).map(Rules::WithoutMemberRule));
     all.extend([
         CreateInsteadOf(|decision| matches!(decision, Refuse(Refusal::Emptied(_)))),
         CreateInsteadOf(|decision| matches!(decision, Refuse(Refusal::Removed(_)))),
@@ -129,12 +130,25 @@ fn the_search_fails_without_any_one_rule() {
         CreateInsteadOf(|decision| matches!(decision, Join { cluster_id: 1.., .. })),
         CreateInsteadOf(|decision| matches!(decision, Wait(on) if on[0].1 == Objection::HasData)),
         CreateInsteadOf(|decision| matches!(decision, Wait(on) if on[0].1 == Objection::Silent)),
+        CreateInsteadOf(
+            |decision| matches!(decision, Wait(on) if on[0].1 == Objection::OtherCluster),
+        ),
+        CreateInsteadOf(
+            |decision| matches!(decision, Wait(on) if on[0].1 == Objection::OtherFlags),
+        ),
+        CreateInsteadOf(|decision| matches!(decision, Wait(on) if on[0].1 == Objection::Restored)),
+        CreateInsteadOf(|decision| matches!(decision, Refuse(Refusal::NotRestored(_)))),
+        RunDespite(|refusal| matches!(refusal, Refusal::NotRestored(_))),
         RunDespite(|refusal| matches!(refusal, Refusal::OtherCluster(_))),
         RunDespite(|refusal| matches!(refusal, Refusal::DataElsewhere(_))),
         RunDespite(|refusal| matches!(refusal, Refusal::Emptied(_))),
     ]);
-    let setups =
-        [(Mode::New, Change::None), (Mode::New, Change::Token), (Mode::Auto, Change::None)];
+    let setups = [
+        (Mode::New, Change::None),
+        (Mode::New, Change::Token),
+        (Mode::Auto, Change::None),
+        (Mode::Auto, Change::Token),
+    ];
     let setups = setups.map(|(mode, change)| Setup::new(mode, List::All, change));
     for (position, rules) in all.into_iter().enumerate() {
         assert!(setups.iter().any(|setup| search(setup, rules).is_err()), "{position}: {rules:?}");

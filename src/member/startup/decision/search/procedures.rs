@@ -4,15 +4,16 @@
 use std::rc::Rc;
 
 use super::super::Mode;
+use super::node::{ALL, Kind, Node, Phase, Settings};
 use super::orders;
-use super::setup::{self, ALL, Change, FIRST_TOKEN, Kind, List, SECOND_TOKEN, Setup};
-use super::world::{Node, Phase, Rules, Settings, World};
+use super::setup::{self, Change, FIRST_TOKEN, List, SECOND_TOKEN, Setup};
+use super::world::{Rules, World};
 
 /// All nodes are down, and have these directories.
 fn world(mode: Mode, list: List, kinds: [Kind; 3]) -> World {
     let setup = Setup::new(mode, list, Change::None);
     let mut world = World::new(&setup, Rules::All);
-    ALL.into_iter().for_each(|node| setup.install(&mut world, node, kinds[node]));
+    world.nodes = ALL.map(|node| setup.node(node, kinds[node]));
     world
 }
 
@@ -243,7 +244,7 @@ fn running_members_are_restored_one_after_the_other() {
     let mut world = world(Mode::New, List::All, [Kind::Member; 3]);
     world.start(&ALL);
     for node in ALL {
-        setup.install(&mut world, node, Kind::RestoredWithPeers);
+        world.nodes[node] = setup.node(node, Kind::RestoredWithPeers);
         world.start(&[node]);
         assert_eq!(world.nodes[node].phase, Phase::Running, "{world}");
     }
@@ -277,5 +278,23 @@ fn a_cluster_is_created_again_once_an_old_member_has_ended() {
         world.set_settings(2, setup::settings(2, Mode::New, &ALL, token));
         world.start(&ALL);
         world.assert_is_one_cluster(world.store(0));
+    }
+}
+
+#[test]
+fn a_restore_with_the_token_of_the_flags_survives_empty_peers_in_any_order() {
+    let setup = Setup::new(Mode::New, List::All, Change::Token);
+    for order in orders() {
+        let mut world = World::new(&setup, Rules::All);
+        world.nodes[0] = setup.node(0, Kind::RestoredWithPeers);
+        let store = world.store(0);
+        world.start_in(&order);
+        world.assert_serves(&[], store);
+        world.stop(&[1, 2]);
+        for node in [1, 2] {
+            world.nodes[node] = setup.node(node, Kind::RestoredWithPeers);
+            world.start(&[node]);
+        }
+        world.assert_is_one_cluster(store);
     }
 }

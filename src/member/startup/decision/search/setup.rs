@@ -3,16 +3,15 @@
 use std::rc::Rc;
 
 use super::super::{Flags, Mode};
-use super::world::{Disk, Node, Settings, World};
+use super::node::{ALL, Disk, Kind, Node, OLD_STORE, Settings};
 use crate::log::{BOOTSTRAP, Identity};
 use crate::pb::kvorumpb::MemberRecord;
+use crate::pb::kvorumpb::responder::Content;
 use crate::peer::directories::{DirectoryIds, Stored, Usage};
 use crate::startup::recover::Bootstrap;
 use crate::startup::stage::RESTORED;
 use crate::state::members::Members;
 
-pub(super) const NODES: usize = 3;
-pub(super) const ALL: [usize; NODES] = [0, 1, 2];
 pub(super) const DEFAULT_URL: &str = "default";
 /// The token of the cluster that has run, and of a server without flags.
 pub(super) const FIRST_TOKEN: &str = "first";
@@ -35,39 +34,13 @@ pub(super) enum Change {
     PeerUrls,
 }
 
-/// The history of a directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    Empty,
-    /// A start with the present flags has created it, and has found no quorum.
-    Created,
-    /// A package has started a server without flags.
-    Installed,
-    /// A server without flags has got keys.
-    AloneWithoutFlags,
-    AloneWithoutKeys,
-    Alone,
-    /// From a single etcd, so it has no directory IDs.
-    Imported,
-    RestoredWithoutFlags,
-    RestoredAlone,
-    RestoredWithPeers,
-    /// A member of the cluster that has run.
-    Member,
-    /// Such a member, which has since continued alone.
-    Forced,
-    /// Such a member, whose operator has just added `--force-new-cluster`.
-    MemberToForce,
-    /// Such a member, whose last start had that flag too.
-    MemberWithForgottenFlag,
-}
-
-pub(super) const KINDS: [Kind; 14] = [
+pub(super) const KINDS: [Kind; 16] = [
     Kind::Empty,
     Kind::Created,
     Kind::Installed,
     Kind::AloneWithoutFlags,
     Kind::AloneWithoutKeys,
+    Kind::AloneWithUsers,
     Kind::Alone,
     Kind::Imported,
     Kind::RestoredWithoutFlags,
@@ -77,6 +50,7 @@ pub(super) const KINDS: [Kind; 14] = [
     Kind::Forced,
     Kind::MemberToForce,
     Kind::MemberWithForgottenFlag,
+    Kind::RemovedLearner,
 ];
 
 pub(super) struct Setup {
@@ -104,22 +78,21 @@ impl Setup {
         Setup { mode, list, nodes }
     }
 
-    /// Only `new` and `auto` create members, and `auto` does not allow `--force-new-cluster` to stay.
+    /// Only `new` and `auto` create members, only `auto` and `--join` join, and `auto` does not allow
+    /// `--force-new-cluster` to stay.
     pub(super) fn allows(&self, kind: Kind) -> bool {
         match kind {
             Kind::Created => matches!(self.mode, Mode::New | Mode::Auto),
             Kind::MemberWithForgottenFlag => self.mode != Mode::Auto,
+            Kind::RemovedLearner => {
+                matches!(self.mode, Mode::Auto | Mode::Join) && self.list == List::All
+            }
             _ => true,
         }
     }
 
     pub(super) fn node(&self, node: usize, kind: Kind) -> Node {
         self.nodes[node][kind as usize].clone()
-    }
-
-    /// Gives a node that is down this directory, and the flags that go with it.
-    pub(super) fn install(&self, world: &mut World, node: usize, kind: Kind) {
-        world.nodes[node] = self.node(node, kind);
     }
 }
 
@@ -170,23 +143,29 @@ fn disk(node: usize, kind: Kind, usual: &Settings, list: List, change: Change) -
         let identity = Identity { cluster_id: members.cluster_id(), member_id: own.id };
         Disk { store: unique, ..Disk::created(identity, records, unique) }
     };
-    let served = |cluster: &[(String, Vec<String>)], has_keys| {
-        let mut disk = Disk { has_keys, ..first(cluster, 0, FIRST_TOKEN) };
+    let served = |cluster: &[(String, Vec<String>)], content| {
+        let mut disk = Disk { content, ..first(cluster, 0, FIRST_TOKEN) };
         disk.note_service(&[disk.identity.member_id]);
         disk
     };
     let restored = |mut disk: Disk| {
         disk.stored.usage = Usage::Unused;
-        Disk { applied_index: RESTORED.index, begins_with_restore: true, has_keys: true, ..disk }
+        Disk {
+            applied_index: RESTORED.index,
+            begins_with_restore: true,
+            content: Content::Keys,
+            ..disk
+        }
     };
     Some(match kind {
         Kind::Empty => return None,
         Kind::Created => usual.create(unique),
-        Kind::Installed => served(&without_flags, false),
-        Kind::AloneWithoutFlags => served(&without_flags, true),
-        Kind::AloneWithoutKeys => served(&alone, false),
-        Kind::Alone => served(&alone, true),
-        Kind::Imported => Disk { stored: Stored::default(), ..served(&alone, true) },
+        Kind::Installed => served(&without_flags, Content::Nothing),
+        Kind::AloneWithoutFlags => served(&without_flags, Content::Keys),
+        Kind::AloneWithoutKeys => served(&alone, Content::Nothing),
+        Kind::AloneWithUsers => served(&alone, Content::Users),
+        Kind::Alone => served(&alone, Content::Keys),
+        Kind::Imported => Disk { stored: Stored::default(), ..served(&alone, Content::Keys) },
         Kind::RestoredWithoutFlags => restored(first(&without_flags, 0, FIRST_TOKEN)),
         Kind::RestoredAlone => restored(first(&alone, 0, FIRST_TOKEN)),
         Kind::RestoredWithPeers => {
@@ -194,6 +173,17 @@ fn disk(node: usize, kind: Kind, usual: &Settings, list: List, change: Change) -
         }
         Kind::Member | Kind::MemberToForce => member(node, list, change),
         Kind::MemberWithForgottenFlag => Disk { was_forced: true, ..member(node, list, change) },
+        Kind::RemovedLearner => {
+            let mut disk = member(node, list, change);
+            disk.identity.member_id = unique;
+            disk.members[node] = MemberRecord {
+                id: unique,
+                peer_urls: vec![url(node)],
+                is_learner: true,
+                ..Default::default()
+            };
+            Disk { applied_index: 0, stored: Stored::new(unique, unique, Usage::Unused), ..disk }
+        }
         Kind::Forced => {
             let mut disk = member(node, list, change);
             disk.force(unique);
@@ -223,5 +213,10 @@ fn member(node: usize, list: List, change: Change) -> Disk {
     let mut disk = Disk::created(identity, members, 0);
     disk.note_service(&all);
     assert!(disk.applied_index > BOOTSTRAP.index);
-    Disk { store: 1, has_keys: true, stored: Stored { ids, usage: Usage::Used }, ..disk }
+    Disk {
+        store: OLD_STORE,
+        content: Content::Keys,
+        stored: Stored { ids, usage: Usage::Used },
+        ..disk
+    }
 }

@@ -1,23 +1,22 @@
-//! Three nodes that can all reach each other. The decisions and the rules for directory IDs are the real ones. Raft is
-//! reduced to this: members that accept each other and are a quorum serve one store.
+//! Starts three nodes that can all reach each other. The decisions and the rules for directory IDs are the real ones.
 
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::super::{
-    Answer, Answers, Decision, Directory, Flags, Mode, Node as Listed, OwnCluster, OwnMember,
-    Refusal, decide, member, nodes_to_ask, running,
+    Answers, Decision, Directory, Mode, Node as Listed, Refusal, decide, interrupted_join, member,
+    nodes_to_ask, running,
 };
+use super::node::{self, ALL, Disk, Kind, Node, Nodes, Phase};
 use super::properties;
-use super::setup::{ALL, Kind, NODES, Setup, url};
-use crate::log::{BOOTSTRAP, Identity};
+use super::setup::{Setup, url};
+use crate::log::Identity;
 use crate::pb::kvorumpb::MemberRecord;
-use crate::peer::directories::{KnownDirectories, Refused, Stored, Usage};
+use crate::pb::kvorumpb::responder::Content;
+use crate::peer::directories::{Refused, Stored, Usage};
 use crate::state::reconfig::quorum;
 
-/// The applied index of a member that has served.
-const SERVED_INDEX: u64 = 9;
 /// Longer than any wait that ends by itself.
 const LONG: Duration = Duration::from_secs(3600);
 
@@ -33,178 +32,9 @@ pub(super) enum Rules {
     RunDespite(fn(&Refusal) -> bool),
 }
 
-/// The flags of a node.
-#[derive(Debug, Clone)]
-pub(super) struct Settings {
-    pub(super) flags: Flags,
-    /// The nodes in the flags, with this one.
-    pub(super) listed: Vec<usize>,
-    pub(super) initial_members: Vec<MemberRecord>,
-}
-
-impl Settings {
-    /// The directory of a new member. All that have the same cluster ID begin with the same store.
-    pub(super) fn create(&self, directory_id: u64) -> Disk {
-        let identity = self.flags.founder.unwrap().identity;
-        Disk::created(identity, self.initial_members.clone(), directory_id)
-    }
-}
-
-/// A data directory.
-#[derive(Debug, Clone)]
-pub(super) struct Disk {
-    /// For the checks: directories with the same number have the same history of writes.
-    pub(super) store: u64,
-    pub(super) has_keys: bool,
-    pub(super) identity: Identity,
-    pub(super) members: Vec<MemberRecord>,
-    pub(super) stored: Stored,
-    pub(super) applied_index: u64,
-    pub(super) begins_with_restore: bool,
-    pub(super) was_forced: bool,
-}
-
-impl Disk {
-    pub(super) fn created(identity: Identity, members: Vec<MemberRecord>, id: u64) -> Disk {
-        Disk {
-            store: identity.cluster_id,
-            has_keys: false,
-            identity,
-            stored: Stored::new(identity.member_id, id, Usage::first(&members, true)),
-            members,
-            applied_index: BOOTSTRAP.index,
-            begins_with_restore: false,
-            was_forced: false,
-        }
-    }
-
-    /// Notes that these members have served together.
-    pub(super) fn note_service(&mut self, ids: &[u64]) {
-        self.applied_index = SERVED_INDEX;
-        for member in self.members.iter_mut().filter(|member| ids.contains(&member.id)) {
-            member.client_urls = vec!["published".to_owned()];
-        }
-        if ids.len() > 1 {
-            self.stored.usage = Usage::Used;
-        }
-    }
-
-    pub(super) fn has_served(&self) -> bool {
-        self.applied_index == SERVED_INDEX
-    }
-
-    pub(super) fn force(&mut self, unique: u64) {
-        let own = self.identity.member_id;
-        self.stored = KnownDirectories::new(own, unique, self.stored.clone()).forced();
-        if self.members.len() > 1 {
-            self.members.retain(|member| member.id == own);
-            self.store = unique;
-        }
-    }
-
-    pub(super) fn lists(&self, id: u64) -> bool {
-        self.members.iter().any(|member| member.id == id)
-    }
-
-    fn cluster(&self, phase: Phase) -> OwnCluster {
-        let mut directories =
-            KnownDirectories::new(self.identity.member_id, 0, self.stored.clone());
-        if phase == Phase::Running {
-            directories.set_members(&self.members);
-        }
-        let members = self.members.clone();
-        OwnCluster {
-            identity: self.identity,
-            members,
-            directories,
-            has_empty_store: !self.has_keys,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phase {
-    Down,
-    /// It asks the others, or waits for them.
-    Starting,
-    Running,
-}
-
-/// A node, with what it derives from its directory. Clones share that.
-#[derive(Clone)]
-pub(super) struct Node {
-    pub(super) settings: Rc<Settings>,
-    pub(super) disk: Option<Rc<Disk>>,
-    pub(super) phase: Phase,
-    /// The first directory of the node.
-    pub(super) kind: Option<Kind>,
-    views: Rc<[View; 2]>,
-}
-
-/// What a node reads in its directory, and what it tells others.
-struct View {
-    directory: Directory,
-    answer: Answer,
-}
-
-impl Node {
-    pub(super) fn new(settings: Rc<Settings>, disk: Option<Disk>, kind: Option<Kind>) -> Node {
-        let view = |phase| {
-            let mut answer =
-                Answer { url: settings.flags.own.urls[0].clone(), ..Answer::default() };
-            let directory = match &disk {
-                None => Directory::Empty,
-                Some(disk) => {
-                    let cluster = disk.cluster(phase);
-                    answer.directories = cluster.directories.advertised_ids();
-                    Directory::Member(OwnMember {
-                        cluster,
-                        committed_members: disk.members.clone(),
-                        applied_index: disk.applied_index,
-                        begins_with_restore: disk.begins_with_restore,
-                        has_run: disk.has_served(),
-                        last_removed: None,
-                        was_forced: disk.was_forced,
-                    })
-                }
-            };
-            answer.cluster = settings.flags.answer(&directory);
-            View { directory, answer }
-        };
-        let views = Rc::new([view(Phase::Starting), view(Phase::Running)]);
-        Node { settings, disk: disk.map(Rc::new), phase: Phase::Down, kind, views }
-    }
-
-    fn view(&self) -> &View {
-        &self.views[usize::from(self.phase == Phase::Running)]
-    }
-
-    fn directories(&self) -> &KnownDirectories {
-        let Directory::Member(own) = &self.view().directory else { panic!("it has no data") };
-        &own.cluster.directories
-    }
-
-    /// Whether it answers `Members`. A starting node listens only while it asks, and with etcd's flags only if it
-    /// has data.
-    pub(super) fn answers(&self) -> bool {
-        let flags = &self.settings.flags;
-        match (self.phase, &self.disk) {
-            (Phase::Down, _) => false,
-            (Phase::Running, _) => true,
-            (Phase::Starting, None) => matches!(flags.mode, Mode::Auto | Mode::Join),
-            (Phase::Starting, Some(_)) => !nodes_to_ask(flags, &self.view().directory).is_empty(),
-        }
-    }
-
-    /// The directory of its member, if that runs.
-    pub(super) fn running(&self) -> Option<&Disk> {
-        if self.phase == Phase::Running { self.disk.as_deref() } else { None }
-    }
-}
-
 #[derive(Clone)]
 pub(super) struct World {
-    pub(super) nodes: [Node; NODES],
+    pub(super) nodes: Nodes,
     rules: Rules,
     /// The source of new IDs.
     last_id: u64,
@@ -223,7 +53,7 @@ impl fmt::Display for World {
 impl World {
     /// All nodes are down and empty.
     pub(super) fn new(setup: &Setup, rules: Rules) -> World {
-        let nodes = ALL.map(|node| Node { kind: None, ..setup.node(node, Kind::Empty) });
+        let nodes = ALL.map(|node| setup.node(node, Kind::Empty));
         World { nodes, rules, last_id: 10_000, started: Vec::new(), violation: None }
     }
 
@@ -251,12 +81,13 @@ impl World {
         self.settle();
     }
 
-    /// Writes a key to each empty store that serves. Returns whether there was one.
+    /// Writes a key to each store that serves and has none. Returns whether there was one.
     pub(super) fn write(&mut self) -> bool {
-        let is_empty = |node: &usize| self.served(*node).is_some_and(|disk| !disk.has_keys);
+        let is_empty =
+            |node: &usize| self.served(*node).is_some_and(|disk| disk.content < Content::Keys);
         let empty = Vec::from_iter(ALL.into_iter().filter(is_empty));
         for node in &empty {
-            self.change_disk(*node, |disk| disk.has_keys = true);
+            self.change_disk(*node, |disk| disk.content = Content::Keys);
         }
         if !empty.is_empty() {
             self.settle();
@@ -272,7 +103,8 @@ impl World {
 
     pub(super) fn set_disk(&mut self, node: usize, disk: Option<Disk>) {
         let Node { settings, phase, kind, .. } = self.nodes[node].clone();
-        self.nodes[node] = Node { phase, ..Node::new(settings, disk, kind) };
+        self.nodes[node] = Node::new(settings, disk, kind);
+        self.nodes[node].phase = phase;
     }
 
     fn in_phase(&self, phase: Phase) -> Vec<usize> {
@@ -299,7 +131,7 @@ impl World {
                 }
             }
         }
-        self.check(properties::of_settled(self));
+        self.check(properties::of_settled(&self.nodes));
     }
 
     fn ask(&self, nodes: &[Listed]) -> Answers {
@@ -321,13 +153,14 @@ impl World {
         let mut decisions = Vec::new();
         for node in self.in_phase(Phase::Starting) {
             let decision = self.decide(node, waited);
-            self.check(properties::of_decision(self, node, &decision));
+            self.check(properties::of_decision(&self.nodes, node, &decision));
             decisions.push((node, decision));
         }
         let mut has_changed = false;
         for (node, decision) in decisions {
+            let is_discarded = decision == Decision::Discard;
             self.carry_out(node, decision);
-            has_changed |= self.nodes[node].phase != Phase::Starting;
+            has_changed |= is_discarded || self.nodes[node].phase != Phase::Starting;
         }
         has_changed
     }
@@ -349,6 +182,12 @@ impl World {
             let mut members = answers.received.iter().flat_map(|answer| &answer.cluster.members);
             answers.added_id =
                 members.find(|one| one.peer_urls == flags.own.urls).map(|one| one.id);
+        }
+        if let Some(id) = interrupted_join(flags, directory) {
+            let has_removed = |other: &Listed| {
+                self.at(&other.urls[0]).running().is_some_and(|disk| disk.has_removed(id))
+            };
+            answers.was_removed = flags.others.iter().any(has_removed);
         }
         let decision = decide(flags, directory, &answers);
         match (self.rules, directory) {
@@ -373,7 +212,7 @@ impl World {
         match decision {
             Decision::Wait(_) => return,
             Decision::Refuse(_) => return self.nodes[node].phase = Phase::Down,
-            Decision::Discard => panic!("no join is interrupted"),
+            Decision::Discard => return self.set_disk(node, None),
             Decision::Create => self.set_disk(node, Some(settings.create(unique))),
             Decision::Restart => {}
             Decision::Force => self.change_disk(node, |disk| disk.force(unique)),
@@ -401,7 +240,7 @@ impl World {
 
     /// Changes the member list on `via` and on the members that accept it.
     pub(super) fn change_members(&mut self, via: usize, change: impl Fn(&mut Vec<MemberRecord>)) {
-        for node in self.group(via) {
+        for node in node::group(&self.nodes, via) {
             self.change_disk(node, |disk| change(&mut disk.members));
         }
     }
@@ -426,24 +265,8 @@ impl World {
         self.set_disk(node, Some(disk));
     }
 
-    /// The running members that `node` exchanges raft messages with, and that node itself.
-    fn group(&self, node: usize) -> Vec<usize> {
-        let Some(own) = self.nodes[node].running() else { return Vec::new() };
-        let accepts = |other: &usize| {
-            let Some(theirs) = self.nodes[*other].running() else { return false };
-            let (own_id, their_id) = (own.identity.member_id, theirs.identity.member_id);
-            let are_peers = own_id != their_id && own.lists(their_id) && theirs.lists(own_id);
-            are_peers
-                && own.identity.cluster_id == theirs.identity.cluster_id
-                && own.stored.ids.conflicts(&theirs.stored.ids).is_empty()
-        };
-        ALL.into_iter().filter(|other| *other == node || accepts(other)).collect()
-    }
-
-    /// The directory of `node`, if it serves clients.
     pub(super) fn served(&self, node: usize) -> Option<&Disk> {
-        let disk = self.nodes[node].running()?;
-        if self.group(node).len() >= quorum(disk.members.len()) { Some(disk) } else { None }
+        node::served(&self.nodes, node)
     }
 
     /// Lets each member call the URLs of its peers. Returns whether that has stopped a member.
@@ -489,13 +312,13 @@ impl World {
         }
     }
 
-    /// Gives the members of each quorum the store of the one with the longest log, and each other's directory IDs.
+    /// Gives the members of each quorum the store of their leader, and each other's directory IDs.
     fn elect_all(&mut self) {
         for node in ALL {
             if self.served(node).is_none() {
                 continue;
             }
-            let group = self.group(node);
+            let group = node::group(&self.nodes, node);
             let disks =
                 Vec::from_iter(group.iter().map(|node| self.nodes[*node].disk.clone().unwrap()));
             let own = self.nodes[node].disk.as_ref().unwrap();
@@ -505,14 +328,20 @@ impl World {
             if own.has_served() && disks.iter().all(is_known) {
                 continue;
             }
-            let leader = Rc::clone(disks.iter().max_by_key(|disk| disk.applied_index).unwrap());
+            // Each member votes for a log that is as long as its own, so the shortest that a quorum accepts can win.
+            let mut by_length = disks.clone();
+            by_length.sort_by_key(|disk| disk.applied_index);
+            let leader = Rc::clone(&by_length[quorum(own.members.len()) - 1]);
+            if own.content > leader.content {
+                self.check(Err(format!("m{node} loses its data to an empty leader")));
+            }
             let ids = Vec::from_iter(disks.iter().map(|disk| disk.identity.member_id));
             let flags = &self.nodes[node].settings.flags;
             let new_urls =
                 matches!(flags.mode, Mode::Auto | Mode::Join).then(|| flags.own.urls.clone());
             self.change_disk(node, |disk| {
                 disk.store = leader.store;
-                disk.has_keys = leader.has_keys;
+                disk.content = leader.content;
                 disk.note_service(&ids);
                 disks.iter().for_each(|other| disk.stored.ids.learn(&other.stored.ids).unwrap());
                 // With `auto` and `--join`, a member stores the URL that it advertises.
@@ -528,7 +357,7 @@ impl World {
         let mut stopped = Vec::new();
         for node in self.in_phase(Phase::Running) {
             if let Some(refusal) = self.recheck(node) {
-                self.check(properties::of_decision(self, node, &Decision::Refuse(refusal)));
+                self.check(properties::of_decision(&self.nodes, node, &Decision::Refuse(refusal)));
                 stopped.push(node);
             }
         }
