@@ -158,6 +158,7 @@ impl Founder {
 
 /// The content of the data directory.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a start has only one")]
 pub enum Directory {
     /// No data, or only the first files of an interrupted start.
     Empty,
