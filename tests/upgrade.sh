@@ -8,7 +8,7 @@ set -eu
 cd "$(dirname "$0")/.."
 runs=yes
 [ "${1:-}" != --no-run ] || { runs= && shift; }
-[ $# != 0 ] || set -- 846a94b5
+[ $# != 0 ] || set -- eaafbf62
 out=$PWD/target/upgrade
 
 for commit; do
