@@ -1,6 +1,7 @@
 //! The server answers requests even if nobody reads its log output.
 
 use std::fs::{File, OpenOptions};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -147,12 +148,15 @@ fn a_first_try_and_the_sample_files_get_a_short_log_on_a_terminal() {
         process.wait_for_log(last);
         (process.log(), process, directory)
     };
-    let (log, _process, _directory) = start("", "put greeting hello");
+    let (log, process, _directory) = start("", "put greeting hello");
     assert!(log.lines().count() <= 6 && !log.contains(" warn "), "{log}");
     assert!(
         log.contains("data-dir=default.etcd") && log.contains("ready to serve client requests"),
         "{log}"
     );
+    // The sample file lists this server's peer port, and creates no cluster beside another one.
+    drop(process);
+    until_blocking("the server to end", || TcpStream::connect("127.0.0.1:2380").err());
     let file = r#"--config-file="$ROOT/config/one-machine-2.yml""#;
     let (log, ..) = start(file, "waiting for a majority: 2 of 3");
     assert!(log.contains(" info  starting an etcd server"), "{log}");
