@@ -144,6 +144,27 @@ impl Client {
         }
     }
 
+    /// Calls `notify` whenever the objects with this field selector may have changed. That includes their deletion.
+    pub(super) async fn notice_changes(
+        &self,
+        path: &str,
+        fields: &str,
+        notify: impl Fn(),
+    ) -> Infallible {
+        let url = format!("{path}?watch=true&resourceVersion=0&fieldSelector={fields}");
+        loop {
+            if let Ok(events) = self.open(Method::GET, &url, &Value::Null).await {
+                // A new watch does not send the deletions since the last one.
+                notify();
+                let mut watch = Watch::new(events);
+                while watch.next(&Postponed::new()).await.is_some() {
+                    notify();
+                }
+            }
+            sleep(RETRY_BACKOFF).await;
+        }
+    }
+
     async fn open(&self, method: Method, path: &str, body: &Value) -> Result<Body, Error> {
         let media_type = if method == Method::PATCH {
             "application/merge-patch+json"

@@ -30,10 +30,10 @@ const GATED: [&str; 9] = [
 /// The features of a kubelet that has the version and the feature gates of the API server. `version` is the response
 /// of `/version`.
 pub(super) async fn declared(client: &Client, version: &Value) -> Vec<&'static str> {
-    // Distributions write versions such as "36+".
-    let Ok(minor @ FIRST_MINOR..) = text(version, "/minor").trim_end_matches('+').parse() else {
+    let minor = minor(version);
+    if minor < FIRST_MINOR {
         return Vec::new();
-    };
+    }
     let cause = match client.get_text("/metrics").await {
         Ok(metrics) if metrics.contains(GATE_SERIES) => return enabled(minor, &metrics),
         Ok(_) => "kubernetes_feature_enabled is missing".to_owned(),
@@ -44,6 +44,12 @@ pub(super) async fn declared(client: &Client, version: &Value) -> Vec<&'static s
          check --api-server-flags"
     ));
     Vec::new()
+}
+
+/// The minor version in the response of `/version`, or 0 if it has none.
+pub(super) fn minor(version: &Value) -> u32 {
+    // Distributions write versions such as "36+".
+    text(version, "/minor").trim_end_matches('+').parse().unwrap_or_default()
 }
 
 /// The API server shows its feature gates only in its metrics.

@@ -6,27 +6,88 @@ const TAG_BYTES_MAX: usize = 128;
 const DIGESTS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 /// A name of this many hexadecimal digits would look like the ID of an image.
 const ID_DIGITS: usize = 64;
+/// The registry of a name without a host, and its path for a name without a slash.
+const DEFAULT_HOST: &str = "docker.io/";
+const DEFAULT_PATH: &str = "library/";
+const DEFAULT_TAG: &str = "latest";
+
+/// The parts of the name of an image. They can be invalid.
+pub(super) struct Image<'a> {
+    repository: &'a str,
+    tag: Option<&'a str>,
+    pub(super) digest: Option<&'a str>,
+}
+
+impl<'a> Image<'a> {
+    pub(super) fn split(image: &'a str) -> Image<'a> {
+        let (rest, digest) = match image.split_once('@') {
+            Some((rest, digest)) => (rest, Some(digest)),
+            None => (image, None),
+        };
+        // A colon before the last slash belongs to a port.
+        match rest.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+            Some((repository, tag)) => Image { repository, tag: Some(tag), digest },
+            None => Image { repository: rest, tag: None, digest },
+        }
+    }
+
+    /// The tag as it is written.
+    pub(super) fn given_tag(&self) -> Option<&'a str> {
+        self.tag
+    }
+
+    /// The tag that a runtime pulls.
+    pub(super) fn tag(&self) -> Option<&'a str> {
+        if self.digest.is_some() { self.tag } else { self.tag.or(Some(DEFAULT_TAG)) }
+    }
+
+    /// The repository without the parts that are defaults, such as `nginx`.
+    pub(super) fn short_repository(&self) -> &'a str {
+        let Some(path) = self.repository.strip_prefix(DEFAULT_HOST) else {
+            return self.repository.strip_prefix(DEFAULT_PATH).unwrap_or(self.repository);
+        };
+        path.strip_prefix(DEFAULT_PATH).unwrap_or(path)
+    }
+
+    /// The repository with its defaults, such as `docker.io/library/nginx`.
+    pub(super) fn full_repository(&self) -> String {
+        match self.repository.split_once('/') {
+            Some((host, _)) if !self.repository.starts_with(DEFAULT_HOST) && is_registry(host) => {
+                self.repository.to_owned()
+            }
+            _ if self.short_repository().contains('/') => {
+                format!("{DEFAULT_HOST}{}", self.short_repository())
+            }
+            _ => format!("{DEFAULT_HOST}{DEFAULT_PATH}{}", self.short_repository()),
+        }
+    }
+}
+
+/// The name with all defaults, as containerd reports it.
+pub(super) fn full_name(image: &str) -> String {
+    let image = Image::split(image);
+    let tag = image.tag().map(|tag| format!(":{tag}")).unwrap_or_default();
+    let digest = image.digest.map(|digest| format!("@{digest}")).unwrap_or_default();
+    format!("{}{tag}{digest}", image.full_repository())
+}
+
+fn is_registry(first_component: &str) -> bool {
+    first_component == "localhost" || first_component.contains(['.', ':'])
+}
 
 pub(super) fn is_valid(image: &str) -> bool {
     if image.len() == ID_DIGITS && is_lower_hex(image) {
         return false;
     }
-    let rest = match image.split_once('@') {
-        Some((rest, digest)) if is_digest(digest) => rest,
-        Some(_) => return false,
-        None => image,
-    };
-    // A colon before the last slash belongs to a port.
-    let name = match rest.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
-        Some((name, tag)) if is_tag(tag) => name,
-        Some(_) => return false,
-        None => rest,
-    };
-    let path = match name.split_once('/') {
+    let Image { repository, tag, digest } = Image::split(image);
+    let path = match repository.split_once('/') {
         Some((first, path)) if is_host(first) => path,
-        _ => name,
+        _ => repository,
     };
-    path.len() <= PATH_BYTES_MAX && path.split('/').all(is_path_component)
+    digest.is_none_or(is_digest)
+        && tag.is_none_or(is_tag)
+        && path.len() <= PATH_BYTES_MAX
+        && path.split('/').all(is_path_component)
 }
 
 fn is_digest(digest: &str) -> bool {
@@ -74,6 +135,21 @@ fn is_path_component(component: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_full_name_has_the_defaults_of_a_runtime() {
+        for (image, expected) in [
+            ("nginx", "docker.io/library/nginx:latest"),
+            ("docker.io/nginx:1", "docker.io/library/nginx:1"),
+            ("library/nginx", "docker.io/library/nginx:latest"),
+            ("shop/web@sha256:0a", "docker.io/shop/web@sha256:0a"),
+            ("localhost:5000/web", "localhost:5000/web:latest"),
+            ("quay.io/library/web:1@sha256:0a", "quay.io/library/web:1@sha256:0a"),
+        ] {
+            assert_eq!(super::full_name(image), expected);
+            assert_eq!(super::full_name(expected), expected);
+        }
+    }
+
     #[test]
     fn only_what_a_kubelet_can_parse_is_valid() {
         let digest = format!("sha256:{}", "0a".repeat(32));

@@ -6,21 +6,26 @@
 //! | is pending on a node that the test has created | it gets a warning |
 //! | is on an unreachable node | it is no longer ready, and nothing else happens |
 //! | is pending on a node that is not ready | it waits |
-//! | is pending | it runs, or succeeds at once if it would not be restarted |
-//! | has another image, other resources or an open gate | its status follows |
+//! | is pending | it is admitted, and its containers wait |
+//! | is admitted | it takes [its next step](super::pod_status), unless a test has written its status |
 //! | is deleted | its containers end, and then it disappears |
 
 use std::cell::Cell;
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::Method;
 use serde_json::{Value, json};
 
+use super::container::Inputs;
+use super::image_config::{self, ImageConfig};
+use super::image_rules::Behaviour;
 use super::nodes::{Nodes, Readiness};
 use super::objects::{is_deleted, now, path, set_status, version};
-use super::pod_status::{self, Activity};
-use super::{addresses, refusal};
+use super::pod_status::{self, Step};
+use super::recorder::Recorder;
+use super::timers::Timers;
+use super::{addresses, conditions, refusal};
 use crate::program::json::{field, items, text};
 use crate::program::kubernetes::client::{Client, Error};
 use crate::program::kubernetes::warnings::{GRACE, Warnings};
@@ -34,6 +39,9 @@ pub(in super::super) struct Kubelets<'a> {
     client: &'a Client,
     warnings: &'a Warnings,
     nodes: Nodes,
+    images: ImageConfig<'a>,
+    timers: Timers,
+    recorder: Recorder<'a>,
     has_scheduler: bool,
     /// How many pods were bound, and how many got an address.
     bound: Cell<usize>,
@@ -47,11 +55,13 @@ impl<'a> Kubelets<'a> {
         count: usize,
         has_scheduler: bool,
     ) -> Kubelets<'a> {
-        let nodes = Nodes::new(count);
         Kubelets {
             client,
             warnings,
-            nodes,
+            nodes: Nodes::new(count),
+            images: ImageConfig::new(client, warnings),
+            timers: Timers::new(Instant::now()),
+            recorder: Recorder::new(client),
             has_scheduler,
             bound: Cell::new(0),
             placed: Cell::new(0),
@@ -61,14 +71,29 @@ impl<'a> Kubelets<'a> {
     pub(super) async fn run(&self) -> Infallible {
         tokio::select! {
             never = self.client.follow("/api/v1/nodes", async |node, _| self.handle_node(&node).await) => never,
-            never = self.client.follow(PODS, async |pod, waited| self.handle(&pod, waited).await) => never,
+            never = self.images.watch() => never,
+            never = self.follow_pods() => never,
         }
     }
 
-    /// Names the problems of the pods that still wait when the command ends.
+    /// A new watch sends all pods again, so that they follow the new rules for images.
+    async fn follow_pods(&self) -> Infallible {
+        loop {
+            tokio::select! {
+                never = self.client.follow(PODS, async |pod, waited| self.handle(&pod, waited).await) => return never,
+                () = self.images.changed() => {}
+            }
+        }
+    }
+
+    /// Names the rules for images that have had no effect, and the problems of the pods that still wait when the
+    /// command ends.
     pub(in super::super) async fn check_waiting(&self) {
         // The command may have left the control plane unusable, and its result counts nevertheless.
         let Ok(pods) = self.client.cached(PODS).await else { return };
+        if self.images.read().await.is_ok() {
+            self.images.warn_of_unmatched_rules();
+        }
         for pod in items(&pods, "/items").filter(|pod| is_unstarted(pod)) {
             self.warn_if_refused(pod);
             let _ = self.warnings.check_references(self.client, pod, GRACE).await;
@@ -100,12 +125,12 @@ impl<'a> Kubelets<'a> {
             return self.end(pod).await;
         }
         if !is_unstarted(pod) {
-            return self.update(pod).await;
+            return self.advance(pod, index).await;
         }
         if readiness == Readiness::NotReady {
             return Err(Error::Postponed);
         }
-        self.start(pod, index, waited).await
+        self.admit(pod, index, waited).await
     }
 
     async fn handle_node(&self, node: &Value) -> Result<(), Error> {
@@ -126,7 +151,7 @@ impl<'a> Kubelets<'a> {
 
     /// The controller of nodes does this only if it has found the node unreachable itself.
     async fn mark_unready(&self, pod: &Value) -> Result<(), Error> {
-        match pod_status::on_unreachable_node(pod, &now()) {
+        match conditions::on_unreachable_node(pod, &now()) {
             Some(status) => set_status(self.client, pod, "pods", status).await,
             None => Ok(()),
         }
@@ -145,29 +170,41 @@ impl<'a> Kubelets<'a> {
         self.client.send(Method::POST, &path, &binding(pod, &next)).await
     }
 
-    async fn start(&self, pod: &Value, node: usize, waited: Duration) -> Result<(), Error> {
+    async fn admit(&self, pod: &Value, node: usize, waited: Duration) -> Result<(), Error> {
         if !self.warn_if_refused(pod) {
             self.warnings.check_references(self.client, pod, waited).await?;
         }
         self.warn_if_never_ready(pod);
-        let now = now();
-        let mut status = pod_status::status(pod, self.activity(pod).await?, &now);
-        self.placed.set(self.placed.get() + 1);
-        let own = addresses::of_pod(self.placed.get());
-        let placement = pod_status::placement(pod, &addresses::of_node(node), &own, &now);
-        if let (Some(status), Value::Object(placement)) = (status.as_object_mut(), placement) {
-            status.extend(placement);
-        }
+        // The watch may not yet have sent a rule that the test has written before the pod.
+        self.images.read().await?;
+        let (now, host) = (now(), addresses::of_node(node));
+        let placement = json!({ "startTime": now, "hostIP": host, "hostIPs": [{ "ip": host }] });
+        let status = merged(Step::admit(pod, &now).status(), placement);
         set_status(self.client, pod, "pods", status).await
     }
 
-    async fn update(&self, pod: &Value) -> Result<(), Error> {
-        if has_ended(pod) || !pod_status::is_own(pod) || !pod_status::is_outdated(pod) {
+    async fn advance(&self, pod: &Value, node: usize) -> Result<(), Error> {
+        if has_ended(pod) || !pod_status::is_own(pod) {
             return Ok(());
         }
-        self.warn_if_refused(pod);
-        let activity = if is_running(pod) { Activity::Run } else { self.activity(pod).await? };
-        set_status(self.client, pod, "pods", pod_status::status(pod, activity, &now())).await
+        self.images.read_if_stale().await?;
+        let (now, instant) = (now(), Instant::now());
+        let mut step = Step::advance(pod, &now, self.inputs(pod, instant, None));
+        let unasked = step.unasked_successes();
+        if !unasked.is_empty() {
+            match self.annotation(pod).await? {
+                Some(true) => {
+                    step =
+                        Step::advance(pod, &now, self.inputs(pod, instant, Some(Behaviour::Run)));
+                }
+                Some(false) => {}
+                None => self.warn_if_server(pod, &unasked),
+            }
+        }
+        if step.has_changed() {
+            self.warn_if_refused(pod);
+        }
+        self.write(pod, &step, self.new_address(pod, node)).await
     }
 
     /// Controllers wait for the last status of a pod, so that comes before its removal.
@@ -176,30 +213,59 @@ impl<'a> Kubelets<'a> {
             let options = json!({ "gracePeriodSeconds": 0, "preconditions": version(pod) });
             return self.client.send(Method::DELETE, &path(pod, "pods"), &options).await;
         }
-        // A server shuts down cleanly. A job has not done its work.
-        let is_server =
-            is_running(pod) && restarts_always(pod) && pod_status::first_refusal(pod).is_none();
-        let activity = if is_server { Activity::Succeed } else { Activity::Fail };
-        set_status(self.client, pod, "pods", pod_status::status(pod, activity, &now())).await
+        self.images.read_if_stale().await?;
+        let now = now();
+        let step = Step::terminate(pod, &now, self.inputs(pod, Instant::now(), None));
+        self.write(pod, &step, Value::Null).await
     }
 
-    /// What a pod does when it starts.
-    async fn activity(&self, pod: &Value) -> Result<Activity, Error> {
-        if restarts_always(pod) {
-            return Ok(Activity::Run);
+    /// The events come first, because a test that has waited for a status expects them.
+    async fn write(&self, pod: &Value, step: &Step<'_>, more_fields: Value) -> Result<(), Error> {
+        self.recorder.record(pod, &step.events()).await;
+        if step.has_changed() || !more_fields.is_null() {
+            return set_status(self.client, pod, "pods", merged(step.status(), more_fields)).await;
         }
-        let keeps_running = match self.keeps_running(pod) {
-            Some(own) => own,
-            None => {
-                let path = format!("/api/v1/namespaces/{}", text(pod, "/metadata/namespace"));
-                match self.client.cached(&path).await {
-                    Ok(namespace) => self.keeps_running(&namespace).unwrap_or(false),
-                    Err(Error::Outdated) => false,
-                    Err(error) => return Err(error),
-                }
-            }
+        if step.is_due() { Err(Error::Postponed) } else { Ok(()) }
+    }
+
+    /// `unlisted` is the behaviour of the images that no rule matches.
+    fn inputs(
+        &self,
+        pod: &Value,
+        now: Instant,
+        unlisted: Option<Behaviour>,
+    ) -> impl Fn(&Value, &Value) -> Inputs {
+        move |spec, status| Inputs {
+            listed: self.images.behaviour(pod, spec).or(unlisted),
+            timer: self.timers.observe(pod, status, now),
+        }
+    }
+
+    /// The fields with the address of a pod that has none yet, or else null.
+    fn new_address(&self, pod: &Value, node: usize) -> Value {
+        if !text(pod, "/status/podIP").is_empty() {
+            return Value::Null;
+        }
+        let address = if field(pod, "/spec/hostNetwork") == true {
+            addresses::of_node(node)
+        } else {
+            self.placed.set(self.placed.get() + 1);
+            addresses::of_pod(self.placed.get())
         };
-        Ok(if keeps_running { Activity::Run } else { Activity::Succeed })
+        json!({ "podIP": address, "podIPs": [{ "ip": address }] })
+    }
+
+    /// What the annotation [`KEEP_RUNNING`] of a pod says, or else that of its namespace.
+    async fn annotation(&self, pod: &Value) -> Result<Option<bool>, Error> {
+        if let Some(own) = self.keeps_running(pod) {
+            return Ok(Some(own));
+        }
+        let path = format!("/api/v1/namespaces/{}", text(pod, "/metadata/namespace"));
+        match self.client.cached(&path).await {
+            Ok(namespace) => Ok(self.keeps_running(&namespace)),
+            Err(Error::Outdated) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// What the annotation of a pod or a namespace says, if it has one.
@@ -219,6 +285,28 @@ impl<'a> Kubelets<'a> {
         }
     }
 
+    /// The program that has created such a pod probably waits until it runs.
+    fn warn_if_server(&self, pod: &Value, succeeded: &[&Value]) {
+        if items(pod, "/metadata/ownerReferences").any(|owner| text(owner, "/kind") == "Job") {
+            return;
+        }
+        let signs = ["ports", "readinessProbe", "livenessProbe", "startupProbe"];
+        for container in succeeded.iter().filter(|one| signs.iter().any(|at| one.get(at).is_some()))
+        {
+            let image = text(container, "/image");
+            let warning = format!(
+                "the pod {}/{} has a port or a probe, but succeeds at once, because its restartPolicy is {}; to keep it \
+                 running, first run `kubectl -n {} create configmap {} --from-literal=run={image}`",
+                text(pod, "/metadata/namespace"),
+                text(pod, "/metadata/name"),
+                text(pod, "/spec/restartPolicy"),
+                image_config::SHARED_NAMESPACE,
+                image_config::NAME,
+            );
+            self.warnings.give_now(pod, image, &warning);
+        }
+    }
+
     fn warn_if_never_ready(&self, pod: &Value) {
         for container in items(pod, "/spec/containers") {
             let Some(port) = refusal::unknown_probe_port(container) else { continue };
@@ -235,7 +323,7 @@ impl<'a> Kubelets<'a> {
 
     /// Returns whether it is refused.
     fn warn_if_refused(&self, pod: &Value) -> bool {
-        let Some((container, refusal)) = pod_status::first_refusal(pod) else { return false };
+        let Some((container, refusal)) = refusal::first_of(pod) else { return false };
         let warning = format!(
             "no node starts the container {container} of the pod {}/{}: {} ({}); correct its specification",
             text(pod, "/metadata/namespace"),
@@ -266,12 +354,11 @@ fn is_unstarted(pod: &Value) -> bool {
         && !is_deleted(pod)
 }
 
-fn restarts_always(pod: &Value) -> bool {
-    text(pod, "/spec/restartPolicy") == "Always"
-}
-
-fn is_running(pod: &Value) -> bool {
-    text(pod, "/status/phase") == "Running"
+fn merged(mut object: Value, more_fields: Value) -> Value {
+    if let (Some(fields), Value::Object(more_fields)) = (object.as_object_mut(), more_fields) {
+        fields.extend(more_fields);
+    }
+    object
 }
 
 fn has_ended(pod: &Value) -> bool {

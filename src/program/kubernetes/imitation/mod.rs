@@ -6,19 +6,31 @@
 //! |---|---|
 //! | `nodes`, `addresses`, `features` | create the nodes, and follow their conditions |
 //! | `kubelet` | decides what happens to each pod |
-//! | `pod_status` | the status that a kubelet would write |
+//! | `image_config`, `image_rules` | what the test says that each image does |
+//! | `pod_status`, `conditions`, `container` | the next status that a kubelet would write |
+//! | `timers` | how long each container has been in its state |
+//! | `events`, `recorder` | the events of a kubelet, and their writes |
 //! | `refusal`, `image` | the containers that no kubelet starts |
 //! | `volumes`, `services` | volumes for claims, and addresses for load balancers |
 
 pub(super) mod addresses;
+mod conditions;
+mod container;
+mod events;
 mod features;
 mod image;
+mod image_config;
+mod image_rules;
 mod kubelet;
 pub(super) mod nodes;
 mod objects;
 mod pod_status;
+#[cfg(test)]
+mod pod_status_tests;
+mod recorder;
 mod refusal;
 mod services;
+mod timers;
 mod volumes;
 
 use std::convert::Infallible;

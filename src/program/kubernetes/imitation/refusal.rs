@@ -10,23 +10,24 @@ const MEMORY_BYTES_MIN: f64 = 1_000_000.0;
 /// The longest host name that Linux allows.
 const HOST_NAME_BYTES_MAX: usize = 64;
 
-/// The reason of a container that waits for a refused init container.
-pub(super) const INITIALIZING: &str = "PodInitializing";
-const OTHER_SYSTEM: &str = "PodOSNotSupported";
-const NO_SANDBOX: &str = "ContainerCreating";
-const INVALID_IMAGE: &str = "InvalidImageName";
+pub(super) const OTHER_SYSTEM: &str = "PodOSNotSupported";
+pub(super) const NO_SANDBOX: &str = "ContainerCreating";
+pub(super) const INVALID_IMAGE: &str = "InvalidImageName";
 const INVALID_CONFIG: &str = "CreateContainerConfigError";
 const NOT_CREATED: &str = "CreateContainerError";
-/// All reasons for which an imitated container waits.
-pub(super) const REASONS: [&str; 6] =
-    [INITIALIZING, OTHER_SYSTEM, NO_SANDBOX, INVALID_IMAGE, INVALID_CONFIG, NOT_CREATED];
 
 /// Why a container keeps waiting.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Refusal {
     /// The word that a kubelet reports, and that programs compare.
     pub(super) reason: &'static str,
     pub(super) message: String,
+}
+
+/// The first container that no kubelet would start, with the reason.
+pub(super) fn first_of(pod: &Value) -> Option<(&str, Refusal)> {
+    let mut all = items(pod, "/spec/initContainers").chain(items(pod, "/spec/containers"));
+    all.find_map(|spec| Some((text(spec, "/name"), of(pod, spec)?)))
 }
 
 pub(super) fn of(pod: &Value, container: &Value) -> Option<Refusal> {
