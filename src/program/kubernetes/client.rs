@@ -3,17 +3,16 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use kvorum_server::tls::client::ClientTls;
 use kvorum_server::tls::{Side, TlsSettings};
-use kvorum_server::transport::connector::{Dial, send_http1};
+use kvorum_server::transport::connector::{Dial, Http1Client};
 use serde_json::Value;
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -52,9 +51,8 @@ pub(super) enum Error {
 }
 
 pub(super) struct Client {
-    address: SocketAddr,
     token: String,
-    tls: ClientTls,
+    http: Http1Client,
 }
 
 impl Client {
@@ -66,7 +64,9 @@ impl Client {
             ..TlsSettings::default()
         };
         let tls = ClientTls::load(settings).map_err(io::Error::other)?;
-        Ok(Client { address: access.address, token, tls })
+        let dial = Dial { timeout: CONNECT_MAX, ..Dial::default() };
+        let http = Http1Client::new(&format!("https://{}", access.address), dial, tls)?;
+        Ok(Client { token, http })
     }
 
     /// Reads the cache of the API server, so that it takes no fault that is meant for the command.
@@ -178,14 +178,11 @@ impl Client {
 
     async fn request(&self, head: http::request::Builder, body: Body) -> Result<Body, Error> {
         let request = head
-            .header(HOST, self.address.to_string())
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(USER_AGENT, "kvorum")
             .body(body)
             .map_err(|error| Error::Refused(error.to_string()))?;
-        let (url, dial) =
-            (format!("https://{}", self.address), Dial { timeout: CONNECT_MAX, ..Dial::default() });
-        let response = send_http1(&url, dial, Some(self.tls.clone()), request).await;
+        let response = self.http.send(request).await;
         let (head, body) = response.map_err(unavailable)?.into_parts();
         let error = match head.status {
             status if status.is_success() => return Ok(body),

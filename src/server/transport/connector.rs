@@ -10,6 +10,7 @@
 //! know how connections are made. Broken connections are detected by [`CONNECT_TIMEOUT`] while
 //! connecting, and later by pings and by the kernel's timeout for unacknowledged data.
 
+use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -21,7 +22,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::uri::{Authority, Scheme};
-use hyper_util::rt::TokioIo;
+use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use kvorum_member::invariant::Must as _;
 use kvorum_member::os::{dns, localhost, task};
 use kvorum_member::peer::{BadUrl, Connector};
@@ -29,6 +32,7 @@ use kvorum_member::peer::{BadUrl, Connector};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tonic::transport::{Channel, Endpoint, Uri};
+use tower::util::BoxCloneSyncService;
 use url::{Host, Url};
 
 use super::counted::ReceivedBytes;
@@ -51,6 +55,9 @@ pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// h2 counts each late response to a dropped call as an error of the server, and by default closes the connection
 /// after 1,024 of them, with all other calls. So there is no limit: each such reset needs a call of this client.
 pub(super) const CLIENT_ERROR_RESETS_MAX: Option<usize> = None;
+
+/// An [`Http1Client`] does not reuse a connection after this time, because the server could be closing it.
+const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Limit of the answer to [`get`].
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -172,6 +179,54 @@ pub async fn send_http1(
     request.headers_mut().entry(http::header::HOST).or_insert(host);
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     Ok(response.map(axum::body::Body::new))
+}
+
+/// Sends requests in HTTP/1.1 to one server, and reuses the connections whose responses have been read.
+pub struct Http1Client {
+    origin: Uri,
+    pool: legacy::Client<Http1Connector, axum::body::Body>,
+}
+
+impl Http1Client {
+    /// # Errors
+    /// The URL is invalid.
+    pub fn new(url: &str, dial: Dial, tls: ClientTls) -> io::Result<Http1Client> {
+        let target = target(url, || Some(tls.for_http1())).map_err(io::Error::other)?;
+        let origin = target.origin();
+        let connect = tower::service_fn(move |_: Uri| {
+            let target = target.clone();
+            async move { target.connect(dial).await.map(TokioIo::new) }
+        });
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        builder.pool_idle_timeout(IDLE_MAX);
+        Ok(Http1Client { origin, pool: builder.build(Http1Connector::new(connect)) })
+    }
+
+    /// The URI of the request is a path, with its query.
+    ///
+    /// # Errors
+    /// There is no answer.
+    pub async fn send(
+        &self,
+        mut request: axum::extract::Request,
+    ) -> io::Result<axum::response::Response> {
+        let mut uri = self.origin.clone().into_parts();
+        uri.path_and_query = request.uri().path_and_query().cloned();
+        *request.uri_mut() = Uri::from_parts(uri).map_err(io::Error::other)?;
+        match self.pool.request(request).await {
+            Ok(response) => Ok(response.map(axum::body::Body::new)),
+            // The error itself only names the step that has failed.
+            Err(error) => Err(io::Error::other(error.source().unwrap_or(&error).to_string())),
+        }
+    }
+}
+
+type Http1Connector = BoxCloneSyncService<Uri, TokioIo<Box<dyn Io>>, io::Error>;
+
+impl Connection for Box<dyn Io> {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
 }
 
 /// The status and the body of the answer to a `GET`, for the commands of the program.
