@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -51,6 +52,9 @@ pub(super) enum Error {
 }
 
 pub(super) struct Client {
+    pub(super) address: SocketAddr,
+    /// See [`Access::server_name`].
+    pub(super) server_name: Option<&'static str>,
     token: String,
     http: Http1Client,
 }
@@ -66,7 +70,7 @@ impl Client {
         let tls = ClientTls::load(settings).map_err(io::Error::other)?;
         let dial = Dial { timeout: CONNECT_MAX, ..Dial::default() };
         let http = Http1Client::new(&format!("https://{}", access.address), dial, tls)?;
-        Ok(Client { token, http })
+        Ok(Client { address: access.address, server_name: access.server_name, token, http })
     }
 
     /// Reads the cache of the API server, so that it takes no fault that is meant for the command.

@@ -74,7 +74,8 @@ impl Plane {
         let egress = Egress::open(&directory)?;
         let variables =
             variables::of_plane(&directory, store).map_err(io::Error::other).map_err(unwritable)?;
-        let credentials = Credentials::generate(&directory).map_err(unwritable)?;
+        let credentials =
+            Credentials::generate(&directory, &options.api_server_flags).map_err(unwritable)?;
         let kubectl =
             Kubectl { program: programs.kubectl.clone(), directory: directory.clone(), variables };
         let log_directory = options.log_directory.clone();
