@@ -1,5 +1,6 @@
 //! The certificates, tokens and kubeconfigs of a control plane.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::Name;
 use super::access::{Access, SERVER_NAME};
+use super::user_flags::values_of;
 use super::variables::{self, OF_ADMINISTRATOR};
 
 /// The names of the other kubeconfigs.
@@ -60,7 +62,12 @@ struct User<'a> {
 }
 
 impl Credentials {
-    pub(super) fn generate(directory: &Path) -> io::Result<Credentials> {
+    /// `flags` are the user's flags of the API server.
+    pub(super) fn generate(directory: &Path, flags: &[String]) -> io::Result<Credentials> {
+        // A client that has its address from the Endpoints knows no name of the server.
+        let addresses = ["bind-address", "advertise-address"].map(|name| values_of(flags, name));
+        let mut hosts = Vec::from(HOSTS);
+        hosts.extend(addresses.into_iter().flatten().filter(|text| text.parse::<IpAddr>().is_ok()));
         let ca = Authority::new("kubernetes")?;
         let front_proxy_ca = Authority::new("front-proxy-ca")?;
         let front_proxy =
@@ -68,7 +75,7 @@ impl Credentials {
         Ok(Credentials {
             directory: directory.to_owned(),
             ca: write_pair(directory, "ca", &ca.own)?,
-            server: write_pair(directory, "apiserver", &ca.issue(Subject::Server(&HOSTS))?)?,
+            server: write_pair(directory, "apiserver", &ca.issue(Subject::Server(&hosts))?)?,
             front_proxy_ca: write_pair(directory, "front-proxy-ca", &front_proxy_ca.own)?
                 .certificate,
             front_proxy: write_pair(directory, FRONT_PROXY, &front_proxy)?,

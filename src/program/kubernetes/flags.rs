@@ -44,7 +44,7 @@ impl Flags<'_> {
             flag("tls-private-key-file", &server.key),
             // Tests can depend on these addresses, which are not kubeadm's.
             flag("service-cluster-ip-range", variables::SERVICE_ADDRESSES),
-            // Only this machine may reach the server, and Endpoints cannot have its address.
+            // Only this machine may reach the server. It would refuse its own Endpoints, so kvorum writes them.
             flag("bind-address", "127.0.0.1"),
             flag("advertise-address", "127.0.0.1"),
             flag("endpoint-reconciler-type", "none"),

@@ -5,6 +5,7 @@
 //! | `programs`, `plane` | find or download the programs of Kubernetes, and run them |
 //! | `flags`, `credentials` | their flags, certificates and kubeconfigs |
 //! | `default_objects` | the objects that a start takes from an earlier one |
+//! | `own_endpoints` | the endpoints of the Service `kubernetes` |
 //! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `reset`, `caches` | prepare the control plane for the next test |
@@ -24,6 +25,7 @@ mod flags;
 mod imitation;
 mod kubectl;
 mod manifests;
+mod own_endpoints;
 mod plane;
 mod programs;
 mod references;
@@ -40,6 +42,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join;
 use kvorum::config::{Config, LogLevel};
 use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
 use kvorum_testing::failover::RESTART_PAUSE;
@@ -51,6 +54,7 @@ use self::client::{Client, Error};
 use self::credentials::OF_SERVICE_ACCOUNT;
 pub(crate) use self::imitation::addresses::NODES_MAX;
 use self::imitation::{Kubelets, nodes};
+use self::own_endpoints::OwnEndpoints;
 use self::plane::Plane;
 use self::programs::Programs;
 pub(crate) use self::programs::WantedVersion;
@@ -155,6 +159,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             .map_err(|error| trouble(unwritable(directory, &error)))?;
         let warnings = warnings::Warnings::default();
         let kubelets = Kubelets::new(&client, &warnings, options.nodes, has_scheduler);
+        let endpoints = OwnEndpoints::new(&options.api_server_flags, &client, &store);
         let directory = directory.clone();
         let resets = async {
             let Some((control, cluster)) = store.own.as_ref().filter(|_| options.is_json) else {
@@ -170,8 +175,9 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             resets.serve(control.plane_requests()).await
         };
         let work = async {
+            let set_up = set_up(options, &mut plane, &client, &webhooks, &store);
             let variables = tokio::select! {
-                variables = set_up(options, &mut plane, &client, &webhooks, &store) => variables.map_err(trouble)?,
+                (variables, ()) = join(set_up, endpoints.create()) => variables.map_err(trouble)?,
                 signal = signals.next() => return interrupted(signal),
             };
             if options.command.is_empty() {
@@ -193,6 +199,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         let ended = tokio::select! {
             ended = Box::pin(work) => ended,
             never = Box::pin(resets) => match never {},
+            never = Box::pin(endpoints.maintain()) => match never {},
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},

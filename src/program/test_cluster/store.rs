@@ -44,6 +44,11 @@ pub(crate) fn is_cut_off() -> bool {
     PathBuf::from(directory).join(cut_off_marker_of(&instance)).exists()
 }
 
+/// Whether this process belongs to one of the instances that `--clients` names.
+pub(crate) fn is_named_instance() -> bool {
+    std::env::var(INSTANCE).is_ok_and(|name| !name.is_empty() && name != DEFAULT_INSTANCE)
+}
+
 /// Also refuses the `GET` of a web page whose name leads to 127.0.0.1. Every server refuses its other requests.
 pub(crate) fn refuse_web_pages(member: &mut Config) {
     member.host_whitelist = HOSTS.map(str::to_owned).into();
@@ -104,6 +109,15 @@ impl Store {
                 Some([ca?, cert?, key?])
             }
             None => None,
+        }
+    }
+
+    /// Connects to [`Store::own_endpoints`].
+    pub(crate) async fn connect(&self) -> Result<kvorum::Client, kvorum::Error> {
+        let connect = kvorum::Client::connect(self.own_endpoints.join(","));
+        match self.certificates() {
+            Some([ca, certificate, key]) => connect.ca_file(ca).certificate(certificate, key).await,
+            None => connect.await,
         }
     }
 
