@@ -30,7 +30,7 @@ use super::cli::line::{Line, Mistake, Request, Words};
 use super::cli::test_cluster::{self, COMMANDS, Mode, flags, help, runs};
 use super::cli::{completion, history, kubernetes, snapshot, state, top};
 use super::failure::{EXIT_ERROR, Failure};
-use super::kubernetes::controller_manager;
+use super::kubernetes::{controller_manager, in_cluster};
 use super::terminal::command_line;
 use super::{etcdctl, etcdutl};
 
@@ -103,6 +103,11 @@ pub(crate) fn answer(arguments: &[OsString]) -> Option<Result<String, Failure>> 
         && *words == controller_manager::WORDS.map(OsString::from)
     {
         return Some(controller_manager::run(rest));
+    }
+    if let Some((words, rest)) = arguments.split_first_chunk()
+        && *words == in_cluster::WORDS.map(OsString::from)
+    {
+        return Some(in_cluster::run(rest).map(|()| String::new()));
     }
     // etcd's tools find their own commands, because a flag such as --prefix has no value there.
     let program = Command::command().subcommands([ETCDCTL, ETCDUTL].map(clap::Command::new));

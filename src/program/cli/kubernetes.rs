@@ -41,6 +41,9 @@ pub(crate) struct Flags {
     /// Give COMMAND only the permissions of this service account
     #[arg(long, value_name = "NAMESPACE/NAME")]
     service_account: Option<String>,
+    /// Give COMMAND the variables and the token files of a pod with that service account. Needs Linux
+    #[arg(long)]
+    in_cluster: bool,
     /// Connect the API server to the store with TLS and a client certificate. On macOS, other users of the machine can
     /// read the store without this flag
     #[arg(long)]
@@ -94,6 +97,17 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
             "--write-out=json prints the variables instead of running a command; leave one of them out",
         ));
     }
+    if flags.in_cluster && account.is_none() {
+        return Err(Failure::usage(
+            "--in-cluster needs the service account of the pod; add, for example, --service-account shop/operator",
+        ));
+    }
+    if flags.in_cluster && arguments.positional.is_empty() {
+        return Err(Failure::usage(
+            "--in-cluster can give the files of a pod only to a command that kvorum starts; run your program, your \
+             tests or a shell as that command: kvorum kubernetes --in-cluster --service-account NAMESPACE/NAME -- COMMAND",
+        ));
+    }
     let log_directory = filled(&flags.log_dir).map(PathBuf::from);
     let api_server_flags = flag_words(&flags.api_server_flags.join(","));
     if !kubernetes::values_of(&api_server_flags, "etcd-servers").is_empty() {
@@ -115,6 +129,7 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
         nodes: flags.nodes,
         webhooks: items(&flags.webhook.join(",")).map(webhook).collect::<Result<_, _>>()?,
         service_account: account.transpose()?,
+        is_in_cluster: flags.in_cluster,
         manifests,
         api_server_flags,
         log_directory,

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine as _};
 use kvorum_server::tls::authority::{Authority, PemPair, Subject};
 use serde_json::{Value, json};
+use time::OffsetDateTime;
 
 use super::Name;
 use super::access::{Access, SERVER_NAME};
@@ -17,21 +18,24 @@ use super::variables::{self, OF_ADMINISTRATOR};
 pub(super) const OF_SERVICE_ACCOUNT: &str = "kubeconfig-service-account";
 pub(super) const OF_CONTROLLER_MANAGER: &str = "kubeconfig-controller-manager";
 pub(super) const OF_SCHEDULER: &str = "kubeconfig-scheduler";
+/// The name of the directory with the files that a pod of the service account would have.
+pub(super) const FILES_OF_SERVICE_ACCOUNT: &str = "serviceaccount";
 
 /// The name under which the API server calls an aggregated API.
 pub(super) const FRONT_PROXY: &str = "front-proxy-client";
 const ADMINISTRATOR: &str = "admin";
 const ADMINISTRATORS: &str = "system:masters";
 
-const HOSTS: [&str; 7] = [
-    "127.0.0.1",
-    "localhost",
-    variables::API_SERVER_ADDRESS,
-    "kubernetes",
-    "kubernetes.default",
-    "kubernetes.default.svc",
-    SERVER_NAME,
-];
+/// The names of the Service `kubernetes` in a cluster's DNS.
+pub(super) const NAMES: [&str; 4] =
+    ["kubernetes", "kubernetes.default", "kubernetes.default.svc", SERVER_NAME];
+/// The other hosts in the API server's certificate.
+const HOSTS: [&str; 3] = ["127.0.0.1", "localhost", variables::API_SERVER_ADDRESS];
+
+/// How long the token of a service account claims to be valid. That of a pod does so too.
+const TOKEN_LIFETIME_SECS: i64 = 365 * 24 * 60 * 60;
+/// The size of a signature with ES256.
+const SIGNATURE_BYTES: usize = 64;
 
 /// The files of a certificate and of its key.
 pub(super) struct PairFiles {
@@ -66,7 +70,7 @@ impl Credentials {
     pub(super) fn generate(directory: &Path, flags: &[String]) -> io::Result<Credentials> {
         // A client that has its address from the Endpoints knows no name of the server.
         let addresses = ["bind-address", "advertise-address"].map(|name| values_of(flags, name));
-        let mut hosts = Vec::from(HOSTS);
+        let mut hosts = [&HOSTS[..], &NAMES].concat();
         hosts.extend(addresses.into_iter().flatten().filter(|text| text.parse::<IpAddr>().is_ok()));
         let ca = Authority::new("kubernetes")?;
         let front_proxy_ca = Authority::new("front-proxy-ca")?;
@@ -92,26 +96,36 @@ impl Credentials {
         account: Option<&Name>,
     ) -> io::Result<String> {
         let mut others = vec![
-            User::new(OF_CONTROLLER_MANAGER, "system:kube-controller-manager", ""),
-            User::new(OF_SCHEDULER, "system:kube-scheduler", ""),
+            (User::new(OF_CONTROLLER_MANAGER, "system:kube-controller-manager", ""), new_token()?),
+            (User::new(OF_SCHEDULER, "system:kube-scheduler", ""), new_token()?),
         ];
-        if let Some(Name { namespace, name }) = account {
-            others.push(User {
+        if let Some(account @ Name { namespace, name }) = account {
+            let user = User {
                 file: OF_SERVICE_ACCOUNT,
                 name: format!("system:serviceaccount:{namespace}:{name}"),
                 groups: format!("system:serviceaccounts,system:serviceaccounts:{namespace}"),
                 namespace,
-            });
+            };
+            let token = new_jwt(account, &user.name)?;
+            self.write_files_of_pod(namespace, &token)?;
+            others.push((user, token));
         }
         let own_token = new_token()?;
         let mut tokens = User::administrator().line_with(&own_token);
-        for user in &others {
-            let token = new_token()?;
-            tokens += &user.line_with(&token);
+        for (user, token) in &others {
+            tokens += &user.line_with(token);
             self.write_kubeconfig(access, user, &json!({ "token": token }))?;
         }
         fs::write(&self.tokens, tokens + &access.tokens_of_user)?;
         Ok(own_token)
+    }
+
+    fn write_files_of_pod(&self, namespace: &str, token: &str) -> io::Result<()> {
+        let directory = self.directory.join(FILES_OF_SERVICE_ACCOUNT);
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join("ca.crt"), &self.authority.own.certificate)?;
+        fs::write(directory.join("namespace"), namespace)?;
+        fs::write(directory.join("token"), token)
     }
 
     /// Writes the administrator's kubeconfig. Its key takes time to generate, so call this while the API server starts.
@@ -171,6 +185,26 @@ impl<'a> User<'a> {
 
 fn new_token() -> io::Result<String> {
     Ok(format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?))
+}
+
+/// A token with the claims of a real one, from which some programs read their account or the time of its renewal. The API
+/// server finds it in the file of tokens, so its signature is only a random secret.
+fn new_jwt(account: &Name, user: &str) -> io::Result<String> {
+    let now = OffsetDateTime::now_utc().unix_timestamp();
+    let issuer = format!("https://{SERVER_NAME}");
+    let claims = json!({
+        "iss": issuer, "aud": [issuer], "sub": user,
+        "iat": now, "nbf": now, "exp": now + TOKEN_LIFETIME_SECS,
+        "kubernetes.io": {
+            "namespace": account.namespace,
+            "serviceaccount": { "name": account.name, "uid": user },
+        },
+    });
+    let (header, claims) = (json!({ "alg": "ES256" }).to_string(), claims.to_string());
+    let mut signature = [0; SIGNATURE_BYTES];
+    getrandom::fill(&mut signature)?;
+    let parts = [header.as_bytes(), claims.as_bytes(), &signature];
+    Ok(parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part)).join("."))
 }
 
 fn write_pair(directory: &Path, name: &str, pair: &PemPair) -> io::Result<PairFiles> {

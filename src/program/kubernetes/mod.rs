@@ -11,7 +11,7 @@
 //! | `reset`, `caches` | prepare the control plane for the next test |
 //! | `client`, `discovery`, `kubectl` | their requests |
 //! | `controller_manager` | the controllers for envtest |
-//! | `variables` | what the command gets |
+//! | `variables`, `in_cluster` | what the command gets |
 
 mod access;
 mod caches;
@@ -23,6 +23,7 @@ mod discovery;
 mod egress;
 mod flags;
 mod imitation;
+pub(crate) mod in_cluster;
 mod kubectl;
 mod manifests;
 mod own_endpoints;
@@ -80,8 +81,6 @@ use crate::program::test_cluster::{
 const STOP_MAX: Duration = Duration::from_secs(10);
 /// Time for a last look at the pods.
 const LAST_CHECK_MAX: Duration = Duration::from_secs(3);
-/// With this file, a pod can use the cluster that it runs in.
-const TOKEN_OF_POD: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// What to start.
 pub(crate) struct Kubernetes {
@@ -94,6 +93,8 @@ pub(crate) struct Kubernetes {
     pub(crate) manifests: Vec<String>,
     pub(crate) webhooks: Ports,
     pub(crate) service_account: Option<Name>,
+    /// Whether the command gets the variables and files of a pod. It needs a service account and a command.
+    pub(crate) is_in_cluster: bool,
     pub(crate) api_server_flags: Vec<String>,
     pub(crate) log_directory: Option<PathBuf>,
     /// Whether a program reads the variables. There is no command then.
@@ -112,6 +113,9 @@ pub(crate) struct Name {
 pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
     // A download can take minutes, and must not outlive the test that has started it.
     parent::exit_with(parent::find()).map_err(no_thread)?;
+    if options.is_in_cluster {
+        in_cluster::check_system().map_err(trouble)?;
+    }
     let has_nodes = options.nodes > 0;
     let programs = match &options.version {
         Some(version) => Programs::of_release(version, options.has_controllers, has_nodes),
@@ -144,11 +148,8 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
         if !options.is_json {
             say(&format!("starting Kubernetes{faults}"));
         }
-        if Path::new(TOKEN_OF_POD).exists() {
-            warn(&format!(
-                "a client that prefers {TOKEN_OF_POD} to KUBECONFIG reaches the cluster of this pod; set \
-                 automountServiceAccountToken: false in the pod"
-            ));
+        if !options.is_in_cluster {
+            in_cluster::warn_of_real_token();
         }
         let (mut plane, client, egress) = tokio::select! {
             started = Plane::start(options, programs, &store) => started.map_err(trouble)?,
@@ -183,8 +184,13 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             if options.command.is_empty() {
                 write_line(&announcement(options, &variables, &store));
             }
+            let words = if options.is_in_cluster {
+                in_cluster::wrap(&options.command, &client, &directory)
+            } else {
+                options.command.clone()
+            };
             let ended = tokio::select! {
-                ended = run_command(options, &variables, &store.control, &mut signals) => ended,
+                ended = run_command(options, &words, &variables, &store.control, &mut signals) => ended,
                 error = plane.failure() => Err(trouble(error)),
             };
             // After the end of its parent, this process has less time left than the check below can take.
@@ -272,6 +278,9 @@ async fn set_up(
         }
         variables.push(set("KVORUM_ADMIN_KUBECONFIG", directory.join(OF_ADMINISTRATOR).into()));
     }
+    if options.is_in_cluster {
+        in_cluster::add_variables(&mut variables, client);
+    }
     store.ready().map(|()| variables)
 }
 
@@ -291,11 +300,11 @@ fn announcement(options: &Kubernetes, variables: &Variables, store: &Store) -> S
 
 async fn run_command(
     options: &Kubernetes,
+    words: &[OsString],
     variables: &Variables,
     control: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let words = &options.command;
     if words.is_empty() {
         let signal = signals.next().await;
         // This tells a test of Ctrl-C, even if the code under test has taken over that signal.

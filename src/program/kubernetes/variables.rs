@@ -73,11 +73,17 @@ fn without_proxy(variable: impl Fn(&str) -> Option<String>) -> [(&'static str, O
 
 /// Those of the servers, which must not call a Service through a proxy either.
 pub(super) fn of_servers(mut variables: Variables) -> Variables {
-    let lists = variables.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("no_proxy"));
-    for hosts in lists.filter_map(|(_, hosts)| hosts.as_mut()) {
-        hosts.push(format!(",.svc,{SERVICE_ADDRESSES}"));
-    }
+    bypass_proxy(&mut variables, &format!(".svc,{SERVICE_ADDRESSES}"));
     variables
+}
+
+/// Adds hosts to the lists of [`without_proxy`], if there are some.
+pub(super) fn bypass_proxy(variables: &mut Variables, more: &str) {
+    let lists = variables.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("no_proxy"));
+    // Most clients take `*` for all hosts only if it stands alone.
+    for hosts in lists.filter_map(|(_, hosts)| hosts.as_mut()).filter(|hosts| *hosts != "*") {
+        hosts.push(format!(",{more}"));
+    }
 }
 
 /// Those of kvorum's own calls of kubectl, which the user's preferences must not change.

@@ -7,7 +7,7 @@
 //! A command whose input is a terminal stays in the process group that may use the terminal. The processes that have
 //! left this group then keep running, such as an editor that the user has started from an interactive shell.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::io::{self, IsTerminal as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::Command;
@@ -26,6 +26,9 @@ use crate::program::orphans::{Orphans, Scope};
 pub(crate) const WORD: &str = "supervise";
 /// Tells it to kill the command. It passes the other [`Signals`] on.
 pub(super) const KILL: Signal = Signal::USR1;
+
+/// The path of this program. It also works after a build has replaced the file.
+pub(crate) const OWN_PROGRAM_ON_LINUX: &str = "/proc/self/exe";
 
 /// The signals that the program gets too.
 const SIGNALS: [Signal; 4] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT];
@@ -79,12 +82,7 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
 
         detach(&mut child, has_terminal);
         open_files::restore(&mut child).map_err(trouble)?;
-        let child = child.args(arguments).spawn().map_err(|error| {
-            Failure::with_code(
-                format!("cannot start {program:?}: {error}; check the command after --"),
-                EXIT_NOT_FOUND,
-            )
-        })?;
+        let child = child.args(arguments).spawn().map_err(|error| cannot_start(program, &error))?;
         let command = Pid::from_child(&child);
         let status = loop {
             match wait(WaitOptions::NOHANG) {
@@ -116,11 +114,18 @@ pub(crate) fn run(words: &[OsString]) -> Result<(), Failure> {
     }
 }
 
+pub(crate) fn cannot_start(program: &OsStr, error: &io::Error) -> Failure {
+    let message = format!("cannot start {program:?}: {error}; check the command after --");
+    Failure::with_code(message, EXIT_NOT_FOUND)
+}
+
 /// The command that runs this program.
 pub(crate) fn own_program() -> io::Result<Command> {
-    // On Linux, this also works after a build has replaced the file.
-    let own =
-        if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let own = if cfg!(target_os = "linux") {
+        OWN_PROGRAM_ON_LINUX.into()
+    } else {
+        std::env::current_exe()?
+    };
     let mut command = Command::new(own);
     command.arg0("kvorum");
     Ok(command)
