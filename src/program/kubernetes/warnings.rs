@@ -1,17 +1,15 @@
-//! Names the pods and APIServices with which a test hangs, or passes only because no container runs.
+//! Names the pods with which a test hangs, or passes only because no container runs.
 //!
 //! Objects arrive in any order, so most problems are named only if they last. The object is postponed until then.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::client::{Client, Error, failed_condition};
 use super::references;
-use super::webhooks::{Ports, port_of};
 use crate::program::json::{field, items, text};
 use crate::program::terminal::warn;
 
@@ -123,30 +121,6 @@ impl Warnings {
         warn(warning);
         Ok(())
     }
-}
-
-/// Names each APIService that nothing answers.
-pub(super) async fn check_api_services(client: &Client, ports: &Ports) -> Infallible {
-    let warnings = Warnings::default();
-    let check = async |api: Value, waited: Duration| {
-        let Some(condition) = failed_condition(&api, "Available") else { return Ok(()) };
-        let (name, service) = (text(&api, "/metadata/name"), field(&api, "/spec/service"));
-        let (grace, next) = match port_of(ports, service) {
-            Some(port) => (
-                LONG_GRACE,
-                format!("check its server at port {port}: {}", text(condition, "/message")),
-            ),
-            None => (Duration::ZERO, "leave it out, because no container runs".to_owned()),
-        };
-        let warning = format!(
-            "nothing answers for the APIService {name} (Service {}/{}), so discovery fails and no namespace can be \
-             deleted; run `kubectl delete apiservice {name}`, or {next}",
-            text(service, "/namespace"),
-            text(service, "/name")
-        );
-        warnings.give(&api, name, waited >= grace, &warning)
-    };
-    client.follow("/apis/apiregistration.k8s.io/v1/apiservices", check).await
 }
 
 fn name(pod: &Value) -> String {
