@@ -10,7 +10,7 @@ use super::Failure;
 use super::arguments::{Arguments, TextOrJson, filled, items};
 use super::test_cluster::flag_words;
 use super::test_cluster::flags::members;
-use crate::program::kubernetes::{self, Kubernetes, NODES_MAX, Name};
+use crate::program::kubernetes::{self, Kubernetes, NODES_MAX, Name, Route};
 use crate::program::terminal::warn;
 
 /// The port on which controller-runtime serves webhooks.
@@ -35,7 +35,8 @@ pub(crate) struct Flags {
     /// Files or directories with manifests to apply first, in this order
     #[arg(long, value_name = "PATHS", value_hint = AnyPath)]
     apply: Vec<String>,
-    /// Send the API server's calls of this Service to a port of this machine; without =PORT, the port is 9443
+    /// Send the API server's calls of this Service, for a webhook or an APIService, to a port of this machine. Without
+    /// =PORT, that is 9443. NAMESPACE/SERVICE:443=PORT selects one port of the Service
     #[arg(long, value_name = "NAMESPACE/SERVICE=PORT")]
     webhook: Vec<String>,
     /// Give COMMAND only the permissions of this service account
@@ -127,7 +128,7 @@ pub(crate) fn run(flags: &Flags, arguments: &Arguments) -> Result<String, Failur
         has_tls: flags.tls,
         has_controllers: flags.controllers || flags.nodes > 0,
         nodes: flags.nodes,
-        webhooks: items(&flags.webhook.join(",")).map(webhook).collect::<Result<_, _>>()?,
+        webhooks: routes(&flags.webhook.join(","))?.into(),
         service_account: account.transpose()?,
         is_in_cluster: flags.in_cluster,
         manifests,
@@ -156,16 +157,75 @@ fn name(flag: &str, text: &str, example: &str) -> Result<Name, Failure> {
     }
 }
 
-fn webhook(text: &str) -> Result<(Name, u16), Failure> {
-    let with_colon = || text.rsplit_once(':').filter(|(service, _)| service.contains('/'));
-    let (service, port) = match text.split_once('=').or_else(with_colon) {
-        Some((service, port)) => (service, port.trim().parse().ok().filter(|port| *port > 0)),
-        None => (text, Some(WEBHOOK_PORT)),
+fn routes(list: &str) -> Result<Vec<Route>, Failure> {
+    let mut routes: Vec<Route> = Vec::new();
+    for text in items(list) {
+        let new = route(text)?;
+        let contradicts = |other: &Route| {
+            (&other.service, other.service_port) == (&new.service, new.service_port)
+                && other.local_port != new.local_port
+        };
+        if routes.iter().any(contradicts) {
+            let Name { namespace, name } = &new.service;
+            return Err(Failure::usage(format!(
+                "--webhook has two local ports for {namespace}/{name}; give each its own port of the Service, as in \
+                 {namespace}/{name}:443={}",
+                new.local_port
+            )));
+        }
+        routes.push(new);
+    }
+    Ok(routes)
+}
+
+/// Reads `NAMESPACE/SERVICE[:SERVICE_PORT][=PORT]`. Without `=`, the number after the colon is the local port.
+fn route(text: &str) -> Result<Route, Failure> {
+    fn at_colon(text: &str) -> Option<(&str, &str)> {
+        text.rsplit_once(':').filter(|(service, _)| service.contains('/'))
+    }
+    let (target, local_port) = match text.split_once('=').or_else(|| at_colon(text)) {
+        Some((target, port)) => (target, Some(port)),
+        None => (text, None),
     };
-    let wrong = || {
-        Failure::usage(format!(
-            "--webhook: {text:?} has no valid port; write, for example, {service}={WEBHOOK_PORT}"
-        ))
+    let (service, service_port) = match at_colon(target) {
+        Some((service, port)) => (service, Some(port)),
+        None => (target, None),
     };
-    Ok((name("webhook", service, "shop/webhook-service=9443")?, port.ok_or_else(wrong)?))
+    let number = |port: &str| {
+        port.trim().parse().ok().filter(|port| *port > 0).ok_or_else(|| {
+            Failure::usage(format!(
+                "--webhook: {text:?} has no valid port; write, for example, {service}={WEBHOOK_PORT}, or \
+                 {service}:443={WEBHOOK_PORT} for one port of the Service"
+            ))
+        })
+    };
+    Ok(Route {
+        service: name("webhook", service, "shop/webhook-service=9443")?,
+        service_port: service_port.map(number).transpose()?,
+        local_port: local_port.map_or(Ok(WEBHOOK_PORT), number)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_can_name_one_port_of_its_service() {
+        for (text, service_port, local_port) in [
+            ("shop/hooks", None, 9443),
+            ("shop/hooks=1", None, 1),
+            ("shop:hooks=1", None, 1),
+            ("shop/hooks:1", None, 1),
+            ("shop/hooks:443=1", Some(443), 1),
+        ] {
+            let found = route(text).unwrap();
+            let found = (&*found.service.name, found.service_port, found.local_port);
+            assert_eq!(found, ("hooks", service_port, local_port), "{text}");
+        }
+        assert!(routes("a/b=1,a/b=1,a/b:443=2,a/c=3").is_ok());
+        for list in ["a/b=1,a/b=2", "a/b:443=1,a/b:443=2", "a/b:https=1", "a/b:443=", "a/b=0"] {
+            assert!(routes(list).is_err(), "{list}");
+        }
+    }
 }

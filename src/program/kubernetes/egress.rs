@@ -22,7 +22,7 @@ use super::client::Client;
 use super::imitation::addresses;
 use super::variables;
 use super::webhooks::{Ports, port_of};
-use crate::program::json::{field, items, text};
+use crate::program::json::{items, text};
 
 /// The longest head of a request to connect.
 const HEAD_BYTES_MAX: u64 = 8 << 10;
@@ -98,7 +98,7 @@ async fn connect(stream: UnixStream, client: Arc<Client>, ports: Ports) -> io::R
 }
 
 async fn dial(target: &str, client: &Client, ports: &Ports) -> Result<TcpStream, String> {
-    let host = target.rsplit_once(':').map_or(target, |(host, _)| host);
+    let (host, service_port) = target.rsplit_once(':').unwrap_or((target, ""));
     if host.parse().is_ok_and(addresses::is_imitated) {
         return Err("kvorum only simulates nodes and pods, so no container runs".to_owned());
     }
@@ -111,10 +111,14 @@ async fn dial(target: &str, client: &Client, ports: &Ports) -> Result<TcpStream,
         // Such as the host of a Service of the type ExternalName.
         return TcpStream::connect(target).await.map_err(|error| error.to_string());
     };
-    let name =
-        format!("{}/{}", text(service, "/metadata/namespace"), text(service, "/metadata/name"));
-    let port = port_of(ports, field(service, "/metadata")).ok_or_else(|| {
-        format!("no pod runs for the Service {name}; start its server yourself, and give kvorum --webhook {name}=PORT")
+    let (namespace, name) = (text(service, "/metadata/namespace"), text(service, "/metadata/name"));
+    let called =
+        json!({ "namespace": namespace, "name": name, "port": service_port.parse::<u16>().ok() });
+    let name = format!("{namespace}/{name}");
+    let port = port_of(ports, &called).ok_or_else(|| {
+        let has_several_ports = items(service, "/spec/ports").count() > 1;
+        let route = if has_several_ports { format!("{name}:{service_port}") } else { name.clone() };
+        format!("no pod runs for the Service {name}; start its server yourself, and give kvorum --webhook {route}=PORT")
     })?;
     TcpStream::connect(("127.0.0.1", port)).await.map_err(|error| {
         format!("cannot reach 127.0.0.1:{port} for the Service {name}: {error}; start its server, or wait until it listens")

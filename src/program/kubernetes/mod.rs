@@ -6,7 +6,7 @@
 //! | `flags`, `credentials` | their flags, certificates and kubeconfigs |
 //! | `default_objects` | the objects that a start takes from an earlier one |
 //! | `own_endpoints` | the endpoints of the Service `kubernetes` |
-//! | `manifests`, `imitation`, `webhooks`, `egress` | `--apply`, `--nodes` and `--webhook` |
+//! | `manifests`, `imitation`, `webhooks`, `api_services`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
 //! | `reset`, `caches` | prepare the control plane for the next test |
 //! | `client`, `discovery`, `kubectl` | their requests |
@@ -14,6 +14,7 @@
 //! | `variables`, `in_cluster` | what the command gets |
 
 mod access;
+mod api_services;
 mod caches;
 mod client;
 pub(crate) mod controller_manager;
@@ -62,6 +63,7 @@ pub(crate) use self::programs::WantedVersion;
 use self::reset::{Resets, SETTLE};
 pub(crate) use self::user_flags::values_of;
 use self::variables::OF_ADMINISTRATOR;
+pub(crate) use self::webhooks::Route;
 use self::webhooks::{Ports, Webhooks};
 use crate::program::failure::Failure;
 use crate::program::parent;
@@ -104,6 +106,7 @@ pub(crate) struct Kubernetes {
 }
 
 /// The name of an object. Both parts have only characters of DNS names.
+#[derive(PartialEq)]
 pub(crate) struct Name {
     pub(crate) namespace: String,
     pub(crate) name: String,
@@ -208,7 +211,8 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             never = Box::pin(endpoints.maintain()) => match never {},
             never = Box::pin(egress.serve(&client, &options.webhooks)) => match never {},
             never = Box::pin(webhooks.maintain(&client)), if !options.webhooks.is_empty() => match never {},
-            never = Box::pin(warnings::check_api_services(&client, &options.webhooks)) => match never {},
+            never = Box::pin(api_services::connect(&client, &options.webhooks)), if !options.webhooks.is_empty() => match never {},
+            never = Box::pin(api_services::check(&client, &options.webhooks)) => match never {},
             never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
         };
         ended

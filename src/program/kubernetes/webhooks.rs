@@ -13,22 +13,31 @@ use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
 use kvorum_server::tls::has_certificate;
 use serde_json::{Map, Value};
 
-use super::Name;
 use super::client::{Client, Error};
+use super::{Name, api_services};
 use crate::program::json::{field, items, text};
 use crate::program::terminal::warn;
 use crate::program::test_cluster::certificate_link::{self, Link};
 use crate::program::test_cluster::store::Store;
 
 /// The resources that name a Service and its CA.
-const CONFIGURATIONS: [&str; 3] = [
+const CONFIGURATIONS: [&str; 4] = [
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+    api_services::PATH,
 ];
 
 /// Services with their local ports.
-pub(crate) type Ports = Arc<[(Name, u16)]>;
+pub(crate) type Ports = Arc<[Route]>;
+
+/// One value of `--webhook`.
+pub(crate) struct Route {
+    pub(crate) service: Name,
+    /// Without one, the route is for each port of the Service that has no route of its own.
+    pub(crate) service_port: Option<u16>,
+    pub(crate) local_port: u16,
+}
 
 pub(super) struct Webhooks {
     ports: Ports,
@@ -44,7 +53,7 @@ impl Webhooks {
         let own = parent.join(certificate_link::NAME);
         let directory = own.join("serving-certs");
         fs::create_dir_all(&directory)?;
-        let hosts: Vec<String> = ports.iter().map(|(service, _)| host(service)).collect();
+        let hosts: Vec<String> = ports.iter().map(|route| host(&route.service)).collect();
         let files = Certificates::generate_for(&directory, &hosts).map_err(io::Error::other)?;
         let mut secret_data = Map::new();
         for (file, name) in [(files.ca, "ca.crt"), (files.cert, "tls.crt"), (files.key, "tls.key")]
@@ -80,15 +89,20 @@ impl Webhooks {
         tokio::join!(secrets, futures_util::future::join_all(configurations)).0
     }
 
-    /// Gives the CA to the webhooks of these Services that have none, as cert-manager would. Returns whether there is one.
+    /// Gives the CA to the webhooks and APIServices of these Services that have none, as cert-manager would. Returns whether there is one.
     fn add_ca(&self, object: &mut Value) -> bool {
         let hooks = (0..items(object, "/webhooks").count())
             .map(|index| format!("/webhooks/{index}/clientConfig"));
         let mut has_changed = false;
-        for pointer in hooks.chain(["/spec/conversion/webhook/clientConfig".to_owned()]) {
+        for pointer in
+            hooks.chain(["/spec/conversion/webhook/clientConfig", "/spec"].map(str::to_owned))
+        {
             let config = field(object, &pointer);
             let is_mapped = port_of(&self.ports, field(config, "/service")).is_some();
-            let lacks_ca = is_mapped && !has_certificate(&decoded(config, "/caBundle"), None);
+            // An APIService must not have both this and a CA.
+            let is_verified = field(config, "/insecureSkipTLSVerify") != true;
+            let lacks_ca =
+                is_mapped && is_verified && !has_certificate(&decoded(config, "/caBundle"), None);
             if let Some(Value::Object(config)) = object.pointer_mut(&pointer).filter(|_| lacks_ca) {
                 config.insert("caBundle".to_owned(), field(&self.secret_data, "/ca.crt").clone());
                 has_changed = true;
@@ -104,7 +118,7 @@ impl Webhooks {
             service.namespace == text(secret, "/metadata/namespace")
                 && has_certificate(&decoded(secret, "/data/tls.crt"), Some(&host(service)))
         };
-        if !self.ports.iter().any(|(service, _)| is_for(service)) {
+        if !self.ports.iter().any(|route| is_for(&route.service)) {
             return Ok(());
         }
         for name in ["ca.crt", "tls.key", "tls.crt"] {
@@ -142,10 +156,15 @@ fn decoded(object: &Value, pointer: &str) -> Vec<u8> {
     BASE64_STANDARD.decode(text(object, pointer)).unwrap_or_default()
 }
 
-/// `service` has the fields `namespace` and `name`.
+/// The local port. `service` has the fields `namespace`, `name` and `port`.
 pub(super) fn port_of(ports: &Ports, service: &Value) -> Option<u16> {
     let is_it = |one: &Name| {
         one.namespace == text(service, "/namespace") && one.name == text(service, "/name")
     };
-    ports.iter().find(|(one, _)| is_it(one)).map(|(_, port)| *port)
+    let find = |port: Option<u64>| {
+        ports
+            .iter()
+            .find(|route| is_it(&route.service) && route.service_port.map(u64::from) == port)
+    };
+    find(field(service, "/port").as_u64()).or_else(|| find(None)).map(|route| route.local_port)
 }
