@@ -3,11 +3,13 @@
 //! The API server cannot write them, because its validation refuses a loopback address. So kvorum puts them into the
 //! store, from which the API server reads JSON too.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::slice;
 use std::time::Duration;
 
+use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
+use kvorum_server::config::decode_text;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use tokio::time::sleep;
@@ -23,38 +25,39 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct OwnEndpoints<'a> {
     client: &'a Client,
     store: &'a Store,
-    may_be_encrypted: bool,
     objects: Vec<Object>,
 }
 
 struct Object {
-    resource: &'static str,
     /// Its path in the API, and its key in the store.
-    path: String,
+    path: &'static str,
     key: String,
     /// All fields except `metadata`.
     content: Value,
     labels: Value,
-    /// Whether the API server reads this resource only if it is encrypted.
-    needs_encryption: Cell<bool>,
 }
 
 impl<'a> OwnEndpoints<'a> {
     /// `flags` are the user's flags of the API server.
     pub(super) fn new(flags: &[String], client: &'a Client, store: &'a Store) -> OwnEndpoints<'a> {
-        let has = |name| !values_of(flags, name).is_empty();
         // Instances share these objects, but each has its own CA, and must stay with its own API server.
         let is_shared = store.own.is_none() && is_named_instance();
-        let objects = if is_shared || has("endpoint-reconciler-type") {
+        let objects = if is_shared || !values_of(flags, "endpoint-reconciler-type").is_empty() {
+            Vec::new()
+        } else if may_be_encrypted(flags) {
+            warn(
+                "the Service kubernetes has no endpoints, because kvorum cannot encrypt them; if a client needs them, \
+                 remove endpoints, endpointslices and wildcards from --encryption-provider-config",
+            );
             Vec::new()
         } else {
             objects(advertised(flags, client.address), &key_prefix(flags)).into()
         };
-        OwnEndpoints { client, store, may_be_encrypted: has("encryption-provider-config"), objects }
+        OwnEndpoints { client, store, objects }
     }
 
     pub(super) async fn create(&self) {
-        if let Err(error) = self.write(self.objects.iter()).await {
+        if let Err(error) = self.write(&self.objects).await {
             warn(&format!(
                 "cannot write the endpoints of the Service kubernetes: {error}; kvorum tries again in {REPAIR_INTERVAL:?}"
             ));
@@ -65,43 +68,28 @@ impl<'a> OwnEndpoints<'a> {
     pub(super) async fn maintain(&self) -> Infallible {
         loop {
             sleep(REPAIR_INTERVAL).await;
-            for object in self.objects.iter().filter(|object| !object.needs_encryption.get()) {
-                let is_wrong = match self.client.cached(&object.path).await {
+            for object in &self.objects {
+                let is_wrong = match self.client.cached(object.path).await {
                     Ok(found) => !object.is_content_of(&found),
                     Err(error) => matches!(error, Error::Outdated),
                 };
                 if is_wrong {
                     // The store can have a fault. The next round tries again.
-                    let _ = self.write([object].into_iter()).await;
+                    let _ = self.write(slice::from_ref(object)).await;
                 }
             }
         }
     }
 
-    async fn write(&self, objects: impl Iterator<Item = &Object>) -> Result<(), kvorum::Error> {
-        let mut objects = objects.peekable();
-        if objects.peek().is_none() {
+    async fn write(&self, objects: &[Object]) -> Result<(), kvorum::Error> {
+        if objects.is_empty() {
             return Ok(());
         }
         let store = self.store.connect().await?;
         for object in objects {
             store.put(object.key.clone(), object.stored().to_string()).await?;
-            if self.may_be_encrypted && self.is_unreadable(object).await {
-                // Each list of the resource would fail.
-                store.delete(object.key.clone()).await?;
-                object.needs_encryption.set(true);
-                warn(&format!(
-                    "the Service kubernetes has no {0}, because kvorum cannot encrypt them; add `identity: {{}}` as \
-                     the last provider for {0} in --encryption-provider-config",
-                    object.resource
-                ));
-            }
         }
         Ok(())
-    }
-
-    async fn is_unreadable(&self, object: &Object) -> bool {
-        matches!(self.client.check(&object.path).await, Err(Error::Unavailable(_)))
     }
 }
 
@@ -128,19 +116,16 @@ fn objects(address: SocketAddr, prefix: &str) -> [Object; 2] {
     let ip = address.ip().to_string();
     let ports = json!([{ "name": "https", "port": address.port(), "protocol": "TCP" }]);
     let endpoints = Object {
-        resource: "endpoints",
-        path: "/api/v1/namespaces/default/endpoints/kubernetes".to_owned(),
+        path: "/api/v1/namespaces/default/endpoints/kubernetes",
         key: format!("{prefix}/services/endpoints/default/kubernetes"),
         content: json!({
             "apiVersion": "v1", "kind": "Endpoints",
             "subsets": [{ "addresses": [{ "ip": ip }], "ports": ports }],
         }),
         labels: json!({ "endpointslice.kubernetes.io/skip-mirror": "true" }),
-        needs_encryption: Cell::new(false),
     };
-    let slice = Object {
-        resource: "endpointslices",
-        path: "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes".to_owned(),
+    let endpoint_slice = Object {
+        path: "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
         key: format!("{prefix}/endpointslices/default/kubernetes"),
         content: json!({
             "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
@@ -149,9 +134,15 @@ fn objects(address: SocketAddr, prefix: &str) -> [Object; 2] {
             "ports": ports,
         }),
         labels: json!({ "kubernetes.io/service-name": "kubernetes" }),
-        needs_encryption: Cell::new(false),
     };
-    [endpoints, slice]
+    [endpoints, endpoint_slice]
+}
+
+/// One plain object of an encrypted resource would break its lists and watches, so any doubt counts.
+fn may_be_encrypted(flags: &[String]) -> bool {
+    let Some(path) = values_of(flags, "encryption-provider-config").pop() else { return false };
+    let text = read_file(path, SETTINGS_BYTES_MAX).ok().and_then(|bytes| decode_text(&bytes).ok());
+    text.is_none_or(|text| text.contains("endpoints") || text.contains("*."))
 }
 
 /// The user's `--advertise-address` counts only if the API server listens on it.
@@ -198,6 +189,25 @@ mod tests {
         ] {
             let address = advertised(&words(flags), "127.0.0.1:1".parse().unwrap());
             assert_eq!(address.to_string(), expected, "{flags}");
+        }
+    }
+
+    #[test]
+    fn only_the_encryption_of_other_resources_allows_plain_objects() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let flags = [format!("--encryption-provider-config={}", file.path().display())];
+        for (resource, expected) in [
+            ("secrets", false),
+            ("endpoints", true),
+            ("endpointslices.discovery.k8s.io", true),
+            ("'*.'", true),
+            ("'*.*'", true),
+        ] {
+            let config = format!(
+                "resources: [{{resources: [{resource}], providers: [kms: {{endpoint: a}}]}}]"
+            );
+            std::fs::write(&file, config).unwrap();
+            assert_eq!(may_be_encrypted(&flags), expected, "{resource}");
         }
     }
 
