@@ -13,10 +13,8 @@ use tokio::net::TcpStream;
 
 use super::client::{Client, Error, failed_condition};
 use super::warnings::{LONG_GRACE, Warnings};
-use super::webhooks::{Ports, port_of};
+use super::webhooks::{API_SERVICES, Ports, port_of};
 use crate::program::json::{field, items, text};
-
-pub(super) const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
 /// The reasons of the condition `Available` if the Service has no ready endpoint, and if its server does not answer.
 const WITHOUT_ENDPOINT: [&str; 2] = ["EndpointsNotFound", "MissingEndpoints"];
@@ -50,7 +48,7 @@ pub(super) async fn connect(client: &Client, ports: &Ports) -> Infallible {
             added => added,
         }
     };
-    client.follow(PATH, handle).await
+    client.follow(API_SERVICES, handle).await
 }
 
 async fn listens(port: u16) -> bool {
@@ -139,5 +137,5 @@ pub(super) async fn check(client: &Client, ports: &Ports) -> Infallible {
         );
         warnings.give(&api, name, waited >= grace, &warning)
     };
-    client.follow(PATH, check).await
+    client.follow(API_SERVICES, check).await
 }

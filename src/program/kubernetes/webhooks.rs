@@ -13,19 +13,20 @@ use kvorum_member::os::atomic_file::{self, SHARED, Syncs};
 use kvorum_server::tls::has_certificate;
 use serde_json::{Map, Value};
 
+use super::Name;
 use super::client::{Client, Error};
-use super::{Name, api_services};
 use crate::program::json::{field, items, text};
 use crate::program::terminal::warn;
 use crate::program::test_cluster::certificate_link::{self, Link};
 use crate::program::test_cluster::store::Store;
 
+pub(super) const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 /// The resources that name a Service and its CA.
 const CONFIGURATIONS: [&str; 4] = [
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-    api_services::PATH,
+    API_SERVICES,
 ];
 
 /// Services with their local ports.
