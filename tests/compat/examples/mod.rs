@@ -11,6 +11,8 @@ mod download;
 mod envtest;
 mod failover;
 mod go;
+#[cfg(target_os = "linux")]
+mod in_cluster;
 mod node;
 mod python;
 mod replicated;

@@ -176,6 +176,9 @@ fn kubernetes_says_what_is_missing() {
         (&["--nodes=101"], "", 2, "from 0 to 100"),
         (&["--webhook=hooks"], "", 2, "is not NAMESPACE/NAME"),
         (&["--webhook=shop/hooks=70000"], "", 2, "no valid port"),
+        (&["--webhook=shop/hooks=1,shop/hooks=2"], "", 2, "as in shop/hooks:443=2"),
+        (&["--in-cluster"], "", 2, "needs the service account"),
+        (&["--in-cluster", "--service-account=a/b", "-w=json"], "", 2, "-- COMMAND"),
         (&["--service-account=shop/a,b"], "", 2, "is not NAMESPACE/NAME"),
         (
             &["--service-account=\"Shop:operator\"\r", "--webhook=shop/hooks:1"],
