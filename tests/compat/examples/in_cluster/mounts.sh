@@ -5,7 +5,7 @@ pod=/var/run/secrets/kubernetes.io/serviceaccount
 mkdir files
 echo ours >files/token
 # As with systemd, a new mount would propagate.
-mount -t tmpfs run /var/run/
+mount --no-mtab -t tmpfs run /var/run/
 mount --make-rshared /
 mkdir /var/run/mounted
 mount -t tmpfs mounted /var/run/mounted
