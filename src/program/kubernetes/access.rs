@@ -1,11 +1,10 @@
 //! How clients reach the API server, if the user's flags choose its address, its certificate or further tokens.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use kvorum_member::os::input::{SETTINGS_BYTES_MAX, read_file};
 use kvorum_server::config::decode_text;
-use socket2::{Domain, Socket, Type};
+use kvorum_testing::members::port::Port;
 
 use super::user_flags::values_of;
 
@@ -20,7 +19,7 @@ pub(super) struct Access {
     /// The lines of the user's `--token-auth-file`. The API server reads only one such file.
     pub(super) tokens_of_user: String,
     /// Keeps other programs from getting the chosen port while the API server starts.
-    _reservation: Option<Socket>,
+    _reservation: Option<Port>,
 }
 
 impl Access {
@@ -38,11 +37,14 @@ impl Access {
                 Ok(port @ 1..) => (port, None),
                 _ => return Err(invalid("secure-port", text, "a port from 1 to 65535")),
             },
-            None => reserve_port(bound).map_err(|error| {
-                format!(
-                    "the API server cannot listen on {bound}: {error}; check --api-server-flags"
-                )
-            })?,
+            None => {
+                let port = Port::reserve_at(SocketAddr::new(bound, 0)).map_err(|error| {
+                    format!(
+                        "the API server cannot listen on {bound}: {error}; check --api-server-flags"
+                    )
+                })?;
+                (port.number, Some(port))
+            }
         };
         let ip = match bound {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) | IpAddr::V6(Ipv6Addr::UNSPECIFIED) => {
@@ -64,17 +66,6 @@ fn invalid(name: &str, text: &str, expected: &str) -> String {
     format!("--api-server-flags has --{name}={text}; give {expected}")
 }
 
-/// Chooses a free port. While the socket exists, Linux assigns that port to nobody, but lets the API server listen on it.
-/// macOS would not let it, so there the port is only chosen.
-fn reserve_port(ip: IpAddr) -> io::Result<(u16, Option<Socket>)> {
-    let any_port = SocketAddr::new(ip, 0);
-    let socket = Socket::new(Domain::for_address(any_port), Type::STREAM, None)?;
-    socket.bind(&any_port.into())?;
-    socket.set_reuse_address(true)?;
-    let port = socket.local_addr()?.as_socket().map_or(0, |address| address.port());
-    Ok((port, cfg!(target_os = "linux").then_some(socket)))
-}
-
 fn read_tokens(path: &str) -> Result<String, String> {
     let unreadable = |error: String| {
         format!("cannot read --token-auth-file={path}: {error}; check --api-server-flags")
@@ -91,17 +82,6 @@ mod tests {
     fn access(flags: &str) -> Result<(String, bool), String> {
         let flags: Vec<String> = flags.split(' ').map(str::to_owned).collect();
         Access::of(&flags).map(|access| (access.address.to_string(), access.server_name.is_some()))
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn the_chosen_port_stays_taken_until_a_server_listens_on_it() {
-        let access = Access::of(&[]).unwrap();
-        let other = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        let refused = other.bind(&access.address.into()).unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
-        // Like Go's listeners, this one sets SO_REUSEADDR.
-        std::net::TcpListener::bind(access.address).unwrap();
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::faults::named_clients::{Names, UNNAMED};
 use crate::faults::network::{ClientRules, Network};
 use crate::members::Member;
-use crate::members::directory::Port;
+use crate::members::port::Port;
 use crate::state::State;
 use crate::trace::Event;
 use crate::trace::journal::Journal;

@@ -1,20 +1,17 @@
 //! The directory of a test cluster, and the ports of its members.
 //!
-//! On Linux, the ports are reserved as long as the cluster exists, so that no other program takes the port of
-//! a member that is down. A reserved port refuses connections until the member listens on it.
+//! The ports are reserved as long as the cluster exists, so that no other program takes the port of a member that is down.
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum_member::os::disk_space::DiskSpace;
-use kvorum_member::os::listening::Listening;
-use socket2::{Domain, Protocol, Socket, Type};
 
 use super::cleaner::{Cleaner, PREFIX, remove_abandoned};
+use super::port::Port;
 
 /// The memory of the machine as a file system.
 const MEMORY: &str = "/dev/shm";
@@ -158,42 +155,6 @@ pub(crate) struct Ports {
     pub(crate) peer: Port,
     /// A member that is starting when the cluster ends still creates files. They are removed after it.
     _directory: Arc<Directory>,
-}
-
-/// A port of 127.0.0.1 that no other program can take. Members listen with `--socket-reuse-port`.
-pub(crate) struct Port {
-    pub(crate) number: u16,
-    /// macOS does not refuse connections to a socket that is bound but does not listen. It lets them hang. So there
-    /// the port is only chosen, and not reserved.
-    _socket: Option<Socket>,
-}
-
-impl Port {
-    /// Reserves a port that the user has chosen; 0 for any free one. Another cluster that listens on it would
-    /// share it.
-    pub(crate) fn reserve_given(number: u16) -> io::Result<Port> {
-        let probe =
-            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, number)).map_err(|error| {
-                io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
-            })?;
-        drop(Listening::Exclusive(probe));
-        Port::reserve(number)
-    }
-
-    /// Reserves a port; 0 for any free one.
-    pub(crate) fn reserve(number: u16) -> io::Result<Port> {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
-        socket.set_reuse_port(true)?;
-        // Connections of an earlier run may still occupy a port that is not new.
-        socket.set_reuse_address(number != 0)?;
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, number));
-        socket.bind(&address.into()).map_err(|error| {
-            io::Error::new(error.kind(), format!("cannot use port {number}: {error}"))
-        })?;
-        socket.set_reuse_address(true)?;
-        let bound = socket.local_addr()?.as_socket().map_or(0, |address| address.port());
-        Ok(Port { number: bound, _socket: cfg!(target_os = "linux").then_some(socket) })
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ pub mod directory;
 pub(super) mod in_process;
 pub(super) mod own_runtime;
 mod policies;
+pub mod port;
 pub(super) mod process;
 
 use std::collections::BTreeMap;
