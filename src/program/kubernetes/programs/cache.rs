@@ -185,7 +185,8 @@ impl Cache {
         if let Some(program) = programs.iter().find(|name| ![API_SERVER, KUBECTL].contains(name)) {
             return Err(format!(
                 "there is no download of {program} for macOS, and none of this version is installed. Test \
-                 without controllers and nodes, or install the programs:\n{}",
+                 without controllers and nodes, or install the programs, and ask for no other version than 1.{}:\n{}",
+                wanted.minor(),
                 conda_command(Some(wanted))
             ));
         }

@@ -93,6 +93,7 @@ fn a_download_that_cannot_work_says_why_and_leaves_no_program() {
         ("1.34.3", &BOTH, "no Kubernetes v1.34.3"),
         ("1.34", &[API_SERVER, CONTROLLER_MANAGER], "Test without controllers and nodes"),
         ("1.34", &[API_SERVER, CONTROLLER_MANAGER], "kubernetes-server=1.34 "),
+        ("1.34.2", &[CONTROLLER_MANAGER], "kubernetes-server=1.34 kubernetes-client=1.34 "),
     ] {
         let error = mac.fill(version, programs).unwrap_err();
         assert!(error.contains(part), "{error}");

@@ -199,15 +199,9 @@ fn find(name: &str, beside: Option<&Path>) -> Result<PathBuf, String> {
     })
 }
 
-/// The command that installs all the programs without kvorum.
+/// The command that installs all the programs without kvorum. conda-forge lacks most patch versions.
 fn conda_command(version: Option<&WantedVersion>) -> String {
-    let pin = match version {
-        None => String::new(),
-        Some(WantedVersion::Minor(minor)) => format!("=1.{minor}"),
-        Some(exact @ WantedVersion::Exact(release)) => {
-            format!("=1.{}.{}", exact.minor(), release.patch)
-        }
-    };
+    let pin = version.map(|version| format!("=1.{}", version.minor())).unwrap_or_default();
     format!(
         "  micromamba create -y -p ~/kubernetes -c conda-forge kubernetes-server{pin} kubernetes-client{pin} && \
          export KUBEBUILDER_ASSETS=~/kubernetes/bin"
