@@ -11,6 +11,8 @@ use crate::program::test_cluster::process::{Output, Process, Variables};
 pub(super) const START_MAX: Duration = Duration::from_secs(120);
 /// An error has the first so many lines that kubectl has written.
 const ERROR_LINES_MAX: usize = 30;
+/// kubectl remembers the resources there. The command must not get this cache, because it lacks later CRDs.
+const OWN_CACHE: &str = "apply-cache";
 
 pub(super) struct Kubectl {
     pub(super) program: PathBuf,
@@ -31,8 +33,10 @@ impl Kubectl {
             file.clone(),
             self.program.clone(),
         ];
-        let words =
-            shell.map(OsString::from).into_iter().chain(arguments.iter().map(OsString::from));
+        let mut cache = OsString::from("--cache-dir=");
+        cache.push(self.directory.join(OWN_CACHE));
+        let arguments = arguments.iter().map(OsString::from).chain([cache]);
+        let words = shell.map(OsString::from).into_iter().chain(arguments);
         let variables = super::variables::of_kubectl(self.variables.clone());
         let process = Process::start(&Vec::from_iter(words), &variables, &errors, true);
         let code = process.map_err(|error| format!("cannot start kubectl: {error}"))?.ended().await;

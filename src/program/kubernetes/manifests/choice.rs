@@ -137,6 +137,7 @@ mod tests {
     fn chosen(files: &[(&str, u8)]) -> Result<Value, String> {
         let definition = |(file, number): &(&str, u8)| Definition {
             object: (*number).into(),
+            printed: String::new(),
             source: file.into(),
             is_server_side: false,
             directory: Path::new(file).parent().unwrap().into(),

@@ -15,6 +15,8 @@ const FILES_MAX: usize = 200;
 
 pub(super) struct Definition {
     pub(super) object: Value,
+    /// What kubectl has printed for it. `object` may have been changed since.
+    pub(super) printed: String,
     /// Its file or its kustomization.
     pub(super) source: PathBuf,
     /// Its kustomization, or the directory of its file.
@@ -44,6 +46,15 @@ impl Definition {
         }
     }
 
+    /// The object for kubectl. serde_json can change the last digit of a float, so this prefers kubectl's own text.
+    pub(super) fn to_json(&self) -> String {
+        if serde_json::from_str(&self.printed).is_ok_and(|read: Value| read == self.object) {
+            self.printed.clone()
+        } else {
+            self.object.to_string()
+        }
+    }
+
     /// For messages.
     pub(super) fn title(&self) -> String {
         format!("the {} {:?}", self.kind(), self.name())
@@ -58,11 +69,17 @@ impl Definition {
     }
 }
 
+/// The text that kubectl puts into its annotation. Go escapes the characters of HTML.
+pub(super) fn as_in_go(object: &Value) -> String {
+    object.to_string().replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026")
+}
+
 pub(super) async fn read(sources: &Sources, kubectl: &Kubectl) -> Result<Vec<Definition>, String> {
     let mut definitions = Vec::new();
-    let mut add = |objects: &[Value], source: &Path, directory: &Path| {
-        definitions.extend(objects.iter().map(|object| Definition {
+    let mut add = |objects: &[(Value, String)], source: &Path, directory: &Path| {
+        definitions.extend(objects.iter().map(|(object, printed)| Definition {
             object: object.clone(),
+            printed: printed.clone(),
             source: source.to_owned(),
             directory: directory.to_owned(),
             is_server_side: false,
@@ -79,7 +96,7 @@ pub(super) async fn read(sources: &Sources, kubectl: &Kubectl) -> Result<Vec<Def
         let flags: Vec<String> =
             files.iter().flat_map(|file| [file_flag(file), file_flag(&end_file)]).collect();
         let objects = convert(&flags, kubectl).await?;
-        for (objects, file) in objects.split(|object| *object == end).zip(files) {
+        for (objects, file) in objects.split(|(object, _)| *object == end).zip(files) {
             add(objects, file, file.parent().unwrap_or(file));
         }
     }
@@ -99,13 +116,21 @@ pub(super) fn file_flag(path: &Path) -> String {
     format!("--filename=\"{}\"", path.to_string_lossy().replace('"', "\"\""))
 }
 
-async fn convert(flags: &[String], kubectl: &Kubectl) -> Result<Vec<Value>, String> {
+/// Returns each object with its text.
+async fn convert(flags: &[String], kubectl: &Kubectl) -> Result<Vec<(Value, String)>, String> {
     // An empty patch converts any manifests to JSON, also those whose CRDs do not exist yet.
     let mut arguments = vec!["patch", "--local", "--type=merge", "--patch={}", "--output=json"];
     arguments.extend(flags.iter().map(String::as_str));
     let output = kubectl.run(&arguments).await;
     let output =
         output.map_err(|error| error.replace("no objects passed to patch", "it has no objects"))?;
-    let objects: Result<_, _> = Deserializer::from_str(&output).into_iter().collect();
-    objects.map_err(|error| format!("cannot read the output of kubectl: {error}"))
+    let (mut stream, mut objects) = (Deserializer::from_str(&output).into_iter(), Vec::new());
+    loop {
+        let start = stream.byte_offset();
+        let Some(object) = stream.next() else { return Ok(objects) };
+        let object =
+            object.map_err(|error| format!("cannot read the output of kubectl: {error}"))?;
+        let printed = output.get(start..stream.byte_offset()).unwrap_or_default();
+        objects.push((object, printed.to_owned()));
+    }
 }

@@ -28,7 +28,8 @@ pub(super) fn as_new(mut object: Value) -> Value {
     let selects_uid = is("batch/v1", "Job") && field(&object, "/spec/manualSelector") != true;
     let mut remove = |pointer, names: &[&str]| {
         if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
-            fields.retain(|name, _| !names.contains(&name.as_str()));
+            // A generator writes null, which belongs to no cluster.
+            fields.retain(|name, value| value.is_null() || !names.contains(&name.as_str()));
         }
     };
     remove("/metadata", &SERVER_FIELDS);

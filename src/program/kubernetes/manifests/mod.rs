@@ -1,7 +1,7 @@
 //! `--apply`: applies each object that the manifests define, or fails.
 //!
 //! `sources` finds the files, and `definition` reads them once, because one can be a pipe. `choice` decides between
-//! the definitions of one object. `create` creates new objects, and kubectl applies the others.
+//! the definitions of one object. `create` creates new, plain objects, and kubectl applies the others.
 
 pub(super) mod add_ons;
 mod choice;
@@ -17,7 +17,7 @@ use std::{fs, io};
 
 use serde_json::Value;
 
-use self::definition::{Definition, file_flag};
+use self::definition::{Definition, as_in_go, file_flag};
 use super::client::Client;
 use super::kubectl::Kubectl;
 use super::unwritable;
@@ -120,9 +120,7 @@ fn failure(path: &Path, error: &str) -> String {
 
 /// Whether it is too large for a plain apply.
 fn is_large(object: &Value) -> bool {
-    // Go escapes these characters.
-    let length = |byte: u8| if b"<>&".contains(&byte) { r"\u003c".len() } else { 1 };
-    let copy_bytes: usize = object.to_string().bytes().map(length).sum();
+    let copy_bytes = as_in_go(object).len();
     copy_bytes + field(object, "/metadata/annotations").to_string().len() > ANNOTATION_BYTES_MAX
 }
 
@@ -133,7 +131,7 @@ async fn apply_batch(batch: &[&Definition], kubectl: &Kubectl) -> Result<(), Str
     let file = |index: usize| directory.join(format!("{index:09}.json"));
     fs::create_dir(&directory).map_err(unwritable)?;
     for (index, definition) in batch.iter().enumerate() {
-        fs::write(file(index), definition.object.to_string()).map_err(unwritable)?;
+        fs::write(file(index), definition.to_json()).map_err(unwritable)?;
     }
     let files = file_flag(&directory);
     let mut arguments = vec!["apply", &files];
