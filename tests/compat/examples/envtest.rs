@@ -148,14 +148,30 @@ fn a_typing_error_in_a_subdirectory_fails_the_start_and_a_large_object_does_not(
 
 #[test]
 #[ignore = "needs a kube-apiserver: just test-envtest"]
-fn the_output_of_kubebuilder_is_applied_as_by_kubectl_and_its_crds_need_no_wait() {
+fn the_output_of_kubebuilder_is_applied_and_its_crds_need_no_wait() {
     let (passed, output) = run_in("../tests/compat/examples/kubernetes", || {
         let mut command = Command::new(test_support::server::kvorum());
-        command.args(["kubernetes", "--apply=scaffold.yaml,settings.yaml", "--webhook=shop/hooks"]);
+        command.args(["kubernetes", "--apply=scaffold.yaml", "--webhook=shop/hooks"]);
         command.args(["--", "sh", "applied.sh"]).env("KUBEBUILDER_ASSETS", assets());
         command
     });
     assert!(passed && output.contains("skips the ServiceMonitor \"metrics\""), "{output}");
+}
+
+/// Runs a script that starts its own control plane.
+fn run_script(interpreter: &str, script: &str) -> (bool, String) {
+    run_in("../tests/compat/examples/kubernetes", || {
+        let mut command = Command::new(interpreter);
+        command.arg(script).env("KUBEBUILDER_ASSETS", assets());
+        command
+    })
+}
+
+#[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn awkward_manifests_give_the_same_cluster_as_with_kubectl() {
+    let (passed, output) = run_script("bash", "awkward.sh");
+    assert!(passed, "{output}");
 }
 
 #[test]

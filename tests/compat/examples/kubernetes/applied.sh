@@ -1,5 +1,5 @@
 #!/bin/sh
-# The command of `kvorum kubernetes --apply=scaffold.yaml,settings.yaml --webhook=shop/hooks` in envtest.rs.
+# The command of `kvorum kubernetes --apply=scaffold.yaml --webhook=shop/hooks` in envtest.rs.
 set -eux
 kubectl get --raw /readyz
 kubectl get service kubernetes
@@ -9,10 +9,3 @@ time_of() { date +%s --date="$(kubectl get crd lamps.shop.example -o jsonpath="{
 [ "$(time_of '.status.conditions[?(@.type=="Established")].lastTransitionTime')" -lt "$(time_of .metadata.creationTimestamp)" ]
 
 kubectl get secret serving-files --namespace=shop -o jsonpath='{.data.tls\.crt}' | base64 -d | cmp - "$KVORUM_WEBHOOK_CERT_DIR/tls.crt"
-
-# The objects are those that kubectl creates.
-objects() { kubectl get -f settings.yaml -o yaml --show-managed-fields | grep -vE '(uid|resourceVersion|creationTimestamp|time):'; }
-of_kvorum=$(objects)
-kubectl delete -f settings.yaml
-kubectl apply -f settings.yaml
-[ "$of_kvorum" = "$(objects)" ]

@@ -1,0 +1,3 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: nulls, annotations: null, labels: {tier: null}}

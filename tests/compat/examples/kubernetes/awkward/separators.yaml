@@ -1,0 +1,4 @@
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: separators}
+data: {text: "\L \P \b \f \e"}
