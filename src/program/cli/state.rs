@@ -21,6 +21,8 @@ use super::Failure;
 use super::arguments::{Arguments, TextOrJson};
 use super::client::Client;
 use super::connection::Connection;
+use crate::program::kubernetes::admission::login::Login;
+use crate::program::kubernetes::admission::{CRD_KEYS, Changes};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -89,9 +91,6 @@ pub(crate) struct Secrets {
 /// The characters of patterns, variables, quotes and line ends.
 const NOT_IN_PREFIXES: [char; 11] =
     ['*', '?', '[', '^', '$', '|', '"', '\'', '\r', '\n', '\u{feff}'];
-
-/// The key of a CRD is this and `PLURAL.GROUP`.
-const DEFINITIONS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 
 /// The exit codes of `diff`, as in diff(1).
 const EXIT_DIFFERS: u8 = 1;
@@ -162,7 +161,7 @@ impl Call<'_> {
                 prefix.contains(NOT_IN_PREFIXES) || prefix.contains('{') != prefix.contains('}');
             let resource = prefix.trim_start_matches("/registry").trim_matches('/');
             let definition =
-                format!("{DEFINITIONS}{resource}{}", if resource.contains('.') { "" } else { "." });
+                format!("{CRD_KEYS}{resource}{}", if resource.contains('.') { "" } else { "." });
             let next = match meant {
                 _ if found == Some(true) => continue,
                 Some(meant) => format!("did you mean {meant}?"),
@@ -231,6 +230,12 @@ pub(crate) fn run(command: Command, arguments: &Arguments) -> Result<String, Fai
 
 fn save(call: &Call<'_>, time: Duration) -> Result<String, Failure> {
     call.check_excluded(None)?;
+    // A reset that finds nothing changed does not wait, so the first test depends on this.
+    if let Some(login) = Login::find() {
+        let changes =
+            call.client.block_on(Changes::of_store(&call.client)).map_err(Failure::new)?;
+        call.client.block_on(login.wait_for(&changes)).map_err(Failure::new)?;
+    }
     let saved = SavedState::save_when_settled(&call.client, call.selection.clone(), time);
     let saved = call.client.block_on(saved).map_err(Failure::new)?;
     saved.write(call.file).map_err(Failure::new)?;
@@ -252,6 +257,10 @@ fn reset(call: &Call<'_>, allows_other_cluster: bool, time: Duration) -> Result<
     let reset = saved.reset_until_settled(&call.client, time);
     let reset = call.client.block_on(reset).map_err(Failure::new)?;
     saved.write_marks(call.file);
+    if let Some(login) = Login::find() {
+        let changes = Changes::of_reset(&reset, &saved);
+        call.client.block_on(login.wait_for(&changes)).map_err(Failure::new)?;
+    }
     call.warn_if(saved.key_count() == 0 && reset.passes == 0);
     Ok(call.output(&reset, || reset.to_json()))
 }

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::client::{Client, Error};
+use super::discovery::CRDS;
 use super::kubectl::START_MAX;
 use super::manifests::crds;
 use crate::program::json::{items, text};
@@ -32,7 +33,7 @@ impl Caches {
             client.get(&format!("{API_SERVICES}/apiservices?resourceVersion=0&{BUILT_IN}")).await?;
         let groups = items(&services, "/items").map(path_of_group).chain([API_SERVICES.to_owned()]);
         let built_in = try_join_all(groups.map(|group| resources_of(group, client))).await?;
-        let definitions = client.cached(crds::PATH).await?;
+        let definitions = client.cached(CRDS).await?;
         let custom = items(&definitions, "/items").filter(|one| crds::has_own_cache(one));
         Ok(Caches { built_in: built_in.concat(), custom: custom.flat_map(crds::lists).collect() })
     }

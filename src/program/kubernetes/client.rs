@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT, WARNING};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use kvorum_server::tls::client::ClientTls;
@@ -67,10 +67,19 @@ impl Client {
             server_name: access.server_name.map(str::to_owned),
             ..TlsSettings::default()
         };
+        let client = Client::with_tls(access.address, token, settings)?;
+        Ok(Client { server_name: access.server_name, ..client })
+    }
+
+    pub(super) fn with_tls(
+        address: SocketAddr,
+        token: String,
+        settings: TlsSettings,
+    ) -> io::Result<Client> {
         let tls = ClientTls::load(settings).map_err(io::Error::other)?;
         let dial = Dial { timeout: CONNECT_MAX, ..Dial::default() };
-        let http = Http1Client::new(&format!("https://{}", access.address), dial, tls)?;
-        Ok(Client { address: access.address, server_name: access.server_name, token, http })
+        let http = Http1Client::new(&format!("https://{address}"), dial, tls)?;
+        Ok(Client { address, server_name: None, token, http })
     }
 
     /// Reads the cache of the API server, so that it takes no fault that is meant for the command.
@@ -101,6 +110,16 @@ impl Client {
     /// The body of a `PATCH` is a JSON merge patch.
     pub(super) async fn send(&self, method: Method, path: &str, body: &Value) -> Result<(), Error> {
         json(self.open(method, path, body).await?).await.map(drop)
+    }
+
+    /// Returns the warnings and the body of the answer, whether or not the object could be created.
+    pub(super) async fn dry_run(&self, path: &str, object: &Value) -> Result<String, Error> {
+        let head =
+            Request::post(format!("{path}?dryRun=All")).header(CONTENT_TYPE, "application/json");
+        let (head, body) = self.exchange(head, object.to_string().into()).await?.into_parts();
+        let body = body.collect().await.map_err(unavailable)?.to_bytes();
+        let warnings = head.headers.get_all(WARNING).iter().map(|warning| warning.as_bytes());
+        Ok(warnings.chain([&*body]).map(String::from_utf8_lossy).collect())
     }
 
     /// Passes each object of a resource to `handle`: at first, after each change, and after any error. The second
@@ -180,14 +199,21 @@ impl Client {
         self.request(head, body).await
     }
 
-    async fn request(&self, head: http::request::Builder, body: Body) -> Result<Body, Error> {
+    async fn exchange(
+        &self,
+        head: http::request::Builder,
+        body: Body,
+    ) -> Result<http::Response<Body>, Error> {
         let request = head
             .header(AUTHORIZATION, format!("Bearer {}", self.token))
             .header(USER_AGENT, "kvorum")
             .body(body)
             .map_err(|error| Error::Refused(error.to_string()))?;
-        let response = self.http.send(request).await;
-        let (head, body) = response.map_err(unavailable)?.into_parts();
+        self.http.send(request).await.map_err(unavailable)
+    }
+
+    async fn request(&self, head: http::request::Builder, body: Body) -> Result<Body, Error> {
+        let (head, body) = self.exchange(head, body).await?.into_parts();
         let error = match head.status {
             status if status.is_success() => return Ok(body),
             StatusCode::NOT_FOUND | StatusCode::CONFLICT => return Err(Error::Outdated),

@@ -7,6 +7,8 @@ use serde_json::Value;
 use super::client::{Client, Error};
 use crate::program::json::{field, items, text};
 
+pub(super) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
 /// Kubernetes before 1.27 has only the last of these, a list of groups without their resources.
 const FORMATS: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
     application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
@@ -49,8 +51,13 @@ impl Collection {
         if self.is_namespaced {
             format!("{version}/namespaces/{namespace}/{plural}")
         } else {
-            format!("{version}/{plural}")
+            self.path_of_all()
         }
+    }
+
+    /// The path that lists the objects of all namespaces.
+    pub(super) fn path_of_all(&self) -> String {
+        format!("{}/{}", self.version, self.plural)
     }
 }
 
@@ -64,6 +71,12 @@ pub(super) struct Kinds<'a> {
 impl Kinds<'_> {
     pub(super) fn new(client: &Client) -> Kinds<'_> {
         Kinds { client, versions: BTreeMap::new() }
+    }
+
+    /// The versions of a group, each as `GROUP/VERSION`. The preferred one is the first.
+    pub(super) async fn versions_of(&self, group: &str) -> Result<Vec<String>, Error> {
+        let group = self.client.get(&format!("/apis/{group}")).await?;
+        Ok(items(&group, "/versions").map(|one| text(one, "/groupVersion").to_owned()).collect())
     }
 
     /// Returns `None` if the API server does not know the kind of this object.

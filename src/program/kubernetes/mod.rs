@@ -8,12 +8,14 @@
 //! | `own_endpoints` | the endpoints of the Service `kubernetes` |
 //! | `manifests`, `imitation`, `webhooks`, `api_services`, `egress` | `--apply`, `--nodes` and `--webhook` |
 //! | `warnings`, `references` | name what would not work in a real cluster, or does not work here |
+//! | `admission` | waits until policies, webhooks and schemas are enforced |
 //! | `reset`, `caches` | prepare the control plane for the next test |
 //! | `client`, `discovery`, `kubectl` | their requests |
 //! | `controller_manager` | the controllers for envtest |
 //! | `variables`, `in_cluster` | what the command gets |
 
 mod access;
+pub(crate) mod admission;
 mod api_services;
 mod caches;
 mod client;
@@ -241,11 +243,11 @@ async fn set_up(
         .map_err(|error| format!("cannot create the nodes: {error}"))?;
     let [first, mut rest] =
         manifests::read(&options.manifests, options.has_controllers, &plane.kubectl).await?;
-    manifests::apply(&first, &plane.kubectl, client).await?;
+    manifests::apply(&first, &plane.kubectl, webhooks, client).await?;
     plane.wait_until_ready(client, store).await?;
     plane.start_controllers(options, client).await?;
     manifests::add_ons::replace(&mut rest, &webhooks.secret_data, client).await;
-    manifests::apply(&rest, &plane.kubectl, client).await?;
+    manifests::apply(&rest, &plane.kubectl, webhooks, client).await?;
     let (directory, mut variables) = (&plane.kubectl.directory, plane.kubectl.variables.clone());
     let set = |name: &str, value: OsString| (name.to_owned(), Some(value));
     if options.has_controllers {

@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::access::Access;
+use super::admission::login;
 use super::client::{Client, Error, POLL_INTERVAL};
 use super::credentials::Credentials;
 use super::default_objects::DefaultObjects;
@@ -177,6 +178,8 @@ impl Plane {
         let account = options.service_account.as_ref();
         let token = self.credentials.write_kubeconfigs(&access, account).map_err(unprepared)?;
         let client = Client::new(&access, token.clone(), &self.credentials.ca.certificate)
+            .map_err(unprepared)?;
+        login::write(&self.kubectl.directory, &access, &token, &self.credentials.ca.certificate)
             .map_err(unprepared)?;
 
         let mut flags = self.flags(options).of_api_server();

@@ -11,6 +11,7 @@ use kvorum::testing::Cluster;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
+use super::admission::{self, Changes};
 use super::caches::Caches;
 use super::client::Client;
 use super::credentials::OF_SERVICE_ACCOUNT;
@@ -52,12 +53,10 @@ impl Resets<'_> {
         let mut saved = None;
         while let Some(PlaneRequest { operation, answer }) = requests.recv().await {
             let result = match (operation, &mut saved) {
-                (PlaneOperation::Save, saved) => {
-                    self.save(self.settle_of_save(saved.as_ref())).await.map(|new| {
-                        *saved = Some(new);
-                        json!({})
-                    })
-                }
+                (PlaneOperation::Save, saved) => self.save(saved.as_ref()).await.map(|new| {
+                    *saved = Some(new);
+                    json!({})
+                }),
                 (PlaneOperation::Reset, Some(saved)) => self.reset(saved).await,
                 (PlaneOperation::Reset, None) => Err("nothing is saved; save first".to_owned()),
             };
@@ -75,9 +74,16 @@ impl Resets<'_> {
         }
     }
 
-    async fn save(&self, settle: Duration) -> Result<Saved, String> {
+    async fn save(&self, earlier: Option<&Saved>) -> Result<Saved, String> {
         crds::backdate_all(self.client).await;
         let store = self.leader().await?;
+        // Before the first save, the start has waited.
+        if earlier.is_some() {
+            let changes = Changes::of_store(&store).await;
+            let changes = changes.map_err(|error| format!("cannot save the objects: {error}"))?;
+            admission::wait_until_enforced(&changes, self.client).await;
+        }
+        let settle = self.settle_of_save(earlier);
         let keys = SavedState::save_when_settled(&store, Selection::default(), settle).await;
         let keys = keys.map_err(|error| format!("cannot save the objects: {error}"))?;
         let files = self.read_files().map_err(|error| {
@@ -111,32 +117,39 @@ impl Resets<'_> {
         ended.map_err(|error| {
             format!("cannot stop the faults: {error}; start a new control plane")
         })?;
-        self.reset_keys(&saved.keys).await?;
+        let mut written = Reset::default();
+        self.reset_keys(&saved.keys, &mut written).await?;
         for (path, content) in &saved.files {
             fs::write(path, content).map_err(|error| unwritable(self.directory, &error))?;
         }
         // kubectl would remember the CRDs that are gone. The directory exists only if kubectl has run.
         let _ = fs::remove_dir_all(self.directory.join(KUBECTL_CACHE));
-        if applied.count == saved.action_count {
-            saved.caches.wait_for_custom(self.client).await?;
-        } else {
+        if applied.count != saved.action_count {
             saved.caches.wait_for_all(self.client).await?;
             // A member that was paused or partitioned may have committed a write of the last test only meanwhile.
-            if self.reset_keys(&saved.keys).await?.passes > 0 {
+            if self.reset_keys(&saved.keys, &mut written).await? > 0 {
                 saved.caches.wait_for_all(self.client).await?;
             }
             saved.action_count = applied.count;
         }
+        admission::wait_until_enforced(&Changes::of_reset(&written, &saved.keys), self.client)
+            .await;
+        saved.caches.wait_for_custom(self.client).await?;
         Ok(json!({ "permanent_action": null }))
     }
 
-    async fn reset_keys(&self, keys: &SavedState) -> Result<Reset, String> {
+    /// Adds the keys to `written`, and returns the number of passes.
+    async fn reset_keys(&self, keys: &SavedState, written: &mut Reset) -> Result<usize, String> {
         let settle = if self.has_controllers { SETTLE } else { Duration::ZERO };
         let mut attempts = 0;
         loop {
             attempts += 1;
             match keys.reset_until_settled(&self.leader().await?, settle).await {
-                Ok(reset) => return Ok(reset),
+                Ok(reset) => {
+                    written.deleted.extend(reset.deleted);
+                    written.restored.extend(reset.restored);
+                    return Ok(reset.passes);
+                }
                 Err(StateError::Store(_) | StateError::Write { .. }) if attempts < ATTEMPTS_MAX => {
                 }
                 Err(error) => return Err(format!("cannot reset the objects: {error}")),

@@ -91,7 +91,7 @@ impl Webhooks {
     }
 
     /// Gives the CA to the webhooks and APIServices of these Services that have none, as cert-manager would. Returns whether there is one.
-    fn add_ca(&self, object: &mut Value) -> bool {
+    pub(super) fn add_ca(&self, object: &mut Value) -> bool {
         let hooks = (0..items(object, "/webhooks").count())
             .map(|index| format!("/webhooks/{index}/clientConfig"));
         let mut has_changed = false;

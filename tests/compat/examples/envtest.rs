@@ -175,6 +175,25 @@ fn awkward_manifests_give_the_same_cluster_as_with_kubectl() {
 }
 
 #[test]
+#[ignore = "needs Python and a kube-apiserver: just test-envtest"]
+fn policies_webhooks_and_schemas_are_enforced_after_a_start_a_save_and_a_reset() {
+    let (passed, output) = run_script("python3", "enforced.py");
+    assert!(passed && !output.contains("may not enforce"), "{output}");
+}
+
+#[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn a_crd_that_cannot_be_established_fails_the_start_with_its_reason() {
+    let (passed, output) = run_in("../tests/compat/examples/kubernetes", || {
+        let mut command = Command::new(test_support::server::kvorum());
+        command.args(["kubernetes", "--apply=enforced.yaml", "--", "true"]);
+        command.env("KUBEBUILDER_ASSETS", assets());
+        command
+    });
+    assert!(!passed && output.contains("caBundle, or add --webhook shop/hooks"), "{output}");
+}
+
+#[test]
 #[ignore = "needs a kube-apiserver: just test-envtest"]
 fn a_start_from_the_cache_has_the_objects_of_a_fresh_one_and_none_of_an_earlier_test() {
     let cache = tempfile::tempdir().unwrap();

@@ -3,17 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use http::Method;
+use kvorum_server::tls::has_certificate;
 use serde_json::Value;
 use time::OffsetDateTime;
 use tokio::time::sleep;
 
 use super::super::client::{Client, Error, POLL_INTERVAL, failed_condition, timestamp};
-use super::super::discovery;
+use super::super::discovery::{self, CRDS};
 use super::super::kubectl::START_MAX;
 use crate::program::json::{field, items, text};
-
-pub(crate) const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// The API server delays each create by 2 s while its CRD was established only seconds ago, so that other API servers
 /// can learn of the CRD. After this time, no version of Kubernetes does.
@@ -32,12 +33,19 @@ impl From<Error> for Unusable {
     }
 }
 
-/// Waits until clients find those of the CRDs that exist, and can create objects without a delay.
-pub(super) async fn wait_for(names: &BTreeSet<String>, client: &Client) -> Result<(), String> {
+/// Waits until clients find those of the CRDs that exist, and can create objects without a delay. Returns those that
+/// have been changed since their creation.
+pub(super) async fn wait_for(
+    names: &BTreeSet<String>,
+    client: &Client,
+) -> Result<BTreeSet<String>, String> {
+    if names.is_empty() {
+        return Ok(BTreeSet::new());
+    }
     let began = Instant::now();
     loop {
         match check(names, client).await {
-            Ok(()) => return Ok(()),
+            Ok(changed) => return Ok(changed),
             Err(Unusable::Refused(reason)) => return Err(reason),
             Err(Unusable::NotYet(reason)) if began.elapsed() > START_MAX => {
                 return Err(format!("its CRDs cannot be used after {START_MAX:?}: {reason}"));
@@ -48,10 +56,10 @@ pub(super) async fn wait_for(names: &BTreeSet<String>, client: &Client) -> Resul
     }
 }
 
-async fn check(names: &BTreeSet<String>, client: &Client) -> Result<(), Unusable> {
-    let all = client.get(PATH).await?;
+async fn check(names: &BTreeSet<String>, client: &Client) -> Result<BTreeSet<String>, Unusable> {
+    let all = client.get(CRDS).await?;
     let known = discovery::resources(client).await?;
-    let mut listed = Ok(());
+    let (mut listed, mut changed) = (Ok(()), BTreeSet::new());
     for definition in items(&all, "/items") {
         let name = text(definition, "/metadata/name");
         if !names.contains(name) || lists(definition).next().is_none() {
@@ -65,19 +73,52 @@ async fn check(names: &BTreeSet<String>, client: &Client) -> Result<(), Unusable
                 "the CRD {name} is refused: {reason}; rename it"
             )));
         }
+        if let Some(reason) = why_never_established(definition) {
+            return Err(Unusable::Refused(format!(
+                "the CRD {name} cannot be established: {reason}"
+            )));
+        }
         if !known.contains(name) || established(definition).is_none() {
             return Err(Unusable::NotYet(format!("{name} is not established")));
+        }
+        if field(definition, "/metadata/generation") != 1 {
+            changed.insert(name.to_owned());
         }
         backdate(definition, client).await?;
         // Each gets its request at once, so that the API server prepares them all at the same time.
         listed = listed.and(list_objects(definition, client).await);
     }
-    listed.map_err(Unusable::NotYet)
+    listed.map(|()| changed).map_err(Unusable::NotYet)
+}
+
+/// The reason and the next step, if the API server has decided against a CRD whose names it accepts.
+fn why_never_established(definition: &Value) -> Option<String> {
+    let condition = failed_condition(definition, "Established")?;
+    let message = text(condition, "/message");
+    match text(condition, "/reason") {
+        "Installing" | "NotAccepted" => None,
+        "InvalidCABundle" => {
+            let config = field(definition, "/spec/conversion/webhook/clientConfig");
+            let bundle = BASE64_STANDARD.decode(text(config, "/caBundle")).unwrap_or_default();
+            // The condition is then older than the CA of `--webhook`.
+            if has_certificate(&bundle, None) {
+                return None;
+            }
+            let advice = match (text(config, "/service/namespace"), text(config, "/service/name")) {
+                (_, "") => "put a certificate there".to_owned(),
+                (namespace, name) => format!("add --webhook {namespace}/{name}, which sets it"),
+            };
+            Some(format!(
+                "{message}; remove spec.conversion.webhook.clientConfig.caBundle, or {advice}"
+            ))
+        }
+        reason => Some(format!("{message} ({reason}); correct the CRD")),
+    }
 }
 
 /// Lets the objects of all CRDs be created without a delay. After an error, they only have that delay.
 pub(crate) async fn backdate_all(client: &Client) {
-    for definition in items(&client.get(PATH).await.unwrap_or_default(), "/items") {
+    for definition in items(&client.get(CRDS).await.unwrap_or_default(), "/items") {
         let _ = backdate(definition, client).await;
     }
 }
@@ -95,7 +136,7 @@ async fn backdate(definition: &Value, client: &Client) -> Result<(), Error> {
     if let Some(time) = changed.pointer_mut(&pointer) {
         *time = earlier.into();
     }
-    let path = format!("{PATH}/{}/status", text(definition, "/metadata/name"));
+    let path = format!("{CRDS}/{}/status", text(definition, "/metadata/name"));
     client.send(Method::PUT, &path, &changed).await
 }
 
@@ -126,4 +167,27 @@ async fn list_objects(definition: &Value, client: &Client) -> Result<(), String>
         listed = listed.and(answer.map_err(|error| format!("{path}: {error}")));
     }
     if has_own_cache(definition) { listed } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_lasting_reason_ends_the_wait() {
+        let why = |reason: &str| {
+            let condition = json!({ "type": "Established", "status": "False", "reason": reason, "message": "No" });
+            let config =
+                json!({ "caBundle": "Cg==", "service": { "namespace": "shop", "name": "hooks" } });
+            why_never_established(&json!({
+                "spec": { "conversion": { "webhook": { "clientConfig": config } } },
+                "status": { "conditions": [condition] },
+            }))
+        };
+        assert_eq!((why("Installing"), why("NotAccepted")), (None, None));
+        assert!(why("InvalidCABundle").unwrap().contains("caBundle, or add --webhook shop/hooks"));
+        assert!(why("Other").unwrap().starts_with("No (Other)"));
+    }
 }

@@ -9,6 +9,7 @@ pub(super) mod crds;
 mod create;
 mod definition;
 mod exported;
+mod injection;
 mod sources;
 
 use std::collections::BTreeSet;
@@ -18,9 +19,11 @@ use std::{fs, io};
 use serde_json::Value;
 
 use self::definition::{Definition, as_in_go, file_flag};
+use super::admission::{self, Changes};
 use super::client::Client;
 use super::kubectl::Kubectl;
 use super::unwritable;
+use super::webhooks::Webhooks;
 use crate::program::json::{field, text};
 use crate::program::terminal::warn;
 
@@ -84,12 +87,14 @@ async fn read_path(
         .collect())
 }
 
-/// Applies them in this order, and waits until their CRDs can be used.
+/// Applies them in this order. After each, it waits until its CRDs can be used, and its policies and webhooks are enforced.
 pub(super) async fn apply(
     manifests: &[Manifest],
     kubectl: &Kubectl,
+    webhooks: &Webhooks,
     client: &Client,
 ) -> Result<(), String> {
+    let mut applied = Vec::new();
     for Manifest { path, definitions } in manifests {
         let failed = |error: String| failure(path, &error);
         let chosen = choice::choose(definitions, path, client).await.map_err(failed)?;
@@ -98,15 +103,21 @@ pub(super) async fn apply(
         for batch in rest.chunk_by(|one, next| one.is_server_side == next.is_server_side) {
             refused.extend(apply_batch(batch, kubectl).await.is_err().then_some(batch));
         }
+        injection::wait_for(&chosen, webhooks, client).await.map_err(failed)?;
         let names: BTreeSet<String> =
             chosen.iter().filter(|one| one.is_crd()).map(|one| one.name().to_owned()).collect();
-        if !names.is_empty() {
-            crds::wait_for(&names, client).await.map_err(failed)?;
-        }
+        let changed_crds = crds::wait_for(&names, client).await.map_err(failed)?;
         // An object may have needed a later one, such as its service account or a new version of its CRD.
         for batch in refused {
             apply_batch(batch, kubectl).await.map_err(failed)?;
+            injection::wait_for(batch, webhooks, client).await.map_err(failed)?;
         }
+        let objects = Vec::from_iter(chosen.iter().map(|one| &one.object));
+        applied.extend(&objects);
+        let changes = Changes::of_objects(&objects, &applied, changed_crds.clone());
+        admission::wait_until_enforced(&changes, client).await;
+        // A CRD with another definition gets a new cache.
+        crds::wait_for(&changed_crds, client).await.map_err(failed)?;
     }
     Ok(())
 }
