@@ -83,7 +83,9 @@ type Plane struct {
 	urlsFile string
 	// The file of the saved state. It is empty before Save.
 	stateFile string
-	hasFaults atomic.Bool
+	// The directory with which `kvorum state` reaches the API server. It is empty before Save.
+	loginDirectory string
+	hasFaults      atomic.Bool
 	// The requests of managers pass it.
 	traffic traffic
 	// The log of the manager of StartManager passes it.
@@ -107,8 +109,8 @@ type Plane struct {
 	informerCount int
 }
 
-// Save records the state with which each test begins. It first waits until nothing is written for 200 ms.
-// Call it when the caches of the manager have synced.
+// Save records the state with which each test begins. It first waits until the API server enforces its admission
+// policies and webhooks, and until nothing is written for 200 ms. Call it when the caches of the manager have synced.
 func (p *Plane) Save() error {
 	if p.store() == nil {
 		return errors.New("the store does not run: call Save after environment.Start, and do not use an existing cluster")
@@ -118,6 +120,9 @@ func (p *Plane) Save() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+	if err := p.writeLogin(); err != nil {
+		return fmt.Errorf("cannot write the credentials for kvorum: %w; check the free space, or set TMPDIR", err)
+	}
 	p.startsAtSave = p.starts
 	// envtest removes this directory.
 	p.stateFile = filepath.Join(p.environment.ControlPlane.Etcd.DataDir, "saved.state")
@@ -181,5 +186,6 @@ func (p *Plane) run(ctx context.Context, arguments ...string) (string, error) {
 	if store == nil {
 		return "", errors.New("the store does not run: call environment.Start first")
 	}
-	return command.Run(ctx, p.program, []string{"ETCDCTL_ENDPOINTS=" + store.String()}, "", arguments...)
+	variables := []string{"ETCDCTL_ENDPOINTS=" + store.String(), "KVORUM_KUBERNETES_DIRECTORY=" + p.loginDirectory}
+	return command.Run(ctx, p.program, variables, "", arguments...)
 }

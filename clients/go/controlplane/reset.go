@@ -33,7 +33,8 @@ func undone(keys string) error {
 }
 
 // Reset ends all faults and puts the saved state back. It returns when the informers of NewInformer have
-// that state. If the test fails, its log gets the objects that it has changed.
+// that state, and the API server enforces its admission policies, webhooks and CRD schemas. If the test fails, its
+// log gets the objects that it has changed.
 //
 // A manager of StartManager that was started after Save is restarted if it undoes the reset.
 //
