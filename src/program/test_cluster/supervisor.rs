@@ -142,8 +142,10 @@ pub(crate) fn detach(command: &mut Command, has_terminal: bool) {
         // A restricted system lacks this.
         #[cfg(target_os = "linux")]
         let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
-        if !has_terminal {
-            rustix::process::setsid()?;
+        // gVisor returns 0 instead of the ID of the session, which rustix takes for impossible.
+        // SAFETY: the call has no arguments, and uses no memory.
+        if !has_terminal && unsafe { libc::setsid() } < 0 {
+            return Err(io::Error::last_os_error());
         }
         Ok(())
     };
