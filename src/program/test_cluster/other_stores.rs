@@ -58,11 +58,6 @@ fn changes(present: &BTreeMap<String, String>, test_ports: &[u16]) -> Variables 
             variables.push((name.clone(), Some(list.into())));
         }
     }
-    let had_discovery = present.keys().any(|name| name.starts_with(DISCOVERY));
-    if had_discovery && present.get(ETCDCTL_ENDPOINTS).is_none_or(String::is_empty) {
-        let address = format!("{NO_HOST}:{DEFAULT_PORT}");
-        variables.push((ETCDCTL_ENDPOINTS.to_owned(), Some(address.into())));
-    }
     variables
 }
 
@@ -167,8 +162,7 @@ mod tests {
             ("ETCD_HOST_1=db&ETCD_PORT=12379", "ETCD_HOST_1=NONE&ETCD_PORT=12379"),
             ("PATRONI_ETCD3_HOSTS='a:1','b:2'", "PATRONI_ETCD3_HOSTS='NONE:1','NONE:2'"),
             ("PATRONI_ETCD_SRV=example.org", "PATRONI_ETCD_SRV=NONE"),
-            ("ETCDCTL_DISCOVERY_SRV=example.org", "ETCDCTL_ENDPOINTS=NONE:2379"),
-            ("ETCDCTL_DISCOVERY_SRV=example.org&ETCDCTL_ENDPOINTS=", "ETCDCTL_ENDPOINTS=NONE:2379"),
+            ("ETCDCTL_DISCOVERY_SRV=example.org", ""),
         ] {
             assert_eq!(after_changes(before, &[12379]), after);
         }

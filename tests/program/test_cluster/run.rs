@@ -203,7 +203,7 @@ fn the_exit_code_tells_whether_an_outage_has_affected_the_command() {
 fn services_are_separate_clients_and_are_checked_after_the_quiet_end() {
     let directory = tempfile::tempdir().unwrap();
     let port = free_port();
-    let script = r#"[ -z "$ETCDCTL_ENDPOINTS" ]; echo "$STORE" >"$KVORUM_TEST_CLIENT"; cd "$KVORUM_TEST_DIRECTORY"
+    let script = r#"[ "$ETCDCTL_ENDPOINTS" = "$STORE" ]; echo "$STORE" >"$KVORUM_TEST_CLIENT"; cd "$KVORUM_TEST_DIRECTORY"
         while sleep 0.05; do ctl --endpoints="$STORE" put "$KVORUM_TEST_CLIENT" 1 >/dev/null && touch "$KVORUM_TEST_CLIENT" || :; done"#;
     let flags = [
         "--members=1",
@@ -448,9 +448,8 @@ fn the_command_gets_no_variable_that_selects_another_cluster() {
     assert!(!variables.contains("real.invalid"), "{variables}");
     assert!(variables.contains("ETCDCTL_API=3\n") && variables.contains("ETCD_URLS=http://"));
     assert!(variables.contains("\nKUBE_CONFIG=/"), "{variables}");
-    for name in ["ETCDCTL_ENDPOINTS", "ETCD_HOST"] {
-        assert!(variables.contains(&format!("{name}=kvorum-hides-your-store.invalid\n")), "{name}");
-    }
+    assert!(variables.contains("ETCDCTL_ENDPOINTS=http://127.0.0.1:"), "{variables}");
+    assert!(variables.contains("ETCD_HOST=kvorum-hides-your-store.invalid\n"), "{variables}");
 }
 
 #[test]

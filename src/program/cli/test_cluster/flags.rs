@@ -255,7 +255,7 @@ pub(super) struct Instances {
     /// $KVORUM_TEST_CLIENT
     #[arg(long, value_name = "NAMES", default_value = DEFAULT_INSTANCE)]
     pub(super) clients: Vec<String>,
-    /// Environment variable in which COMMAND gets the endpoints
+    /// Environment variable in which COMMAND gets the endpoints, besides $ETCDCTL_ENDPOINTS
     #[arg(long, value_name = "NAME", default_value = "ETCDCTL_ENDPOINTS")]
     pub(super) endpoints_variable: String,
 }

@@ -129,12 +129,10 @@ impl Environment<'_> {
         script_on(FOR_SCRIPTS, script)
     }
 
-    /// The variables of scripts, with these endpoints. They also have `ETCDCTL_ENDPOINTS` if the command has not.
+    /// The variables of scripts, with these endpoints.
     pub(super) fn scripts_with(&self, runs: &Runs, endpoints: &[String]) -> Variables {
-        let names = [ETCDCTL_ENDPOINTS, ENDPOINTS, &runs.variable]
-            .into_iter()
-            .filter(|name| !name.is_empty());
-        let own = names.map(|name| (name.to_owned(), Some(endpoints.join(",").into())));
+        let own = endpoint_variables(runs)
+            .map(|name| (name.to_owned(), Some(endpoints.join(",").into())));
         self.scripts.iter().cloned().chain(own).collect()
     }
 
@@ -184,8 +182,7 @@ impl Environment<'_> {
             next: "check the free space",
         })?);
         let variables = |client: &str, endpoints: Vec<String>| -> Variables {
-            let names = [ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty());
-            let own = names
+            let own = endpoint_variables(runs)
                 .map(|name| (name, endpoints.join(",").into()))
                 .chain([(INSTANCE, client.into())]);
             let all = own.chain(common.clone()).map(|(name, value)| (name.to_owned(), Some(value)));
@@ -205,4 +202,9 @@ impl Environment<'_> {
             _slot: slot,
         })
     }
+}
+
+/// Without `ETCDCTL_ENDPOINTS`, a plain etcdctl would use 127.0.0.1:2379, where the user's own store may run.
+fn endpoint_variables(runs: &Runs) -> impl Iterator<Item = &str> {
+    [ETCDCTL_ENDPOINTS, ENDPOINTS, &runs.variable].into_iter().filter(|name| !name.is_empty())
 }
