@@ -174,6 +174,13 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
         }
         "closed" => vec![client(ended(Some(Interruption::Closed)))],
         "compacted" => vec![client(ended(Some(Interruption::Compacted)))],
+        "time-out" => vec![client(Seen::WatchEnded {
+            number: id,
+            range,
+            seen: Some(1),
+            lacks: Some(2),
+            interruption: Some(Interruption::Closed),
+        })],
         "cancel" => vec![client(ended(None))],
         "grant" => {
             vec![client(Seen::Granted { lease: id as i64, ttl: Duration::from_secs(argument(3)) })]

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::outage::{Outage, Resumption, WatchState};
+use self::outage::{Outage, Resumption, TIMEOUT_MIN, WatchState};
 use self::ranges::{NEIGHBOURS_MAX, is_single_key, overlapping, read_replaces, single};
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding, Use};
-use super::faults::{Faults, Period};
+use super::faults::Faults;
 use super::locks::Locks;
 use crate::actions::method::Method;
 use crate::trace::seen::{Interruption, Range, Request, Seen, stem};
@@ -74,11 +74,10 @@ impl Watches {
                 let Some((watcher, received)) = self.remove_watcher(number, range, seen) else {
                     return;
                 };
-                if let Some(state) = self.state_after(context, range, &watcher, interruption) {
+                if let Some(state) = self.state_after(context, range, &watcher, interruption, lacks)
+                {
                     let outage = self.interrupt(context, range, state);
-                    outage.note_end(context, received, lacks);
-                    outage.last_watcher =
-                        Some(Period { first: watcher.created, last: context.now });
+                    outage.note_end(context, watcher.created, received, lacks);
                 }
             }
             Seen::Call { ref request, ref error, .. } => {
@@ -161,6 +160,7 @@ impl Watches {
         range: &Range,
         watcher: &Watcher,
         interruption: &Option<Interruption>,
+        undelivered: Option<i64>,
     ) -> Option<WatchState> {
         let Context { client, faults, .. } = context;
         if self.is_working(range, faults) {
@@ -177,7 +177,13 @@ impl Watches {
         if faults.is_lost(watcher.member) {
             return Some(WatchState::ClosedOnLostMember);
         }
-        if faults.is_before_faults(watcher.created) || self.outages.contains_key(range) {
+        let has_stalled = undelivered.is_some()
+            && faults.first_action.is_some()
+            && watcher.created + TIMEOUT_MIN <= context.now;
+        if faults.is_before_faults(watcher.created)
+            || has_stalled
+            || self.outages.contains_key(range)
+        {
             return Some(WatchState::ClosedByClient);
         }
         // The faults have not met this watcher.

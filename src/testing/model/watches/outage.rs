@@ -9,7 +9,8 @@
 //! | any | a working member has a watcher | `Resumed` |
 //! | `ClosedByClient` | the client reads the keys | no outage |
 //!
-//! A new watcher can leave a gap. Only a read of the keys closes that.
+//! A new watcher can leave a gap. Only a read of the keys closes that. A client that has closed its watcher itself may no
+//! longer want the events, so its gap counts only if it has closed several like that, as a read timeout does.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,6 +27,10 @@ use crate::trace::seen::Interruption;
 
 /// Reads within this time are the pages of one list. A later one shows that the client polls.
 const LIST_TIME: Duration = Duration::from_secs(1);
+/// A client that closes a watcher after this time, while it lacks an event, may have had a read timeout.
+pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// After so many of these in a row, the next watcher continues the same watch, and is not that of the next test.
+const TIMEOUTS_MIN: u32 = 2;
 /// The most keys of one range that are remembered as written by the probe.
 const PROBED_KEYS_MAX: usize = 100;
 
@@ -45,6 +50,8 @@ pub(super) struct Outage {
     pub(super) since: Moment,
     /// The lifetime of the last watcher that has ended.
     pub(super) last_watcher: Option<Period>,
+    /// How many watchers in a row the client has closed as after a read timeout, without a read of the keys.
+    timeouts: u32,
     /// The client has all events up to this revision. That is known only after the end of a watcher that asked for puts.
     received: Option<i64>,
     /// The revision of the first change that it lacks.
@@ -95,6 +102,7 @@ impl Outage {
     pub(super) fn note_end(
         &mut self,
         context: Context<'_>,
+        created: Duration,
         received: Option<i64>,
         undelivered: Option<i64>,
     ) {
@@ -108,6 +116,13 @@ impl Outage {
         if matches!(self.state, WatchState::Interrupted(_, Interruption::Compacted)) {
             Refusals::add(&mut self.compactions, context);
         }
+        self.last_watcher = Some(Period { first: created, last: context.now });
+        let is_timeout =
+            matches!(self.state, WatchState::ClosedByClient | WatchState::ClosedOnLostMember)
+                && created + TIMEOUT_MIN <= context.now
+                && received.is_some()
+                && self.first_missed.is_some();
+        self.timeouts = if is_timeout { self.timeouts.saturating_add(1) } else { 0 };
     }
 
     /// Notes a write to a key of the range.
@@ -145,6 +160,7 @@ impl Outage {
         let is_first_read = !self.is_over() && self.reads.is_none();
         self.first_missed = None;
         self.compactions = None;
+        self.timeouts = 0;
         self.reads = Some(Period::extended(self.reads, now));
         had_gap || is_first_read
     }
@@ -157,8 +173,9 @@ impl Outage {
         resumption: Resumption,
     ) {
         if let Some(gap) = self.gap_before(resumption, context.faults) {
-            let is_position_known =
-                matches!(self.state, WatchState::Interrupted(..)) && self.received.is_some();
+            let is_same_watch =
+                matches!(self.state, WatchState::Interrupted(..)) || self.has_read_timeout();
+            let is_position_known = is_same_watch && self.received.is_some();
             // A client that has never read the keys may want only the events that it can still get.
             let matters = gap == Gap::Missed || (gap == Gap::Compacted && resumption.has_cache);
             let is_certain = is_position_known && matters;
@@ -185,7 +202,8 @@ impl Outage {
     fn gap_before(&self, resumption: Resumption, faults: &Faults) -> Option<Gap> {
         let Resumption { after, is_from_present, .. } = resumption;
         // No fault has taken events from the client.
-        if matches!(self.state, WatchState::Resumed | WatchState::ClosedByClient) {
+        if self.is_over() || (self.state == WatchState::ClosedByClient && !self.has_read_timeout())
+        {
             return None;
         }
         let skips_a_change = self.first_missed.is_some_and(|revision| revision <= after);
@@ -206,6 +224,10 @@ impl Outage {
             return Some(Gap::Compacted);
         }
         if is_from_present { Some(Gap::FromPresent) } else { None }
+    }
+
+    fn has_read_timeout(&self) -> bool {
+        self.timeouts >= TIMEOUTS_MIN
     }
 
     fn began_before_restore(&self, faults: &Faults) -> bool {

@@ -28,6 +28,31 @@ fn each_state_has_its_problem_or_lacks_its_evidence() {
 }
 
 #[test]
+fn a_client_that_keeps_timing_out_on_held_events_must_not_skip_them() {
+    let stalled = |id| format!("watch 1 {id} 1, {}time-out 1 {id}", wait(2));
+    let (first, second) = (stalled(1), stalled(2));
+    for (steps, expected) in [
+        (format!("{first}, {second}, watch 1 3 9"), "WatchGap"),
+        (format!("{first}, {second}, watch-present 1 3"), "WatchGap"),
+        (format!("{first}, {second}, watch 1 3 1"), ""),
+        (format!("{first}, {second}, list 1, watch 1 3 9"), ""),
+        (format!("{first}, {second}, watch 1 3 9, list 1"), ""),
+        // The member can see the next read before the end of the stream.
+        (format!("{first}, watch 1 2 1, {}list 1, time-out 1 2, watch 1 3 9", wait(2)), ""),
+        // These can be the watches of different tests.
+        (format!("{first}, watch 1 2 9"), ""),
+        (format!("{first}, watch 1 2 1, time-out 1 2, watch 1 3 9"), ""),
+    ] {
+        assert_eq!(
+            assessed(&format!("hold, {steps}")),
+            expected,
+            "{}",
+            steps.replace("wait, ", "")
+        );
+    }
+}
+
+#[test]
 fn a_waiter_may_close_its_watch_only_when_the_key_before_its_own_is_gone() {
     let waiting =
         "a: grant 2 7 60, a: queue 2 7, grant 2 8 60, queue 2 8, watch 2 1 of lock/7, pause 1";
