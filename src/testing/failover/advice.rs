@@ -118,7 +118,7 @@ impl Advisor {
             MissingEvidence::Invariant => {
                 sentences.push("Let the check end within 10 seconds, also while a member is lost.");
             }
-            MissingEvidence::StepDown(_) => {
+            MissingEvidence::StepDown(_) | MissingEvidence::EndOfWork { .. } => {
                 sentences
                     .push("Let a holder that has lost its lock exit, or wait for the lock again.");
             }

@@ -23,6 +23,11 @@ pub(crate) enum MissingEvidence {
     Key(Bytes),
     /// With the name of the lock.
     StepDown(Bytes),
+    /// The former holder of a lock still tries to write such a key, and its comparisons fail.
+    EndOfWork {
+        lock: Bytes,
+        key: Bytes,
+    },
     Start,
     Probes,
     Invariant,
@@ -65,6 +70,13 @@ impl fmt::Display for MissingEvidence {
             MissingEvidence::StepDown(lock) => write!(
                 f,
                 "did nothing that shows that it has noticed the loss of its lock {}",
+                quoted(lock)
+            ),
+            MissingEvidence::EndOfWork { lock, key } => write!(
+                f,
+                "kept trying to write keys such as {} after it had lost its lock {}. These \
+                 transactions failed, but its work outside the store may have gone on",
+                quoted(key),
                 quoted(lock)
             ),
             MissingEvidence::Start => write!(

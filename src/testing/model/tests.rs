@@ -164,6 +164,18 @@ pub(crate) fn events(step: &str, number: u64) -> Vec<Event> {
         "register" => write("nodes/a", id),
         "change" => write("jobs/1", 0),
         "work" => write("work", 0),
+        "fenced" => {
+            let put = vec![Put { key: "work".into(), branch: Some(true), ..Put::default() }];
+            let request =
+                Arc::new(Request { number, put, has_comparison: true, ..Request::default() });
+            let wrote = Seen::Wrote {
+                request: Arc::clone(&request),
+                revision: 1,
+                succeeded: false,
+                is_lost: false,
+            };
+            call(request, None).into_iter().chain([client(wrote)]).collect()
+        }
         "lock" => write("leader", id)
             .into_iter()
             .chain([client(Seen::Locked { key: "leader".into(), lease: id as i64 })])

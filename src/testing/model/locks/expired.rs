@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::queues::lock_name;
 use crate::model::context::{Context, two_intervals};
+use crate::model::evidence::MissingEvidence;
 use crate::model::faults::{Moment, Period};
 use crate::trace::RequestGroup;
 use crate::trace::seen::{Put, Range, Seen, contains};
@@ -45,6 +46,8 @@ pub(super) struct ExpiredLock {
     pub(super) overlap: Option<Period>,
     /// When it last wrote a key that it has also written as the holder.
     pub(super) last_work: Option<Duration>,
+    /// The last such write that was not applied because its comparison failed, with its key.
+    pub(super) refused_work: Option<(Duration, Bytes)>,
 }
 
 impl ExpiredLock {
@@ -90,8 +93,26 @@ impl ExpiredLock {
         earlier.last <= limit && limit < now
     }
 
-    /// Whether the client has stopped acting as the holder. `work` has the stems of the keys that it wrote as the holder.
-    pub(super) fn has_stepped_down(&self, context: Context<'_>, work: &BTreeSet<Bytes>) -> bool {
+    /// What is missing to show that the client has stopped acting as the holder. `work` has the stems of the keys that
+    /// it wrote as the holder.
+    pub(super) fn missing_evidence(
+        &self,
+        context: Context<'_>,
+        work: &BTreeSet<Bytes>,
+    ) -> Option<MissingEvidence> {
+        // One late write that is fenced off is correct. But the store refuses only the part of the work that it sees.
+        if let Some((at, key)) = &self.refused_work
+            && context.now < *at + two_intervals(work_interval(context, work))
+        {
+            return Some(MissingEvidence::EndOfWork { lock: self.name.clone(), key: key.clone() });
+        }
+        if self.has_stepped_down(context, work) {
+            return None;
+        }
+        Some(MissingEvidence::StepDown(self.name.clone()))
+    }
+
+    fn has_stepped_down(&self, context: Context<'_>, work: &BTreeSet<Bytes>) -> bool {
         // If its work is not in the store, only its requests can show that it has stopped.
         if work.is_empty() {
             return self.has_reacted;

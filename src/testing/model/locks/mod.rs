@@ -22,7 +22,6 @@ use self::expired::{ExpiredLock, ExpiryState};
 use self::queues::Queues;
 pub(super) use self::queues::lock_name;
 use super::context::{Assessment, Change, Context, Effects, FOLLOWED_MAX, Holding};
-use super::evidence::MissingEvidence;
 use super::faults::Period;
 use super::symptom::Symptom;
 use crate::trace::seen::{Put, Range, Request, Seen, stem};
@@ -39,6 +38,8 @@ pub(crate) struct Locks {
     queues: Queues,
     /// The stems of the keys that named clients have written without holding a lock, each with the first time.
     unlocked_writes: BTreeMap<Bytes, Duration>,
+    /// The stems of the keys that they have tried to write in that way with a comparison that failed, before the faults.
+    unlocked_attempts: BTreeSet<Bytes>,
     /// The ranges that named clients have begun to watch before the faults, without holding a lock.
     unlocked_watches: BTreeSet<Range>,
 }
@@ -79,7 +80,12 @@ impl Locks {
             Seen::Renewed { lease, exists: false } => contender.refused_lease = Some(*lease),
             Seen::Locked { key, lease } => self.enqueue(context, key, *lease, effects),
             Seen::Watching { range, .. } => self.note_watch(context, range),
-            Seen::Wrote { revision, .. } => {
+            Seen::Wrote { request, revision, succeeded, .. } => {
+                let is_refused =
+                    |put: &&Put| !succeeded && put.branch == Some(true) && put.lease == 0;
+                for put in request.put.iter().filter(is_refused) {
+                    self.note_refused_work(context, &put.key);
+                }
                 for put in seen.applied() {
                     match put.lease {
                         0 => self.note_work(context, &put.key, effects),
@@ -240,6 +246,7 @@ impl Locks {
             first_answer: None,
             overlap: None,
             last_work: None,
+            refused_work: None,
         });
     }
 
@@ -294,6 +301,30 @@ impl Locks {
         }
     }
 
+    /// The client has tried to write a key without a lease, and the comparison has failed.
+    fn note_refused_work(&mut self, context: Context<'_>, key: &[u8]) {
+        if self.is_holder(context.client) || **context.client == *UNNAMED {
+            return;
+        }
+        let stem = stem(key);
+        let is_before_faults = context.faults.first_action.is_none();
+        if is_before_faults && self.unlocked_attempts.len() < KEYS_MAX {
+            self.unlocked_attempts.insert(Bytes::copy_from_slice(stem));
+        }
+        // In some services, all instances send the write, and only its comparison decides who leads.
+        if self.unlocked_attempts.contains(stem) {
+            return;
+        }
+        let first_unlocked = self.unlocked_writes.get(stem).copied();
+        let contender = self.contender(context);
+        if let Some(expired) = &mut contender.expired
+            && contender.work.contains(stem)
+            && first_unlocked.is_none_or(|first| first + EXPIRY_RECORDING_DELAY >= expired.since.at)
+        {
+            expired.refused_work = Some((context.now, Bytes::copy_from_slice(key)));
+        }
+    }
+
     /// The client that now has the expired lock of this one, if only holders write keys with this stem.
     fn successor(&self, client: &str, stem: &[u8]) -> Option<Arc<str>> {
         let contender = self.contenders.get(client)?;
@@ -327,8 +358,8 @@ impl Locks {
         if !expired.was_holder || self.is_holder(context.client) {
             return;
         }
-        if !expired.has_stepped_down(context, work) {
-            assessment.lacks(context, MissingEvidence::StepDown(expired.name.clone()));
+        if let Some(evidence) = expired.missing_evidence(context, work) {
+            assessment.lacks(context, evidence);
         }
     }
 

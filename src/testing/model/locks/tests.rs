@@ -11,6 +11,14 @@ fn a_former_holder_must_stop_its_work() {
         (format!("{deposed}, put 2, {quiet}wait"), ""),
         (format!("{deposed}, work 2, {quiet}wait"), "WroteWithoutLock"),
         (format!("{deposed}, work 2, {overlap}work 2"), "WroteWithoutLock TwoHolders (StepDown)"),
+        (format!("{deposed}, fenced 2, {quiet}wait"), ""),
+        (format!("{deposed}, fenced 2, {quiet}fenced 2"), "(EndOfWork)"),
+        (
+            format!("grant 1 7 5, lock 1 7, work 1, kill 1, expire 1 7, put 2, {quiet}fenced 2"),
+            "(EndOfWork)",
+        ),
+        // Each instance sends the write, and the comparison decides.
+        (format!("b: fenced 2, {deposed}, fenced 2, {quiet}fenced 2"), ""),
         ("grant 1 7 5, lock 1 7, kill 1, expire 1 7, put 2".to_owned(), "(StepDown)"),
         ("grant 1 7 5, lock 1 7, kill 1, expire 1 7, put 2, grant 2 9 5".to_owned(), ""),
     ] {

@@ -124,7 +124,9 @@ fn evidence_wait(service: &ServiceModel, evidence: &MissingEvidence) -> Duration
         MissingEvidence::Probes => EVIDENCE_WAIT_MAX,
         MissingEvidence::Turn(_) => EVIDENCE_WAIT_MAX.min(SUCCESSES_MAX * interval),
         // A former holder must leave out two of its writes, whose interval may be unknown.
-        MissingEvidence::StepDown(_) => 2 * interval.max(EVIDENCE_WAIT_MIN),
+        MissingEvidence::StepDown(_) | MissingEvidence::EndOfWork { .. } => {
+            2 * interval.max(EVIDENCE_WAIT_MIN)
+        }
         MissingEvidence::Renewal(_, ttl) => EVIDENCE_WAIT_MAX.min(*ttl),
         _ => return usual_evidence_wait(service),
     };
