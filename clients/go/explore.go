@@ -22,7 +22,6 @@ import (
 const (
 	// In the processes that kvorum starts, this has the name of the test and the number of its call of Explore.
 	exploredVariable = "KVORUM_EXPLORED_TEST"
-	defaultBudget    = time.Minute
 	// The budget is at most this part of the time until the deadline of the test.
 	deadlinePart = 2
 )
@@ -47,7 +46,8 @@ type ExploreOptions struct {
 }
 
 // Explore runs a function again and again, each time on an empty store with one fault at one of its requests.
-// It fails the test if a run shows a bug.
+// It fails the test if a run shows a bug. Unless Flags has a --budget, it also fails if it cannot try all plans
+// within 5 minutes, and within half of the time until the test's deadline.
 //
 // The function must return the errors of its client, because a program may fail after a fault. t.Error and
 // t.Fatal mean that a result is wrong. What t.Cleanup runs gets no faults.
@@ -77,9 +77,9 @@ func explore(t *testing.T, name string, settings ExploreOptions) {
 	t.Helper()
 	program, err := os.Executable()
 	check(t, err)
-	budget := defaultBudget
+	flags := []string{"explore", "--start=request"}
 	if deadline, hasDeadline := t.Deadline(); hasDeadline {
-		budget = min(budget, time.Until(deadline)/deadlinePart)
+		flags = append(flags, "--end-within="+(time.Until(deadline)/deadlinePart).Round(time.Second).String())
 	}
 	var patterns []string
 	for part := range strings.SplitSeq(t.Name(), "/") {
@@ -90,8 +90,7 @@ func explore(t *testing.T, name string, settings ExploreOptions) {
 		return strings.HasPrefix(word, "-test.") && strings.Contains(word, "=") && !strings.HasPrefix(word, "-test.short")
 	})
 	run := exec.Command(command.Binary(), slices.Concat(
-		[]string{"explore", "--start=request", "--budget=" + budget.Round(time.Second).String()},
-		settings.flags(), option("--test-name", t.Name()), option("--schedule", settings.Schedule), settings.Flags,
+		flags, settings.flags(), option("--test-name", t.Name()), option("--schedule", settings.Schedule), settings.Flags,
 		[]string{"--", program}, own, []string{"-test.v", "-test.count=1", "-test.run=" + strings.Join(patterns, "/")},
 	)...)
 	run.Env = append(os.Environ(), exploredVariable+"="+name)

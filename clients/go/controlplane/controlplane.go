@@ -65,7 +65,10 @@ type Plane struct {
 	// By default it waits for 5 seconds, and for up to 65 seconds if a reconcile is going to be repeated. If that
 	// comes even later, the plan is undecided. The first clean run also waits this long for timers.
 	RepairTimeout time.Duration
-	// Strict makes Explore fail the test also if a result is undecided, or if a plan is left at the deadline.
+	// Budget limits the time of each Explore, and lets the test pass although plans are left after it. By default,
+	// Explore fails the test if it cannot try all plans before the test's deadline.
+	Budget time.Duration
+	// Strict makes Explore fail the test also if a result is undecided, or if a plan is left after Budget.
 	Strict bool
 	// Ignore has what Explore does not compare: a kind, such as "Pod", or a field with all below it, such as
 	// "Widget.status.attempts".

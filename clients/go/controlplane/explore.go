@@ -67,7 +67,7 @@ type exploration struct {
 // whenever a work queue has a delayed item, and calls any remaining difference a bug. A reconcile that keeps
 // failing then gets only a note.
 //
-// It ends before the test's deadline, and then says how many plans it has not tried.
+// It ends before the test's deadline. If plans are left then, the test fails. To accept that, set Budget.
 func (p *Plane) Explore(t T, steps ...Step) {
 	t.Helper()
 	p.Heal(t)
@@ -81,9 +81,15 @@ func (p *Plane) Explore(t T, steps ...Step) {
 		e.ctx, cancel = context.WithTimeout(e.ctx, time.Duration(deadlinePart*float64(time.Until(deadline))))
 		defer cancel()
 	}
+	if p.Budget > 0 {
+		var cancel func()
+		e.ctx, cancel = context.WithTimeoutCause(e.ctx, p.Budget, errBudget)
+		defer cancel()
+	}
 	err := e.explore()
 	e.results.duration, e.results.earlier = time.Since(began), began.Sub(processStart)
-	e.results.isLate = e.ctx.Err() != nil
+	e.results.isOverBudget = errors.Is(context.Cause(e.ctx), errBudget)
+	e.results.isLate = e.ctx.Err() != nil && !e.results.isOverBudget
 	switch {
 	case err != nil:
 		t.Fatalf("\n%s\ncannot explore: %v", e.results, err)
@@ -97,6 +103,8 @@ func (p *Plane) Explore(t T, steps ...Step) {
 		}
 	}
 }
+
+var errBudget = errors.New("the budget is used up")
 
 // deadlineOf returns the time at which the test is aborted, or the zero time.
 func deadlineOf(t T) (deadline time.Time) {
@@ -135,7 +143,7 @@ func (e *exploration) explore() (err error) {
 		return err
 	}
 	if err := e.learn(); errors.Is(err, errDeadline) {
-		return errors.New("the test's deadline leaves no time for the clean runs; raise the -timeout of go test")
+		return e.noTimeFor("the clean runs")
 	} else if err != nil {
 		return err
 	}
@@ -151,10 +159,17 @@ func (e *exploration) explore() (err error) {
 	case e.results.tried() > 0:
 		return nil
 	case e.results.left() > 0:
-		return errors.New("the test's deadline leaves no time for the plans; raise the -timeout of go test")
+		return e.noTimeFor("the plans")
 	default:
 		return errors.New("no plan has tested the controller; let the scenario cause the same writes in each run")
 	}
+}
+
+func (e *exploration) noTimeFor(runs string) error {
+	if errors.Is(context.Cause(e.ctx), errBudget) {
+		return fmt.Errorf("plane.Budget leaves no time for %s; raise it", runs)
+	}
+	return fmt.Errorf("the test's deadline leaves no time for %s; raise the -timeout of go test", runs)
 }
 
 // tryAll runs each plan once before it repeats any, because a repetition can wait for a minute.

@@ -28,8 +28,8 @@ type results struct {
 	// The undecided results and the notes of the clean runs, as text.
 	unfinished, notes []string
 	isStrict          bool
-	// It is true if the time for Explore is over. An error leaves plans too.
-	isLate bool
+	// They say whether the test's deadline or the Budget has ended Explore. An error leaves plans too.
+	isLate, isOverBudget bool
 	// The flag of `go test` that runs only this test.
 	selection string
 	runs      int
@@ -106,7 +106,11 @@ func (r results) hasUndecided() bool { return len(r.unfinished)+len(r.undecided(
 
 func (r results) isOpen() bool { return r.hasUndecided() || r.left() > 0 }
 
-func (r results) hasFailed() bool { return len(r.bugs()) > 0 || r.isStrict && r.isOpen() }
+func (r results) isIncomplete() bool { return r.left() > 0 && !r.isOverBudget }
+
+func (r results) hasFailed() bool {
+	return len(r.bugs()) > 0 || r.isIncomplete() || r.isStrict && r.isOpen()
+}
 
 // warning returns what the user must see although the test passes.
 func (r results) warning() string {
@@ -121,7 +125,7 @@ func (r results) String() string {
 	var sections []string
 	if r.left() > 0 && r.isLate {
 		needed := r.duration.Minutes() * float64(r.plans) / float64(max(1, len(r.verdicts)))
-		sections = append(sections, fmt.Sprintf("incomplete: %d of %d plans not tried; -timeout=%.0fm is probably enough.\n",
+		sections = append(sections, fmt.Sprintf("incomplete: %d of %d plans not tried; -timeout=%.0fm is probably enough. To accept fewer plans, set plane.Budget.\n",
 			r.left(), r.plans, math.Ceil(r.earlier.Minutes()+needed/deadlinePart)))
 	}
 	for at, one := range r.bugs() {
@@ -184,10 +188,14 @@ func (r results) summary() string {
 		found = fmt.Sprint(len(r.bugs()), " bugs were found")
 	case r.tried() == 0:
 		found = "nothing was tested"
+	case r.isIncomplete():
+		found = "the exploration is incomplete"
 	case r.hasFailed():
 		found += ", but plane.Strict allows nothing that is undecided or not tried"
 	case r.hasUndecided():
 		found += ", but read what is undecided"
+	case r.left() > 0:
+		found += " in the plans that were tried"
 	}
 	var outcomes []string
 	for _, outcome := range []string{"with a bug", "passed", "undecided", "not repeated"} {

@@ -59,27 +59,37 @@ func TestManyDifferencesDoNotPushOneOutOfABug(t *testing.T) {
 func TestOnlyStrictFailsForWhatIsUndecidedOrLeft(t *testing.T) {
 	passed := resultsOf(state(), state())
 	left, unfinished, noted := passed, passed, passed
-	left.plans, left.duration, left.isLate = 4, time.Minute, true
+	left.plans, left.isOverBudget = 4, true
 	unfinished.unfinished, noted.notes = []string{"undecided: a refusal"}, []string{"note: a timer"}
 	undecided := resultsOf(state("a"), state())
 	undecided.verdicts[0] = verdict{run: undecided.verdicts[0].run, undecided: undecided.verdicts[0].bugs, reason: "a timer"}
 	for start, one := range map[string]results{
-		"incomplete: 3 of 4 plans not tried; -timeout=6m is probably enough.": left,
-		"undecided: a refusal":          unfinished,
-		"undecided, in 1 plan: a timer": undecided,
-		"note: a timer":                 noted,
-		"no bug was found. ":            passed,
+		"no bug was found in the plans that were tried": left,
+		"undecided: a refusal":                          unfinished,
+		"undecided, in 1 plan: a timer":                 undecided,
+		"note: a timer":                                 noted,
+		"no bug was found. ":                            passed,
 	} {
 		if !strings.HasPrefix(one.String(), start) || one.hasFailed() {
 			t.Errorf("want a passed test with %q, got:\n%s", start, one)
 		}
-		isOpen := strings.HasPrefix(start, "incomplete") || strings.HasPrefix(start, "undecided")
+		isOpen := strings.HasSuffix(start, "tried") || strings.HasPrefix(start, "undecided")
 		if strings.Contains(one.warning(), start) != isOpen {
 			t.Errorf("%q has the warning %q", start, one.warning())
 		}
 		if one.isStrict = true; one.hasFailed() != isOpen {
 			t.Errorf("Strict has the wrong effect:\n%s", one)
 		}
+	}
+}
+
+func TestPlansThatTheDeadlineLeavesFailTheTest(t *testing.T) {
+	late := resultsOf(state(), state())
+	late.plans, late.duration, late.isLate = 4, time.Minute, true
+	text := late.String()
+	if !late.hasFailed() || !strings.HasPrefix(text, "incomplete: 3 of 4 plans not tried; -timeout=6m is probably enough.") ||
+		!strings.Contains(text, "the exploration is incomplete. Plans: 1 tried (1 passed), 0 without effect, 3 not tried.") {
+		t.Error(text)
 	}
 }
 

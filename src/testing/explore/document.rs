@@ -78,7 +78,7 @@ impl Exploration {
     fn document(&self) -> Document {
         let plans = self.plans.iter();
         let mut cases: Vec<_> = plans.map(|(plan, verdict)| self.case(plan, *verdict)).collect();
-        if self.tried() == 0 {
+        if self.tried() == 0 || self.is_incomplete() {
             cases.push(TestCase::new("exploration", Status::Error, self.summary()));
         }
         let command = self.command.clone();
@@ -91,8 +91,8 @@ impl Exploration {
             let minutes = budget.as_secs().div_ceil(60).max(1);
             let text = format!(
                 "{} of {} not tried; --budget={minutes}m is probably enough.",
-                self.count_like(PlanVerdict::Left),
-                plans(self.plans.len())
+                self.left(),
+                plans(self.plans.len() + self.beyond_limit)
             );
             blocks.push(Block::Line(Line::caution("incomplete", text)));
         }
@@ -121,7 +121,7 @@ impl Exploration {
     fn tone(&self) -> Tone {
         if !self.has_passed() {
             Tone::Bad
-        } else if self.enough_budget.is_some() || !self.undecided.is_empty() {
+        } else if self.left() > 0 || !self.undecided.is_empty() {
             Tone::Caution
         } else {
             Tone::Good
@@ -144,7 +144,7 @@ impl Exploration {
         }
         line.text += &format!(
             ", {} not tried. Runs: {} in {:.1} s",
-            self.count_like(PlanVerdict::Left),
+            self.left(),
             self.runs,
             self.length.as_secs_f64()
         );
@@ -160,6 +160,8 @@ impl Exploration {
                 NO_BUG,
                 ", but --strict allows no plan that is undecided or not tried",
             ),
+            0 if self.is_incomplete() => (Tone::Caution, "the exploration is incomplete", ""),
+            0 if self.left() > 0 => (Tone::Caution, NO_BUG, " in the plans that were tried"),
             0 if self.undecided.is_empty() => (Tone::Good, NO_BUG, ""),
             0 => (Tone::Caution, NO_BUG, ", but check the results of the undecided runs"),
             1 => return Line::prose("1 bug was found"),

@@ -24,7 +24,7 @@ impl Exploration {
             "length_ms": ms(self.length),
             "tried": self.tried(),
             "met_nothing": self.count(|verdict| verdict == PlanVerdict::MetNothing),
-            "left": self.count(|verdict| verdict == PlanVerdict::Left),
+            "left": self.left(),
             "reports": reports.map(|(index, one)| report(self, index, one)).collect::<Value>(),
             "undecided": self.undecided.iter().map(group).collect::<Value>(),
             "notes": self.notes.iter().map(group).collect::<Value>(),

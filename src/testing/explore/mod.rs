@@ -67,6 +67,7 @@ pub struct Explorer {
     faults: BTreeSet<&'static str>,
     parallel: usize,
     budget: Duration,
+    is_budget_chosen: bool,
     timeout: Option<Duration>,
     known: Option<PathBuf>,
     test_name: String,
@@ -92,6 +93,7 @@ impl Default for Explorer {
             faults: fault::usual_kinds(),
             parallel: (2 * processors).clamp(PARALLEL.0, PARALLEL.1),
             budget: BUDGET,
+            is_budget_chosen: false,
             timeout: None,
             known: None,
             test_name: String::new(),
@@ -144,9 +146,16 @@ impl Explorer {
         Explorer { parallel: runs.max(1), ..self }
     }
 
-    /// Begins no plan after this time. The default is 5 minutes. A lease expires only if its TTL is at most a tenth of it.
+    /// Begins no plan after this time, and lets the exploration pass although plans are left. Without this call, the
+    /// budget is 5 minutes, and all plans must be tried. A lease expires only if its TTL is at most a tenth of the budget.
     pub fn budget(self, budget: Duration) -> Explorer {
-        Explorer { budget, ..self }
+        Explorer { budget, is_budget_chosen: true, ..self }
+    }
+
+    /// Shortens the default budget, for a test runner that has a deadline.
+    #[doc(hidden)]
+    pub fn end_within(self, time: Duration) -> Explorer {
+        Explorer { budget: time.min(BUDGET), is_budget_chosen: false, ..self }
     }
 
     /// Lets a run count as hanging after this time. The default depends on the length of the clean runs.

@@ -37,6 +37,9 @@ pub struct Exploration {
     pub repeat: String,
     /// See [`Explorer::test_name`](super::Explorer::test_name).
     pub(super) test_name: String,
+    /// The number of plans that [`Exploration::plans`] lacks, because there are too many.
+    pub(super) beyond_limit: usize,
+    pub(super) is_budget_chosen: bool,
 }
 
 /// Plans with the same result.
@@ -117,17 +120,28 @@ impl Exploration {
         self.count(PlanVerdict::is_tried)
     }
 
-    /// Whether a plan was tried, all could run, and no bug was found. A strict exploration must also have no
-    /// undecided run, and no plan left.
+    /// The number of plans that were not tried.
+    pub(super) fn left(&self) -> usize {
+        self.count(|verdict| verdict == PlanVerdict::Left) + self.beyond_limit
+    }
+
+    /// Whether plans were not tried, although no [budget](super::Explorer::budget) allows that.
+    pub fn is_incomplete(&self) -> bool {
+        self.left() > 0 && !self.is_budget_chosen
+    }
+
+    /// Whether a plan was tried, all could run, no bug was found, and it is not
+    /// [incomplete](Exploration::is_incomplete). A strict exploration must also have no undecided run, and no plan left.
     pub fn has_passed(&self) -> bool {
         !self.has_failed()
             && self.tried() > 0
+            && !self.is_incomplete()
             && self.count(|verdict| verdict == PlanVerdict::Trouble) == 0
     }
 
     /// Whether there is a report, or in a strict exploration an undecided run or a plan that is left.
     pub fn has_failed(&self) -> bool {
-        let is_open = !self.undecided.is_empty() || self.enough_budget.is_some();
+        let is_open = !self.undecided.is_empty() || self.left() > 0;
         !self.reports.is_empty() || self.is_strict && is_open
     }
 

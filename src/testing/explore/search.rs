@@ -230,6 +230,8 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         }
         let requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
         results.all.requests = requests;
+        results.all.beyond_limit = more;
+        results.all.is_budget_chosen = self.explorer.is_budget_chosen;
         results.clean_time = self.began.elapsed();
         let seconds = shortest.length.as_secs_f64();
         self.say(&format!(

@@ -13,6 +13,9 @@ use crate::shell::LONG_TIMEOUT;
 /// It counts twice if a response is lost.
 const COUNTER: &str = "until n=$(ctl get n --print-value-only) && ctl put n $((n + 1)); do :; done";
 
+/// Writes a key with a lease of an hour.
+const LONG_LEASE: &str = r#"ctl put a 1 --lease="$(ctl lease grant 3600 | cut -d " " -f 2)"; ctl get a"#;
+
 #[test]
 #[ignore = "takes long: just test-long"]
 fn a_report_can_be_repeated_and_accepted() {
@@ -111,6 +114,14 @@ fn the_exit_code_tells_what_was_found() {
             125,
             "incomplete: 2 of 2 plans",
         ),
+        // Neither budget is enough for the expiry of this lease.
+        (
+            &["--faults=lose-response,hold-renewals"],
+            LONG_LEASE,
+            125,
+            "the exploration is incomplete",
+        ),
+        (&["--faults=lose-response,hold-renewals", "--budget=5m"], LONG_LEASE, 0, "1 not tried"),
     ] {
         assert_exploration_ends(flags, script, code, part);
     }

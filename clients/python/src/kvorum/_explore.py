@@ -29,8 +29,6 @@ from ._process import find_binary
 # pytest would print the arguments of these functions, which can be passwords.
 __tracebackhide__ = True
 
-# Each test has this budget, unless the user gives another one.
-BUDGET = "--budget=1m"
 EXIT_BUG, EXIT_USAGE, EXIT_UNTESTED = 1, 2, 125
 # The column of the labels in the text of a result.
 LABEL_WIDTH = 11
@@ -173,7 +171,7 @@ class Explorer:
         if len(self._clusters) > 1:
             return Result("skipped", f"not explored: the test has {len(self._clusters)} clusters; use one")
         options, name = self._clusters[0].options, RANDOM_ID.sub("", item.nodeid)
-        flags = [*_flags({"members": 3, **options}), BUDGET, f"--test-name={name}", *_user_flags(item)]
+        flags = [*_flags({"members": 3, **options}), f"--test-name={name}", *_user_flags(item)]
         if plan:
             flags = [*(flag for flag in flags if not flag.startswith("--faults")), f"--schedule={plan}"]
         # The options stay, because fixtures can depend on them.

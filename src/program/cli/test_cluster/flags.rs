@@ -95,9 +95,13 @@ pub(crate) struct Run {
 #[derive(Args)]
 #[command(mut_arg("members", |members| members.default_value("1")))]
 pub(crate) struct Explore {
-    /// Start no further run after this time
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = time)]
-    pub(super) budget: Duration,
+    /// Start no further run after this time, and accept that plans are left. Without this flag, all plans must be tried
+    /// within 5 minutes
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(super) budget: Option<Duration>,
+    /// The time that the package for Go has left. It shortens the default budget
+    #[arg(long, hide = true, value_parser = time)]
+    pub(super) end_within: Option<Duration>,
     /// Shell command that checks the store after each run
     #[arg(long, value_name = "SCRIPT", value_parser = script)]
     pub(super) check: Option<String>,

@@ -19,7 +19,7 @@ pub(crate) const ABOUT_RUN: &str = "Runs a long test or service with random faul
 
 pub(crate) const EXPLORE: &str = "Runs COMMAND many times, each time with one fault at one request, and compares the result with \
     runs without faults. COMMAND finds the cluster in $ETCDCTL_ENDPOINTS. The exit code is 1 if a run crashes, hangs, gives a \
-    wrong answer, or duplicates or loses a write, and 125 if nothing could be tested.\n\n\
+    wrong answer, or duplicates or loses a write, and 125 if plans could not be tried.\n\n\
     Example:\n  kvorum explore -- ./my-test";
 
 pub(crate) const FAILOVER: &str = "Runs the service COMMAND against a cluster of three members, once for each scenario. For example, \

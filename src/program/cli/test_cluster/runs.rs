@@ -83,7 +83,11 @@ pub(crate) fn explore(flags: flags::Explore, arguments: &Arguments) -> Result<()
     let options = options(&flags.cluster, members, flags.shape.errors, Mode::Explore, arguments)?;
     let (ports, parallel) = (ports(&flags.cluster, members)?, flags.parallel.unwrap_or(1));
     let base = runs(arguments, "explore -- go test ./...", &flags.instances, ports, parallel)?;
-    let mut explorer = Explorer::default().budget(flags.budget);
+    let mut explorer = match (flags.budget, flags.end_within) {
+        (Some(budget), _) => Explorer::default().budget(budget),
+        (None, Some(time)) => Explorer::default().end_within(time),
+        (None, None) => Explorer::default(),
+    };
     if let Some(list) = faults(&flags.faults) {
         explorer = explorer.faults(&list).map_err(wrong_faults)?;
     }

@@ -81,6 +81,9 @@ pub(super) async fn run(
         _ if exploration.plans.is_empty() => {
             Err(trouble("the command has no request for these --faults"))
         }
+        _ if exploration.tried() > 0 && exploration.is_incomplete() => Err(trouble(
+            "some plans were not tried; give --budget, with enough time for all or with the time that you accept",
+        )),
         _ if exploration.tried() > 0 => Err(trouble(
             "some plans could not run; read the notes above, or try a smaller --parallel",
         )),
