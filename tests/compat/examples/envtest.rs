@@ -158,6 +158,24 @@ fn the_output_of_kubebuilder_is_applied_and_its_crds_need_no_wait() {
     assert!(passed && output.contains("skips the ServiceMonitor \"metrics\""), "{output}");
 }
 
+#[test]
+#[ignore = "needs a kube-apiserver: just test-envtest"]
+fn a_test_says_what_its_images_do_and_a_reset_undoes_that() {
+    let (passed, output) = run_in("../tests/compat/examples/kubernetes", || {
+        let mut command = Command::new(test_support::server::kvorum());
+        command.args(["kubernetes", "--nodes=1", "--", "sh", "images.sh"]);
+        command.env("KUBEBUILDER_ASSETS", assets());
+        command
+    });
+    assert!(passed, "{output}");
+    let warnings = Vec::from_iter(output.lines().filter(|line| line.contains("kvorum: warning:")));
+    assert_eq!(warnings.len(), 3, "{output}");
+    for part in ["the key \"Crashes\"", "default/notebook has a port", "\"wbe:2\" in the ConfigMap"]
+    {
+        assert!(warnings.iter().any(|warning| warning.contains(part)), "{part}: {output}");
+    }
+}
+
 /// Runs a script that starts its own control plane.
 fn run_script(interpreter: &str, script: &str) -> (bool, String) {
     run_in("../tests/compat/examples/kubernetes", || {

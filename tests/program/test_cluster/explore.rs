@@ -14,7 +14,8 @@ use crate::shell::LONG_TIMEOUT;
 const COUNTER: &str = "until n=$(ctl get n --print-value-only) && ctl put n $((n + 1)); do :; done";
 
 /// Writes a key with a lease of an hour.
-const LONG_LEASE: &str = r#"ctl put a 1 --lease="$(ctl lease grant 3600 | cut -d " " -f 2)"; ctl get a"#;
+const LONG_LEASE: &str =
+    r#"ctl put a 1 --lease="$(ctl lease grant 3600 | cut -d " " -f 2)"; ctl get a"#;
 
 #[test]
 #[ignore = "takes long: just test-long"]
