@@ -18,12 +18,16 @@ pub(super) struct Queues {
     by_name: BTreeMap<Bytes, BTreeMap<Bytes, Entry>>,
     /// The names of the locks that may have another holder since the last [`Queues::take_new_holders`].
     changed: Vec<Bytes>,
+    added_count: u64,
 }
 
 /// The lowest one holds the lock.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     create_revision: i64,
+    /// The keys of the services Lock and Election have no known revision. They are added when they get the lock, which
+    /// can be before the expiry of the last holder is recorded.
+    number: u64,
     client: Arc<str>,
 }
 
@@ -31,7 +35,12 @@ impl Queues {
     /// The key is the last of its queue until [`Queues::note_write`] gives it a revision.
     pub(super) fn add(&mut self, key: Bytes, lease: i64, client: &Arc<str>) {
         let name = key.slice_ref(lock_name(&key, lease));
-        let entry = Entry { create_revision: i64::MAX, client: Arc::clone(client) };
+        self.added_count += 1;
+        let entry = Entry {
+            create_revision: i64::MAX,
+            number: self.added_count,
+            client: Arc::clone(client),
+        };
         self.changed.push(name.clone());
         self.by_name.entry(name).or_default().insert(key, entry);
     }
