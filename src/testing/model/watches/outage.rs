@@ -10,7 +10,8 @@
 //! | `ClosedByClient` | the client reads the keys | no outage |
 //!
 //! A new watcher can leave a gap. Only a read of the keys closes that. A client that has closed its watcher itself may no
-//! longer want the events, so its gap counts only if it has closed several like that, as a read timeout does.
+//! longer want the events, so its gap counts only if it caches the keys, and has closed several watchers like that, as a
+//! read timeout does.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::trace::seen::Interruption;
 const LIST_TIME: Duration = Duration::from_secs(1);
 /// A client that closes a watcher after this time, while it lacks an event, may have had a read timeout.
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// After so many of these in a row, the next watcher continues the same watch, and is not that of the next test.
+/// Fewer timeouts in a row can be the ends of different tests.
 const TIMEOUTS_MIN: u32 = 2;
 /// The most keys of one range that are remembered as written by the probe.
 const PROBED_KEYS_MAX: usize = 100;
@@ -173,8 +174,8 @@ impl Outage {
         resumption: Resumption,
     ) {
         if let Some(gap) = self.gap_before(resumption, context.faults) {
-            let is_same_watch =
-                matches!(self.state, WatchState::Interrupted(..)) || self.has_read_timeout();
+            let is_same_watch = matches!(self.state, WatchState::Interrupted(..))
+                || self.continues_after_timeouts(resumption);
             let is_position_known = is_same_watch && self.received.is_some();
             // A client that has never read the keys may want only the events that it can still get.
             let matters = gap == Gap::Missed || (gap == Gap::Compacted && resumption.has_cache);
@@ -202,7 +203,9 @@ impl Outage {
     fn gap_before(&self, resumption: Resumption, faults: &Faults) -> Option<Gap> {
         let Resumption { after, is_from_present, .. } = resumption;
         // No fault has taken events from the client.
-        if self.is_over() || (self.state == WatchState::ClosedByClient && !self.has_read_timeout())
+        if self.is_over()
+            || (self.state == WatchState::ClosedByClient
+                && !self.continues_after_timeouts(resumption))
         {
             return None;
         }
@@ -226,8 +229,9 @@ impl Outage {
         if is_from_present { Some(Gap::FromPresent) } else { None }
     }
 
-    fn has_read_timeout(&self) -> bool {
-        self.timeouts >= TIMEOUTS_MIN
+    /// A client without a cache, such as a health check, may wait only for its own next write.
+    fn continues_after_timeouts(&self, resumption: Resumption) -> bool {
+        self.timeouts >= TIMEOUTS_MIN && resumption.has_cache
     }
 
     fn began_before_restore(&self, faults: &Faults) -> bool {

@@ -44,12 +44,14 @@ fn a_client_that_keeps_timing_out_on_held_events_must_not_skip_them() {
         (format!("{first}, watch 1 2 1, time-out 1 2, watch 1 3 9"), ""),
     ] {
         assert_eq!(
-            assessed(&format!("hold, {steps}")),
+            assessed(&format!("list 1, hold, {steps}")),
             expected,
             "{}",
             steps.replace("wait, ", "")
         );
     }
+    // A health check never reads the keys, and waits only for its own next write.
+    assert_eq!(assessed(&format!("hold, {first}, {second}, watch 1 3 9")), "");
 }
 
 #[test]
