@@ -142,7 +142,7 @@ EXPLORED = {
 def explore(name: str, program: list[str]) -> list[str]:
     """Returns the program's row of the table."""
     arguments, began = EXPLORED[name.removesuffix("-fixed")].split(), time.monotonic()
-    command = [options.kvorum, "explore", "--", *program, *arguments]
+    command = [options.kvorum, "explore", "--budget=5m", "--", *program, *arguments]
     result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     (logs / f"{name}.log").write_text(result.stdout)
     reports = ", ".join(re.findall(r"^bug \d+: (.*)", result.stdout, re.MULTILINE))

@@ -142,6 +142,9 @@ impl Exploration {
         if let count @ 1.. = self.count_like(PlanVerdict::Trouble) {
             line.text += &format!(", {count} could not run");
         }
+        if self.not_sampled > 0 {
+            line.text += &format!(", {} left out of the sample", self.not_sampled);
+        }
         line.text += &format!(
             ", {} not tried. Runs: {} in {:.1} s",
             self.left(),

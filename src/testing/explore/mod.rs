@@ -56,6 +56,12 @@ use crate::schedule::select;
 use crate::text::Line;
 
 const BUDGET: Duration = Duration::from_secs(300);
+/// A chosen budget has at least this many TTLs of a lease that expires.
+const TTLS_IN_BUDGET: u32 = 10;
+/// Without a chosen budget, a lease with up to this TTL expires, which is the default of etcd's sessions. A plan can
+/// need two runs.
+const DEFAULT_TTL_MAX: Duration = Duration::from_secs(60);
+const TTLS_IN_DEFAULT_BUDGET: u32 = 2;
 /// Limits of the default number of runs at a time. It is twice the number of processors, because tests also wait.
 const PARALLEL: (usize, usize) = (4, 16);
 
@@ -147,7 +153,8 @@ impl Explorer {
     }
 
     /// Begins no plan after this time, and lets the exploration pass although plans are left. Without this call, the
-    /// budget is 5 minutes, and all plans must be tried. A lease expires only if its TTL is at most a tenth of the budget.
+    /// budget is 5 minutes, and all plans must be tried. A lease expires only if its TTL is at most a tenth of this
+    /// time, or by default at most a minute.
     pub fn budget(self, budget: Duration) -> Explorer {
         Explorer { budget, is_budget_chosen: true, ..self }
     }
@@ -156,6 +163,15 @@ impl Explorer {
     #[doc(hidden)]
     pub fn end_within(self, time: Duration) -> Explorer {
         Explorer { budget: time.min(BUDGET), is_budget_chosen: false, ..self }
+    }
+
+    /// The longest TTL of a lease that a plan lets expire.
+    fn ttl_max(&self) -> Duration {
+        if self.is_budget_chosen {
+            self.budget / TTLS_IN_BUDGET
+        } else {
+            DEFAULT_TTL_MAX.min(self.budget / TTLS_IN_DEFAULT_BUDGET)
+        }
     }
 
     /// Lets a run count as hanging after this time. The default depends on the length of the clean runs.

@@ -39,6 +39,8 @@ pub struct Exploration {
     pub(super) test_name: String,
     /// The number of plans that [`Exploration::plans`] lacks, because there are too many.
     pub(super) beyond_limit: usize,
+    /// The number of plans that it lacks because they are like others.
+    pub(super) not_sampled: usize,
     pub(super) is_budget_chosen: bool,
 }
 

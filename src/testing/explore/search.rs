@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 
-use super::Explorer;
 use super::clean::{self, CleanRuns, FOR_SERVICES, Pace};
 use super::known::Known;
 use super::outcome::{Exploration, PlanVerdict, Report};
 use super::plan::{self, PLANS_MAX, Plan, Plans, SIMILAR_MAX};
 use super::results::{Place, Results};
 use super::trial::{self, Settings, Test, Trial};
+use super::{Explorer, TTLS_IN_BUDGET};
 use crate::actions::Action;
 use crate::actions::method::Methods;
 use crate::actions::selector::Selector;
@@ -47,8 +47,6 @@ const HANG_AFTER: Duration = Duration::from_secs(10);
 const HANG_AGAIN_AFTER: Duration = Duration::from_secs(35);
 /// A second run may wait for a lock of the first one, if its TTL is at most so long.
 const LOCK_MAX: Duration = Duration::from_secs(60);
-/// The budget has at least this many TTLs of a lease that expires.
-const TTLS_IN_BUDGET: u32 = 10;
 
 /// A report shows this many requests after that of its fault.
 const NEXT_MAX: usize = 6;
@@ -146,7 +144,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let (Explorer { budget, .. }, began) = (self.explorer, Instant::now());
         let least = plan.ttl().saturating_mul(TTLS_IN_BUDGET);
         self.results.borrow_mut().add(place, plan, least);
-        if !is_asked && (self.began.elapsed() >= *budget || least > *budget) {
+        if !is_asked && (self.began.elapsed() >= *budget || plan.ttl() > self.explorer.ttl_max()) {
             return None;
         }
         let next = Cell::new(None);
@@ -218,7 +216,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
             ));
         }
         let ttl = plans.iter().map(Plan::ttl).max().unwrap_or_default();
-        if !kinds.is_empty() && ttl.saturating_mul(TTLS_IN_BUDGET) > self.explorer.budget {
+        if !kinds.is_empty() && ttl > self.explorer.ttl_max() {
             let least = ttl.saturating_mul(TTLS_IN_BUDGET);
             self.warn(format!(
                 "a lease with a TTL of {ttl:?} expires only with a budget of at least {least:?}"
@@ -231,6 +229,7 @@ impl<T: Test, S: AsyncFn(&Arc<Cluster>) -> Result<T, Error>> Search<'_, S> {
         let requests = shortest.calls.iter().filter(|call| !call.is_watch()).count();
         results.all.requests = requests;
         results.all.beyond_limit = more;
+        results.all.not_sampled = not_sampled;
         results.all.is_budget_chosen = self.explorer.is_budget_chosen;
         results.clean_time = self.began.elapsed();
         let seconds = shortest.length.as_secs_f64();
