@@ -32,6 +32,10 @@ pub(super) const PULL_FAILED: &str = "ErrImagePull";
 const PULL_BACKOFF: &str = "ImagePullBackOff";
 const NEVER_PULLED: &str = "ErrImageNeverPull";
 
+const CRASH_MESSAGE: &str = "kvorum simulates this crash, because kvorum-images lists the image";
+const PULL_MESSAGE: &str = "kvorum simulates a failed pull, because kvorum-images lists the image";
+const NEVER_PULLED_MESSAGE: &str = "is not present with pull policy of Never";
+
 const EXIT_CRASHED: i64 = 1;
 const EXIT_KILLED: i64 = 137;
 const EXIT_TERMINATED: i64 = 143;
@@ -372,8 +376,7 @@ impl<'a> Container<'a> {
 
     fn exit(&mut self, code: i64) {
         let State::Running { since } = &self.state else { return };
-        let message = (code == EXIT_CRASHED)
-            .then_some("kvorum simulates this crash, because kvorum-images lists the image");
+        let message = (code == EXIT_CRASHED).then_some(CRASH_MESSAGE);
         self.enter(State::Exited(json!({
             "exitCode": code, "reason": if code == 0 { "Completed" } else { "Error" }, "message": message,
             "startedAt": since, "finishedAt": self.now, "containerID": self.id(),
@@ -399,8 +402,7 @@ impl<'a> Container<'a> {
             self.record(Happening::NotStarted(PULL_FAILED));
             return self.enter(waiting(PULL_FAILED, self.pull_error()));
         }
-        let message =
-            format!("Container image {:?} is not present with pull policy of Never", self.image());
+        let message = format!("Container image {:?} {NEVER_PULLED_MESSAGE}", self.image());
         let state = waiting(NEVER_PULLED, message.clone());
         if self.state != state {
             self.record(Happening::NeverPulled(message));
@@ -410,10 +412,7 @@ impl<'a> Container<'a> {
     }
 
     fn pull_error(&self) -> String {
-        format!(
-            "kvorum simulates a failed pull, because kvorum-images lists the image: {}: not found",
-            image::full_name(self.image())
-        )
+        format!("{PULL_MESSAGE}: {}: not found", image::full_name(self.image()))
     }
 
     fn back_off_pull(&mut self) {
@@ -453,16 +452,30 @@ impl<'a> Container<'a> {
     }
 }
 
-/// Whether this module has written the status of a container that runs or has exited.
-pub(super) fn has_own_run(spec: &Value, status: &Value) -> bool {
+/// Whether the state and the readiness of a container are as this module writes them.
+pub(super) fn has_own_state(pod: &Value, spec: &Value, status: &Value) -> bool {
     match state_of(status) {
         Some(State::Running { .. }) => {
             text(status, "/containerID").starts_with(RUNTIME)
                 && field(status, "/ready") == can_be_ready(spec)
         }
-        Some(State::Exited(exit)) => text(&exit, "/containerID").starts_with(RUNTIME),
-        Some(State::Waiting { .. }) | None => false,
+        Some(State::Exited(exit)) => is_own_exit(&exit),
+        Some(State::Waiting { reason, message }) => match reason.as_str() {
+            CREATING if message.is_empty() => text(pod, "/status/podIP").is_empty(),
+            INITIALIZING => message.is_empty(),
+            CRASH_BACKOFF => message.ends_with(&events::title(pod)),
+            PULL_FAILED | PULL_BACKOFF => message.contains(PULL_MESSAGE),
+            NEVER_PULLED => message.ends_with(NEVER_PULLED_MESSAGE),
+            _ => refusal::of(pod, spec).is_some_and(|refusal| refusal.message == message),
+        },
+        None => false,
     }
+}
+
+/// The other exit codes are those of a pod that has ended.
+fn is_own_exit(exit: &Value) -> bool {
+    let has_own_code = field(exit, "/exitCode") == 0 || text(exit, "/message") == CRASH_MESSAGE;
+    has_own_code && text(exit, "/containerID").starts_with(RUNTIME)
 }
 
 fn can_be_ready(spec: &Value) -> bool {

@@ -242,7 +242,7 @@ pub(super) fn is_own(pod: &Value) -> bool {
         });
         // An older client that updates a condition drops the fields that it does not know, and so becomes the manager.
         !has_other_manager
-            || list.of(pod).all(|(spec, status)| container::has_own_run(spec, status))
+            || list.of(pod).all(|(spec, status)| container::has_own_state(pod, spec, status))
     })
 }
 

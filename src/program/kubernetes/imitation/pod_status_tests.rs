@@ -50,6 +50,12 @@ impl Node {
         self
     }
 
+    fn let_another_client_manage(&mut self) {
+        let fields =
+            json!({ "f:status": { "f:containerStatuses": {}, "f:initContainerStatuses": {} } });
+        self.pod["metadata"]["managedFields"] = json!([{ "manager": "test", "fieldsV1": fields }]);
+    }
+
     fn delete(&mut self) {
         self.pod["metadata"]["deletionTimestamp"] = "0".into();
         self.pod["metadata"]["deletionGracePeriodSeconds"] = 30.into();
@@ -337,17 +343,34 @@ fn a_status_that_a_reset_puts_back_stays_for_seconds() {
 fn a_status_that_a_test_has_written_is_not_kvorums() {
     let mut node = Node::new("Always", &["a"], &["b"]);
     node.run(0);
-    let fields = json!({ "f:status": { "f:containerStatuses": {} } });
-    node.pod["metadata"]["managedFields"] = json!([{ "manager": "test", "fieldsV1": fields }]);
+    node.pod["status"]["podIP"] = "198.18.0.1".into();
+    node.let_another_client_manage();
+    let mut failed_init = node.pod.clone();
+    failed_init["status"]["initContainerStatuses"][0]["state"]["terminated"]["exitCode"] = 1.into();
+    assert!(!is_own(&failed_init));
     for (name, value, expected) in [
         ("volumeMounts", Value::Null, true),
         ("state", json!({ "waiting": { "reason": "CrashLoopBackOff" } }), false),
         ("state", json!({ "terminated": { "exitCode": 1 } }), false),
+        ("state", json!({ "waiting": { "reason": "ContainerCreating" } }), false),
+        ("state", json!({ "waiting": { "reason": "ImagePullBackOff" } }), false),
         ("ready", json!(false), false),
         ("containerID", Value::Null, false),
     ] {
         let mut changed = node.pod.clone();
         changed["status"]["containerStatuses"][0][name] = value;
         assert_eq!(is_own(&changed), expected, "{changed}");
+    }
+}
+
+#[test]
+fn each_state_stays_kvorums_after_an_older_client_has_updated_the_status() {
+    for behaviour in [Behaviour::Run, Behaviour::Succeed, Behaviour::Crash, Behaviour::FailPull] {
+        for (init, main) in [(&[][..], "web"), (&["init"], "web"), (&[], "web:")] {
+            let new = || Node::new("Always", init, &[main]).with(behaviour, "*");
+            let mut managed = new();
+            managed.let_another_client_manage();
+            assert_eq!(managed.run(60), new().run(60), "{behaviour:?} {init:?} {main}");
+        }
     }
 }
