@@ -216,6 +216,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             never = Box::pin(api_services::connect(&client, &options.webhooks)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(api_services::check(&client, &options.webhooks)) => match never {},
             never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
+            never = Box::pin(imitation::warn_without_nodes(&client, &warnings)), if !has_nodes => match never {},
         };
         ended
     })

@@ -156,6 +156,7 @@ fn the_output_of_kubebuilder_is_applied_and_its_crds_need_no_wait() {
         command
     });
     assert!(passed && output.contains("skips the ServiceMonitor \"metrics\""), "{output}");
+    assert!(output.contains("kvorum-images has no effect"), "{output}");
 }
 
 #[test]

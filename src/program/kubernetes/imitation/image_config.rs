@@ -5,6 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::future;
 
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -52,6 +53,25 @@ impl<'a> ImageConfig<'a> {
     pub(super) async fn changed(&self) {
         self.changes.notified().await;
         self.is_stale.set(true);
+    }
+
+    /// Without nodes, a rollout fails whatever its image does, so a test could pass without its failure.
+    pub(super) async fn warn_without_nodes(&self) -> Infallible {
+        let warn_once = async {
+            while self.rules.borrow().is_empty() {
+                self.changed().await;
+                // A watch that fails begins again, and reports a change.
+                let _ = self.read().await;
+            }
+            warn(&format!(
+                "the ConfigMap {NAME} has no effect, because no pod starts; add --nodes 1"
+            ));
+            future::pending().await
+        };
+        tokio::select! {
+            never = self.watch() => never,
+            never = warn_once => never,
+        }
     }
 
     pub(super) async fn read_if_stale(&self) -> Result<(), Error> {

@@ -18,14 +18,14 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::container::Inputs;
-use super::image_config::{self, ImageConfig};
+use super::image_config::ImageConfig;
 use super::image_rules::Behaviour;
 use super::nodes::{Nodes, Readiness};
 use super::objects::{is_deleted, now, path, set_status, version};
 use super::pod_status::{self, Step};
 use super::recorder::Recorder;
 use super::timers::Timers;
-use super::{addresses, conditions, refusal};
+use super::{addresses, conditions, pod_warnings};
 use crate::program::json::{field, items, text};
 use crate::program::kubernetes::client::{Client, Error};
 use crate::program::kubernetes::warnings::{GRACE, Warnings};
@@ -95,7 +95,7 @@ impl<'a> Kubelets<'a> {
             self.images.warn_of_unmatched_rules();
         }
         for pod in items(&pods, "/items").filter(|pod| is_unstarted(pod)) {
-            self.warn_if_refused(pod);
+            pod_warnings::if_refused(self.warnings, pod);
             let _ = self.warnings.check_references(self.client, pod, GRACE).await;
             let node = text(pod, "/spec/nodeName");
             if node.is_empty() {
@@ -171,10 +171,10 @@ impl<'a> Kubelets<'a> {
     }
 
     async fn admit(&self, pod: &Value, node: usize, waited: Duration) -> Result<(), Error> {
-        if !self.warn_if_refused(pod) {
+        if !pod_warnings::if_refused(self.warnings, pod) {
             self.warnings.check_references(self.client, pod, waited).await?;
         }
-        self.warn_if_never_ready(pod);
+        pod_warnings::if_never_ready(self.warnings, pod);
         // The watch may not yet have sent a rule that the test has written before the pod.
         self.images.read().await?;
         let (now, host) = (now(), addresses::of_node(node));
@@ -198,11 +198,11 @@ impl<'a> Kubelets<'a> {
                         Step::advance(pod, &now, self.inputs(pod, instant, Some(Behaviour::Run)));
                 }
                 Some(false) => {}
-                None => self.warn_if_server(pod, &unasked),
+                None => pod_warnings::if_server(self.warnings, pod, &unasked),
             }
         }
         if step.has_changed() {
-            self.warn_if_refused(pod);
+            pod_warnings::if_refused(self.warnings, pod);
         }
         self.write(pod, &step, self.new_address(pod, node)).await
     }
@@ -283,56 +283,6 @@ impl<'a> Kubelets<'a> {
                 Some(true)
             }
         }
-    }
-
-    /// The program that has created such a pod probably waits until it runs.
-    fn warn_if_server(&self, pod: &Value, succeeded: &[&Value]) {
-        if items(pod, "/metadata/ownerReferences").any(|owner| text(owner, "/kind") == "Job") {
-            return;
-        }
-        let signs = ["ports", "readinessProbe", "livenessProbe", "startupProbe"];
-        for container in succeeded.iter().filter(|one| signs.iter().any(|at| one.get(at).is_some()))
-        {
-            let image = text(container, "/image");
-            let warning = format!(
-                "the pod {}/{} has a port or a probe, but succeeds at once, because its restartPolicy is {}; to keep it \
-                 running, first run `kubectl -n {} create configmap {} --from-literal=run={image}`",
-                text(pod, "/metadata/namespace"),
-                text(pod, "/metadata/name"),
-                text(pod, "/spec/restartPolicy"),
-                image_config::SHARED_NAMESPACE,
-                image_config::NAME,
-            );
-            self.warnings.give_now(pod, image, &warning);
-        }
-    }
-
-    fn warn_if_never_ready(&self, pod: &Value) {
-        for container in items(pod, "/spec/containers") {
-            let Some(port) = refusal::unknown_probe_port(container) else { continue };
-            let warning = format!(
-                "the container {} of the pod {}/{} never becomes ready, because its probe uses the port {port:?}; \
-                 give one of its ports this name",
-                text(container, "/name"),
-                text(pod, "/metadata/namespace"),
-                text(pod, "/metadata/name"),
-            );
-            self.warnings.give_now(pod, port, &warning);
-        }
-    }
-
-    /// Returns whether it is refused.
-    fn warn_if_refused(&self, pod: &Value) -> bool {
-        let Some((container, refusal)) = refusal::first_of(pod) else { return false };
-        let warning = format!(
-            "no node starts the container {container} of the pod {}/{}: {} ({}); correct its specification",
-            text(pod, "/metadata/namespace"),
-            text(pod, "/metadata/name"),
-            refusal.message,
-            refusal.reason
-        );
-        self.warnings.give_now(pod, &refusal.message, &warning);
-        true
     }
 }
 

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `nodes`, `addresses`, `features` | create the nodes, and follow their conditions |
 //! | `kubelet` | decides what happens to each pod |
+//! | `pod_warnings` | names the pods that will not do what their program expects |
 //! | `image_config`, `image_rules` | what the test says that each image does |
 //! | `pod_status`, `conditions`, `container` | the next status that a kubelet would write |
 //! | `timers` | how long each container has been in its state |
@@ -27,6 +28,7 @@ mod objects;
 mod pod_status;
 #[cfg(test)]
 mod pod_status_tests;
+mod pod_warnings;
 mod recorder;
 mod refusal;
 mod services;
@@ -35,6 +37,7 @@ mod volumes;
 
 use std::convert::Infallible;
 
+use self::image_config::ImageConfig;
 pub(super) use self::kubelet::Kubelets;
 use super::client::Client;
 use super::warnings::Warnings;
@@ -50,4 +53,9 @@ pub(super) async fn run(
         never = volumes::provision(client, warnings) => never,
         never = services::balance(client) => never,
     }
+}
+
+/// Takes the place of [`run`] if there are no nodes.
+pub(super) async fn warn_without_nodes(client: &Client, warnings: &Warnings) -> Infallible {
+    ImageConfig::new(client, warnings).warn_without_nodes().await
 }

@@ -2,6 +2,7 @@
 # The command of `kvorum kubernetes --apply=scaffold.yaml --webhook=shop/hooks` in envtest.rs.
 set -eux
 kubectl get --raw /readyz
+kubectl create configmap kvorum-images --from-literal=crash=web
 kubectl get service kubernetes
 
 # The API server delays creates for seconds after this time.
