@@ -10,6 +10,10 @@ use super::super::kubectl::START_MAX;
 use super::super::webhooks::Webhooks;
 use super::definition::Definition;
 
+/// The groups whose objects get the CA. A custom object can have the same fields.
+const GROUPS: [&str; 3] =
+    ["admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io"];
+
 /// It does not wait for objects that do not exist.
 pub(super) async fn wait_for(
     definitions: &[&Definition],
@@ -17,7 +21,10 @@ pub(super) async fn wait_for(
     client: &Client,
 ) -> Result<(), String> {
     let (mut kinds, began) = (Kinds::new(client), Instant::now());
-    for definition in definitions.iter().filter(|one| webhooks.add_ca(&mut one.object.clone())) {
+    let needs_ca = |one: &&&Definition| {
+        GROUPS.contains(&one.group()) && webhooks.add_ca(&mut one.object.clone())
+    };
+    for definition in definitions.iter().filter(needs_ca) {
         let Some(collection) = kinds.collection_of(&definition.object).await else { continue };
         let path = format!("{}/{}", collection.path(definition.namespace()), definition.name());
         loop {
