@@ -43,16 +43,22 @@ func Run(ctx context.Context, binary string, variables []string, stdin string, a
 	command.Env = append(inherited, variables...)
 	command.Stdin = strings.NewReader(stdin)
 	command.WaitDelay = outputMax
+	var stderr bytes.Buffer
+	command.Stderr = &stderr
 	output, err := command.Output()
 	var exit *exec.ExitError
 	hasRun := errors.As(err, &exit)
 	switch {
 	case err == nil || hasRun && name == "kvorum state diff" && exit.ExitCode() == 1 && len(output) > 0:
+		// It has written warnings. The other commands write their progress.
+		if strings.HasPrefix(name, "kvorum state ") {
+			fmt.Fprint(os.Stderr, &stderr)
+		}
 		return string(output), nil
 	case ctx.Err() != nil:
 		return "", fmt.Errorf("%s has not exited in time: %w", name, ctx.Err())
 	case hasRun:
-		return "", fmt.Errorf("%s has failed with %w: %s", name, err, bytes.TrimSpace(exit.Stderr))
+		return "", fmt.Errorf("%s has failed with %w: %s", name, err, bytes.TrimSpace(stderr.Bytes()))
 	case command.Process == nil:
 		return "", CannotRun(err)
 	default:
