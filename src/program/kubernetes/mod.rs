@@ -202,9 +202,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             if let Some((_, cluster)) = &store.own {
                 warn_of_unmet_faults(cluster);
             }
-            if has_nodes {
-                let _ = timeout(LAST_CHECK_MAX, kubelets.check_waiting()).await;
-            }
+            let _ = timeout(LAST_CHECK_MAX, kubelets.check_waiting()).await;
             ended
         };
         let ended = tokio::select! {
@@ -216,7 +214,7 @@ pub(crate) fn run(options: &Kubernetes) -> Result<(), Failure> {
             never = Box::pin(api_services::connect(&client, &options.webhooks)), if !options.webhooks.is_empty() => match never {},
             never = Box::pin(api_services::check(&client, &options.webhooks)) => match never {},
             never = Box::pin(imitation::run(&client, &kubelets, &warnings)), if has_nodes => match never {},
-            never = Box::pin(imitation::warn_without_nodes(&client, &warnings)), if !has_nodes => match never {},
+            never = Box::pin(kubelets.run_without_nodes()), if !has_nodes => match never {},
         };
         ended
     })

@@ -5,7 +5,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::future;
 
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -56,21 +55,14 @@ impl<'a> ImageConfig<'a> {
     }
 
     /// Without nodes, a rollout fails whatever its image does, so a test could pass without its failure.
-    pub(super) async fn warn_without_nodes(&self) -> Infallible {
-        let warn_once = async {
-            while self.rules.borrow().is_empty() {
-                self.changed().await;
-                // A watch that fails begins again, and reports a change.
-                let _ = self.read().await;
-            }
-            warn(&format!(
-                "the ConfigMap {NAME} has no effect, because no pod starts; add --nodes 1"
-            ));
-            future::pending().await
-        };
-        tokio::select! {
-            never = self.watch() => never,
-            never = warn_once => never,
+    pub(super) async fn check_without_nodes(&self) {
+        // A watch that has failed too reports a change when it begins again.
+        if self.read().await.is_ok() && !self.rules.borrow().is_empty() {
+            let warning =
+                format!("the ConfigMap {NAME} has no effect, because no pod starts; add --nodes 1");
+            self.warnings.give_now(&Value::Null, NAME, &warning);
+            // Its rules need no warnings of their own.
+            self.unmatched.borrow_mut().clear();
         }
     }
 

@@ -76,6 +76,20 @@ impl<'a> Kubelets<'a> {
         }
     }
 
+    /// Takes the place of [`Kubelets::run`] if there are no nodes.
+    pub(in super::super) async fn run_without_nodes(&self) -> Infallible {
+        let check = async {
+            loop {
+                self.images.changed().await;
+                self.images.check_without_nodes().await;
+            }
+        };
+        tokio::select! {
+            never = self.images.watch() => never,
+            never = check => never,
+        }
+    }
+
     /// A new watch sends all pods again, so that they follow the new rules for images.
     async fn follow_pods(&self) -> Infallible {
         loop {
@@ -89,6 +103,9 @@ impl<'a> Kubelets<'a> {
     /// Names the rules for images that have had no effect, and the problems of the pods that still wait when the
     /// command ends.
     pub(in super::super) async fn check_waiting(&self) {
+        if self.nodes.is_empty() {
+            return self.images.check_without_nodes().await;
+        }
         // The command may have left the control plane unusable, and its result counts nevertheless.
         let Ok(pods) = self.client.cached(PODS).await else { return };
         if self.images.read().await.is_ok() {

@@ -37,7 +37,6 @@ mod volumes;
 
 use std::convert::Infallible;
 
-use self::image_config::ImageConfig;
 pub(super) use self::kubelet::Kubelets;
 use super::client::Client;
 use super::warnings::Warnings;
@@ -53,9 +52,4 @@ pub(super) async fn run(
         never = volumes::provision(client, warnings) => never,
         never = services::balance(client) => never,
     }
-}
-
-/// Takes the place of [`run`] if there are no nodes.
-pub(super) async fn warn_without_nodes(client: &Client, warnings: &Warnings) -> Infallible {
-    ImageConfig::new(client, warnings).warn_without_nodes().await
 }

@@ -31,6 +31,10 @@ impl Nodes {
         Nodes(vec![Cell::new(Readiness::Ready); count])
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Notes the condition of a node, and returns it if the node is imitated.
     pub(super) fn note(&self, node: &Value) -> Option<Readiness> {
         let (_, own) = self.entry(text(node, "/metadata/name"))?;
