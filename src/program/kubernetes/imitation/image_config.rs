@@ -98,16 +98,29 @@ impl<'a> ImageConfig<'a> {
 
     fn rules_of(&self, map: &Value) -> Vec<Rule> {
         let mut rules = Vec::new();
+        let ignore = |part: &str, next: &str| {
+            let namespace = text(map, "/metadata/namespace");
+            let warning =
+                format!("{part} in the ConfigMap {namespace}/{NAME} has no effect; {next}");
+            self.warnings.give_now(map, part, &warning);
+        };
         for (key, value) in field(map, "/data").as_object().into_iter().flatten() {
-            if let Some(behaviour) = Behaviour::of_key(key) {
-                rules.extend(Rule::parse(behaviour, value.as_str().unwrap_or_default()));
-            } else {
-                let warning = format!(
-                    "the key {key:?} of the ConfigMap {}/{NAME} has no effect; use one of {}, with images as its value",
-                    text(map, "/metadata/namespace"),
-                    KEYS.map(|(name, _)| name).join(", ")
+            let Some(behaviour) = Behaviour::of_key(key) else {
+                let keys = KEYS.map(|(name, _)| name).join(", ");
+                ignore(
+                    &format!("the key {key:?}"),
+                    &format!("use one of {keys}, with images as its value"),
                 );
-                self.warnings.give_now(map, key, &warning);
+                continue;
+            };
+            for rule in Rule::parse(behaviour, value.as_str().unwrap_or_default()) {
+                match rule {
+                    Ok(rule) => rules.push(rule),
+                    Err(entry) => ignore(
+                        &format!("the entry {entry:?}"),
+                        "separate images with commas, and write IMAGE -- WORDS for a command",
+                    ),
+                }
             }
         }
         rules
@@ -121,8 +134,8 @@ impl<'a> ImageConfig<'a> {
         for removed @ (namespace, rule) in old.difference(&new) {
             if unmatched.remove(removed) {
                 warn(&format!(
-                    "{:?} in the ConfigMap {namespace}/{NAME} has matched no container, so none has failed; check the \
-                     image and the namespace of your pods",
+                    "{:?} in the ConfigMap {namespace}/{NAME} has matched no container; compare it with the images, \
+                     commands and namespaces of your pods",
                     rule.entry()
                 ));
             }

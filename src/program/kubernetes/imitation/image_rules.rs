@@ -5,7 +5,7 @@
 //! succeed: shop/web -- migrate
 //! ```
 //!
-//! A key is a [`Behaviour`]. Commas or lines separate the entries of its value. An entry has patterns of images, and
+//! A key is a [`Behaviour`]. Commas or lines separate the entries of its value. An entry has a pattern of images, and
 //! after `--` perhaps words that the container's command must have.
 
 use serde_json::Value;
@@ -51,23 +51,30 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    /// The rules in the value of one key.
-    pub(super) fn parse(behaviour: Behaviour, value: &str) -> Vec<Rule> {
+    /// The rules in the value of one key. An error is an entry with several words before `--`, which could be images or
+    /// a command.
+    pub(super) fn parse(behaviour: Behaviour, value: &str) -> Vec<Result<Rule, &str>> {
         let mut rules = Vec::new();
-        let lines = value.lines().map(without_comment);
-        for entry in lines.flat_map(|line| line.split(',')) {
-            let mut words = entry.split_whitespace();
-            let patterns: Vec<&str> = words.by_ref().take_while(|word| *word != "--").collect();
-            let command = joined(words);
-            for pattern in patterns {
-                let pattern = pattern.trim_matches(PUNCTUATION).to_owned();
-                // A dash begins an item in YAML.
-                if !pattern.is_empty() && pattern != "-" {
-                    rules.push(Rule { behaviour, pattern, command: command.clone() });
+        for entry in value.lines().map(without_comment).flat_map(|line| line.split(',')) {
+            let mut words = entry.split_whitespace().map(|word| word.trim_matches(PUNCTUATION));
+            // A dash begins an item in YAML.
+            let before_command = words.by_ref().take_while(|word| *word != "--");
+            let patterns = Vec::from_iter(before_command.filter(|word| !["", "-"].contains(word)));
+            let command = Vec::from_iter(words).join(" ");
+            match patterns[..] {
+                [] if command.is_empty() => {}
+                [pattern] => {
+                    rules.push(Ok(Rule { behaviour, pattern: pattern.to_owned(), command }))
                 }
+                _ => rules.push(Err(entry.trim())),
             }
         }
         rules
+    }
+
+    #[cfg(test)]
+    pub(super) fn parse_valid(behaviour: Behaviour, value: &str) -> Vec<Rule> {
+        Rule::parse(behaviour, value).into_iter().map(Result::unwrap).collect()
     }
 
     /// The rule as it is written in the ConfigMap.
@@ -99,8 +106,9 @@ impl Rule {
             return true;
         }
         let arguments = items(container, "/command").chain(items(container, "/args"));
-        let words = arguments.filter_map(Value::as_str).flat_map(str::split_whitespace);
-        format!(" {} ", joined(words)).contains(&format!(" {} ", self.command))
+        let words = Vec::from_iter(arguments.filter_map(Value::as_str).flat_map(words_of));
+        let wanted = Vec::from_iter(words_of(&self.command));
+        !wanted.is_empty() && words.windows(wanted.len()).any(|part| part == wanted)
     }
 
     /// Rules are compared by their commands, then by their digests, tags and repositories.
@@ -123,9 +131,9 @@ fn without_comment(line: &str) -> &str {
     if line.starts_with('#') { "" } else { line.split_once(" #").map_or(line, |(rest, _)| rest) }
 }
 
-/// Quotes are left out, because a shell has removed them from a command, but not from a script.
-fn joined<'a>(words: impl Iterator<Item = &'a str>) -> String {
-    words.map(|word| word.trim_matches(PUNCTUATION)).collect::<Vec<_>>().join(" ")
+/// Only letters and digits count, so that quotes, paths and the syntax of a shell hide no word.
+fn words_of(command: &str) -> impl Iterator<Item = &str> {
+    command.split(|char: char| !char.is_alphanumeric()).filter(|word| !word.is_empty())
 }
 
 /// In the pattern, `*` stands for any text.
@@ -146,7 +154,7 @@ mod tests {
     /// `container` is an image, and then its command.
     fn chosen(config: &[(&str, &str)], container: &str) -> Option<Behaviour> {
         let parse =
-            |(key, value): &(&str, &str)| Rule::parse(Behaviour::of_key(key).unwrap(), value);
+            |(key, value): &(&str, &str)| Rule::parse_valid(Behaviour::of_key(key).unwrap(), value);
         let rules: Vec<Rule> = config.iter().flat_map(parse).collect();
         let (image, script) = container.split_once(' ').unwrap_or((container, ""));
         let container = json!({ "image": image, "command": ["sh", "-c"], "args": [script] });
@@ -176,6 +184,8 @@ mod tests {
             ("busybox -- exit 1", "busybox sleep 1;  exit 1", true),
             ("busybox -- sh -c 'exit 1'", "busybox exit 1", true),
             ("busybox -- exit 1", "busybox exit 10", false),
+            ("api -- migrate", "api ./manage migrate; echo ok", true),
+            ("db -- upgrade", "db /bin/upgrade", true),
             ("web, busybox -- false, db", "web", true),
             ("web, busybox -- false, db", "db", true),
         ] {
@@ -188,13 +198,17 @@ mod tests {
     fn a_list_can_have_any_usual_form() {
         for list in [
             "a:1,b:2",
-            "a:1 b:2",
+            "a:1, b:2",
             "\u{feff}a:1\r\n\r\nb:2\r\n",
             "[\"a:1\", 'b:2']",
             "- a:1 # the old one\n- b:2\n# c",
         ] {
-            let lines = Vec::from_iter(Rule::parse(Behaviour::Run, list).iter().map(Rule::entry));
+            let lines =
+                Vec::from_iter(Rule::parse_valid(Behaviour::Run, list).iter().map(Rule::entry));
             assert_eq!(lines, ["a:1", "b:2"], "{list}");
+        }
+        for ambiguous in ["app migrate", "app --migrate", "-- migrate"] {
+            assert_eq!(Rule::parse(Behaviour::Run, ambiguous), [Err(ambiguous)]);
         }
         assert_eq!(Behaviour::of_key("FAIL_PULL"), Some(Behaviour::FailPull));
     }

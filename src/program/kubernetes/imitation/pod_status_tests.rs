@@ -46,7 +46,7 @@ impl Node {
     }
 
     fn with(mut self, behaviour: Behaviour, images: &str) -> Node {
-        self.rules = Rule::parse(behaviour, images);
+        self.rules = Rule::parse_valid(behaviour, images);
         self
     }
 
