@@ -30,7 +30,7 @@ fn a_former_holder_must_stop_its_work() {
 fn the_names_of_clients_do_not_decide_who_has_held_a_lock() {
     for next in ["a", "z"] {
         let steps = format!(
-            "grant 1 7 5, queue 1 7, work 1, kill 1, {next}: grant 2 8 5, {next}: queue 2 8, expire 1 7, put 2"
+            "grant 1 7 5, queue 1 7, work 1, kill 1, {next}: grant 2 8 5, {next}: queue 2 8, expire 1 7, put 2, {next}: put 2"
         );
         assert_eq!(assessed(&steps), "(StepDown)", "{next}");
     }

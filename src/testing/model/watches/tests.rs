@@ -59,18 +59,19 @@ fn a_waiter_may_close_its_watch_only_when_the_key_before_its_own_is_gone() {
     let waiting =
         "a: grant 2 7 60, a: queue 2 7, grant 2 8 60, queue 2 8, watch 2 1 of lock/7, pause 1";
     let close = "cancel 2 1 of lock/7";
+    let behind_holder = format!("b: grant 2 6 60, b: queue 2 6, {waiting}");
     for (steps, is_dropped) in [
-        (format!("expire 2 7, list 2 of lock/8, {close}"), false),
-        (format!("a: revoke 2 7, {close}"), false),
+        (format!("{waiting}, expire 2 7, list 2 of lock/8, {close}"), false),
+        (format!("{waiting}, a: revoke 2 7, {close}"), false),
         // The cluster records an expiry a moment after its event.
-        (format!("{close}, expire 2 7"), false),
-        (close.to_owned(), true),
-        // Another client gets the lock, so this one must go on watching.
-        (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, {close}"), true),
-        (format!("b: grant 2 6 60, b: queue 2 6, expire 2 7, watch 2 2 of lock/6, {close}"), false),
-        (format!("{close}, {}expire 2 7", wait(2)), true),
+        (format!("{waiting}, {close}, expire 2 7"), false),
+        (format!("{waiting}, {close}"), true),
+        // Another client has the lock, so this one must go on watching.
+        (format!("{behind_holder}, expire 2 7, {close}"), true),
+        (format!("{behind_holder}, expire 2 7, watch 2 2 of lock/6, {close}"), false),
+        (format!("{waiting}, {close}, {}expire 2 7", wait(2)), true),
     ] {
-        let found = assessed(&format!("{waiting}, {steps}"));
+        let found = assessed(&steps);
         assert_eq!(found.contains("WatchDropped"), is_dropped, "{steps}: {found}");
     }
 }
