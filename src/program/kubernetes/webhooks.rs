@@ -102,8 +102,7 @@ impl Webhooks {
             let is_mapped = port_of(&self.ports, field(config, "/service")).is_some();
             // An APIService must not have both this and a CA.
             let is_verified = field(config, "/insecureSkipTLSVerify") != true;
-            let lacks_ca =
-                is_mapped && is_verified && !has_certificate(&decoded(config, "/caBundle"), None);
+            let lacks_ca = is_mapped && is_verified && !has_ca(config);
             if let Some(Value::Object(config)) = object.pointer_mut(&pointer).filter(|_| lacks_ca) {
                 config.insert("caBundle".to_owned(), field(&self.secret_data, "/ca.crt").clone());
                 has_changed = true;
@@ -151,6 +150,11 @@ fn link_to(directory: &Path, store: &Store) -> Option<Link> {
 
 fn host(service: &Name) -> String {
     format!("{}.{}.svc", service.name, service.namespace)
+}
+
+/// Whether the `caBundle` of a webhook or an APIService has a certificate, and not only a placeholder.
+pub(super) fn has_ca(config: &Value) -> bool {
+    has_certificate(&decoded(config, "/caBundle"), None)
 }
 
 fn decoded(object: &Value, pointer: &str) -> Vec<u8> {

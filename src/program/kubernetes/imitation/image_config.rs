@@ -56,7 +56,7 @@ impl<'a> ImageConfig<'a> {
 
     /// Without nodes, a rollout fails whatever its image does, so a test could pass without its failure.
     pub(super) async fn check_without_nodes(&self) {
-        // A watch that has failed too reports a change when it begins again.
+        // After a failed read, the next change or the end of the command repeats this check.
         if self.read().await.is_ok() && !self.rules.borrow().is_empty() {
             let warning =
                 format!("the ConfigMap {NAME} has no effect, because no pod starts; add --nodes 1");

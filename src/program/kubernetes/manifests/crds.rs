@@ -3,10 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use http::Method;
-use kvorum_server::tls::has_certificate;
 use serde_json::Value;
 use time::OffsetDateTime;
 use tokio::time::sleep;
@@ -14,6 +11,7 @@ use tokio::time::sleep;
 use super::super::client::{Client, Error, POLL_INTERVAL, failed_condition, timestamp};
 use super::super::discovery::{self, CRDS};
 use super::super::kubectl::START_MAX;
+use super::super::webhooks::has_ca;
 use crate::program::json::{field, items, text};
 
 /// The API server delays each create by 2 s while its CRD was established only seconds ago, so that other API servers
@@ -99,9 +97,8 @@ fn why_never_established(definition: &Value) -> Option<String> {
         "Installing" | "NotAccepted" => None,
         "InvalidCABundle" => {
             let config = field(definition, "/spec/conversion/webhook/clientConfig");
-            let bundle = BASE64_STANDARD.decode(text(config, "/caBundle")).unwrap_or_default();
             // The condition is then older than the CA of `--webhook`.
-            if has_certificate(&bundle, None) {
+            if has_ca(config) {
                 return None;
             }
             let advice = match (text(config, "/service/namespace"), text(config, "/service/name")) {
