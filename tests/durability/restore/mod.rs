@@ -549,14 +549,17 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
     let urls = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
     let cluster = format!("a={},b={}", urls[0], urls[1]);
     let flags = |name, url| {
-        let flags = ["--name", name, "--initial-cluster", &cluster];
+        // The database then lacks the puts, and only the log says which of them are committed.
+        let flags = ["--name", name, "--initial-cluster", &cluster, "--backend-batch-interval=1h"];
         [&flags[..], &["--initial-advertise-peer-urls", url, "--listen-peer-urls", url]].concat()
     };
     let directory = stage.directory.path();
     let spawn = |name, url| Node::spawn(&stage.judges.etcd, directory, name, &flags(name, url));
     let (mut other, mut etcd) = (spawn("b", &urls[1]), stage.etcd("a", &flags("a", &urls[0])));
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
-    KvClient::new(etcd.channel()).put(put).await.unwrap();
+    KvClient::new(etcd.channel()).put(put.clone()).await.unwrap();
+    // etcd stores the commit index with the next entry. A write after that index gets a new revision.
+    KvClient::new(etcd.channel()).put(PutRequest { value: "last".into(), ..put }).await.unwrap();
     let (history, id) = (etcd.history(1, 2).await, member_id(&stage, &etcd));
     etcd.started.kill();
     other.started.kill();
@@ -569,6 +572,8 @@ async fn one_of_several_members_that_have_written_is_refused_and_may_go_on_alone
     assert!(stage.path("a/member/snap/db").exists() && !stage.path("a/member.etcd").exists());
     let mut alone = stage.kvorum("a", &["--force-new-cluster"]);
     assert_eq!((alone.history(1, 2).await, member_id(&stage, &alone)), (history, id));
+    let newest = alone.history(0, 0).await.concat();
+    assert_eq!((&newest[0].value[..], newest[0].version), (&b"last"[..], 2));
     alone.started.terminate();
     let alone = stage.kvorum("a", &[]);
     let endpoints = format!("--endpoints=127.0.0.1:{}", alone.port);
